@@ -61,6 +61,16 @@ groups:
             `sinew node list` shows the progress, and what the cluster is waiting for. Moves need reachable nodes with
             free quota, and must not be paused.
 
+      - alert: SinewGrowthStopped
+        expr: min by (job) (sinew_growth_stopped) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a split or merge has stopped after repeated failures"
+          description: >-
+            The partitions keep serving. `sinew status` shows the reason, and how to resume or cancel the change.
+
       - alert: SinewAlarm
         expr: max by (job, kind, member) (sinew_alarm) > 0
         labels:
@@ -152,6 +162,18 @@ groups:
             New clients are turned away. `sinew top` shows who holds the connections. If they are all wanted, raise the
             limit of open files (LimitNOFILE=).
 
+      # Lower the threshold if your certificates are valid for less than three weeks.
+      - alert: SinewCertificateExpiring
+        expr: sinew_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} has expired, or expires within a week"
+          description: >-
+            New connections fail once the certificate has expired. Replace the file; the member reloads it without a
+            restart.
+
       - alert: SinewPrefixQuotaNearlyUsed
         expr: >-
           max by (job, limit, resource)
@@ -187,6 +209,17 @@ groups:
             A disaster would lose the changes since then, and a compaction would leave a gap. Check `sinew backup run`
             and its log. If the backup is retired, run `sinew backup forget`.
 
+      - alert: SinewBackupFailing
+        expr: max by (job, archive) (sinew_backup_failing) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a duty of the backup to {{ $labels.archive }} keeps failing"
+          description: >-
+            Changes may still be stored, but another duty fails, such as storing snapshots or deleting expired objects.
+            `sinew status` shows the failure, and the log of `sinew backup run` has the details.
+
       - alert: SinewStandbyBehind
         expr: min by (job) (sinew_standby_lag_seconds) > 60
         for: 2m
@@ -197,3 +230,25 @@ groups:
           description: >-
             A promotion would lose the changes since then. Check `sinew migrate` and its log. If the source has
             compacted those changes, catch up from its archive.
+
+      - alert: SinewStandbyFailing
+        expr: max by (job) (sinew_standby_failing) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a duty of the import into the standby {{ $labels.job }} keeps failing"
+          description: >-
+            The standby may be incomplete even if its lag is small. `sinew status` on the standby shows the failure, and
+            the log of `sinew migrate` has the details.
+
+      - alert: SinewFenced
+        expr: max by (job) (sinew_fenced) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} is fenced for a switch, and refuses writes"
+          description: >-
+            If the standby has taken over, stop this cluster, because its reads are stale. Otherwise repeat `sinew
+            migrate --finish --fence-source`, or cancel the switch with `sinew migrate --unfence-source`.

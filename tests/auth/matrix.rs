@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 43] = [
+const LAXER: [(&str, &str); 44] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -134,6 +134,7 @@ const LAXER: [(&str, &str); 43] = [
     ("etcdserverpb.KV/RangeStream", "uuuuuu"),
     ("sinew.v1.Events/List", "uuuuuu"),
     ("sinew.v1.Import/Changes", "uuuuuu"),
+    ("sinew.v1.Import/ExportUsers", "uuuuuu"),
     ("sinew.v1.Import/Finish", "uuuuuu"),
     ("sinew.v1.Import/Leases", "uuuuuu"),
     ("sinew.v1.Import/Status", "uuuuuu"),
@@ -251,6 +252,7 @@ fn of_members() -> Vec<Row> {
         row("etcdserverpb.Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id: 404 }, ROOT),
         row("sinew.v1.Events/List", sinew::ListEventsRequest::default(), USER),
         row("sinew.v1.Import/Changes", sinew::ImportChangesRequest::default(), ROOT),
+        row("sinew.v1.Import/ExportUsers", sinew::ExportUsersRequest {}, ROOT),
         row("sinew.v1.Import/Finish", sinew::ImportFinishRequest::default(), ROOT),
         row("sinew.v1.Import/Leases", sinew::ImportLeasesRequest::default(), ROOT),
         row("sinew.v1.Import/Status", sinew::ImportStatusRequest::default(), USER),
@@ -259,7 +261,7 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Limits/Set", sinew::SetLimitRequest::default(), ROOT),
         row("sinew.v1.Limits/Remove", sinew::RemoveLimitRequest::default(), ROOT),
         row("sinew.v1.Limits/List", sinew::ListLimitsRequest::default(), ROOT),
-        row("sinew.v1.Replication/Status", sinew::ReplicationStatusRequest {}, USER),
+        row("sinew.v1.Replication/Status", sinew::ReplicationStatusRequest::default(), USER),
         row("sinew.v1.Replication/Report", sinew::ReportProgressRequest::default(), ROOT),
         row("sinew.v1.Replication/Forget", sinew::ForgetBackupRequest::default(), ROOT),
         row("sinew.v1.Replication/Fence", sinew::FenceRequest::default(), ROOT),

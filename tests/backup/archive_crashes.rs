@@ -13,15 +13,14 @@ use tempfile::TempDir;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::background::Background;
+use crate::support::bucket::{ALWAYS, Bucket, Fault, Filter, SECRET};
 use crate::support::cli::Cli;
 use crate::support::client::{Client, put, put_op, revision, swap_request};
 use crate::support::cluster::Cluster;
-use crate::support::http;
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run, seed};
 
 const ACCOUNTS: u64 = 20;
-const SECRET: &str = "the-secret-key";
 
 /// MinIO on loopback, with the bucket `backups`.
 struct Minio {
@@ -45,11 +44,8 @@ impl Minio {
             .env("HOME", self.data.path())
             .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
         self.process = Some(command.current_dir(self.data.path()).spawn());
-        eventually("MinIO is ready", || async {
-            let response = http::get(self.port, "/minio/health/cluster").map_err(|error| error.to_string())?;
-            if response.0 == 200 { Ok(()) } else { Err(response.1) }
-        })
-        .await;
+        let archive = TestArchive::in_bucket(self.port, SECRET);
+        eventually("the bucket can be listed", || archive.list()).await;
     }
 
     fn kill(&mut self) {
@@ -191,12 +187,41 @@ fn a_bucket_takes_large_snapshots_and_a_retention_and_explains_refusals() {
             let value: Vec<u8> = (0..1 << 20).map(|_| prng.below(256) as u8).collect();
             put(&cluster.client(0), &format!("large/{number}"), value).await;
         }
-        let backup = archive.start(&cluster, "--snapshot-every=2s --retention=1ms");
+        let backup = archive.start(&cluster, "--snapshot-every=2s --retention=1s");
         backup.prints("deleted the objects").await;
         let last = put(&cluster.client(0), "small", "v").await;
         archive.reaches(last).await;
         stop(backup).await;
         archive.check(0, "backup verify ARCHIVE", "intact").await;
+        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+    });
+}
+
+#[test]
+#[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
+fn a_slow_and_failing_link_repeats_no_finished_piece() {
+    run(async {
+        let (store, cluster, mut prng) = (Minio::start().await, Cluster::start(1).await, seed(512));
+        for number in 0..9 {
+            let value: Vec<u8> = (0..1 << 20).map(|_| prng.below(256) as u8).collect();
+            put(&cluster.client(0), &format!("large/{number}"), value).await;
+        }
+        let (relay, slow_down) = (Bucket::relay_to(store.port), Fault::Reject(503, "SlowDown"));
+        let first_part: Filter = |it| it.is("PUT", "partNumber=1&");
+        // This is 250 kB/s, at which a part takes longer than the default timeout.
+        relay.inject(ALWAYS, Fault::SlowRequest(Duration::from_secs(34)), first_part);
+        relay.inject(4, slow_down, |it| it.is("PUT", "partNumber=2&"));
+        relay.inject(1, Fault::LoseResponse, |it| it.is("PUT", "/changes/"));
+        relay.inject(1, Fault::LoseResponse, |it| it.is("POST", "uploadId"));
+        relay.inject(1, slow_down, |it| it.is("HEAD", ""));
+        relay.inject(5, slow_down, |it| it.header("range").is_some());
+        relay.inject(ALWAYS, Fault::CutResponse(3 << 20), |it| it.is("GET", "/snapshots/"));
+        let archive = relay.archive();
+        let backup = archive.start(&cluster, "");
+        backup.prints("stored a snapshot").await;
+        let last = put(&cluster.client(0), "small", "v").await;
+        stop(backup).await;
+        assert_eq!(relay.count(first_part), 1);
         assert_eq!(archive.compare(&cluster, last).await, Ok(()));
     });
 }

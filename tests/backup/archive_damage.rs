@@ -1,8 +1,6 @@
 //! `sinew backup` on a bad day: gaps, wrong clusters, damaged objects, failing stores and invalid arguments.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
 use std::path::Path;
 
 use rustix::process::Signal;
@@ -96,7 +94,7 @@ fn another_or_a_reinstalled_cluster_is_refused_until_it_adopts_the_archive() {
         stop(backup).await;
         let objects = || [archive.objects("changes"), archive.objects("snapshots")].concat();
         let (before, other) = (objects(), Cluster::start(1).await);
-        let line = |cluster| format!("backup run ARCHIVE --retention=1ms {}", endpoints(cluster));
+        let line = |cluster| format!("backup run ARCHIVE --retention=100ms --snapshot-every=1s {}", endpoints(cluster));
         archive.check(2, &line(&other), "it is of cluster").await;
 
         cluster.kill(0);
@@ -209,37 +207,5 @@ fn invalid_arguments_are_usage_errors_that_repeat_no_secret() {
         }
         archive.check(0, "backup list ARCHIVE", "Nothing is restorable.").await;
         archive.check(1, "backup verify ARCHIVE", "can restore nothing").await;
-    });
-}
-
-/// A server on loopback that has no objects, and responds to every write with this status and body.
-fn mock_bucket(status: &'static str, body: &'static str) -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = listener.local_addr().expect("an address").port();
-    std::thread::spawn(move || -> std::io::Result<()> {
-        loop {
-            let mut connection = BufReader::new(listener.accept()?.0);
-            let head: Vec<_> =
-                (&mut connection).lines().map_while(Result::ok).take_while(|it| !it.is_empty()).collect();
-            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            connection.read_exact(&mut vec![0; length.unwrap_or(0)])?;
-            let is_write = head.first().is_some_and(|line| line.starts_with("PUT"));
-            let (status, body) = if is_write { (status, body) } else { ("200 OK", "<ListBucketResult/>") };
-            let headers = format!("ETag: \"1\"\r\nConnection: close\r\nContent-Length: {}", body.len());
-            write!(connection.get_mut(), "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}")?;
-        }
-    });
-    port
-}
-
-#[test]
-fn a_store_that_ignores_the_condition_or_refuses_writes_fails_the_start() {
-    run(async {
-        let cluster = Cluster::start(1).await;
-        let line = format!("backup run ARCHIVE {}", endpoints(&cluster));
-        TestArchive::in_bucket(mock_bucket("200 OK", ""), "hunter2").check(2, &line, "ignores If-None-Match").await;
-        let denial = "<Error><Code>AccessDenied</Code><Message>not hunter2</Message><Token>hunter3</Token></Error>";
-        let archive = TestArchive::in_bucket(mock_bucket("403 Forbidden", denial), "hunter2");
-        assert!(!archive.check(1, &line, "AccessDenied").await.contains("hunter"));
     });
 }

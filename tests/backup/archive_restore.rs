@@ -59,7 +59,7 @@ fn a_deleted_prefix_is_reverted_from_the_archive_and_the_cluster_is_restored_fro
             .await;
         archive.check(0, &format!("get app/b {to_cluster}"), "after the snapshot").await;
 
-        // A stop stores everything that was acknowledged, also users whose download has to be awaited first.
+        // A stop stores everything that was acknowledged, but the users only once they have been polled.
         let newest = put(&client, "app/d", "last").await;
         eventually("the users are stored", || async {
             let has_users = |path: &std::path::PathBuf| {
@@ -91,10 +91,10 @@ fn a_deleted_prefix_is_reverted_from_the_archive_and_the_cluster_is_restored_fro
         admin.enable().await;
         sign_in(client.channel(), "alice").await.expect("the password is restored");
 
-        // With the same members it has the same ID, so it continues the archive after a gap.
+        // With the same members it has the same ID, but another history.
         archive.check(1, &format!("backup run ARCHIVE {to_cluster}"), "add --user root").await;
-        stop(archive.start(&cluster, "--user=root:root")).await;
-        archive.check(0, "backup list ARCHIVE", "compacted the next changes, or was restored").await;
+        stop(archive.start(&cluster, "--user=root:root --adopt")).await;
+        archive.check(0, "backup list ARCHIVE", "adopted the archive").await;
     });
 }
 
@@ -163,13 +163,11 @@ fn the_retention_deletes_only_old_objects_of_its_own_and_only_for_an_intact_snap
         let foreign = first_segment.with_file_name("0");
         fs::write(&foreign, "not a segment").expect("a file");
 
-        fs::write(snapshots.last().expect("a snapshot"), "damaged").expect("a file");
-        let backup = archive.start(&cluster, "--retention=1ms");
-        backup.prints("cannot apply the retention").await;
-        stop(backup).await;
+        snapshots[1..].iter().for_each(|path| fs::write(path, "damaged").expect("a file"));
+        archive.check(1, "backup prune ARCHIVE --retention=1ms --force", "is damaged").await;
         assert_eq!(archive.objects("snapshots"), snapshots);
 
-        let backup = archive.start(&cluster, "--snapshot-every=1s --retention=1ms");
+        let backup = archive.start(&cluster, "--snapshot-every=1s --retention=100ms");
         write_until("a deletion", &|| backup.output().contains("deleted the objects")).await;
         let last = put(&cluster.client(0), "k", "last").await;
         stop(backup).await;

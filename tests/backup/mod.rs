@@ -1,11 +1,17 @@
 //! Snapshots, archives and restores.
 
+mod archive_bucket;
 mod archive_crashes;
 mod archive_damage;
+mod archive_directory;
 mod archive_restore;
+mod archive_retention;
+mod history_id;
+mod limits;
 mod partitioned;
 mod restored_layout;
 mod revert;
+mod revert_history;
 mod saving;
 mod snapshot;
 mod snapshot_counts;

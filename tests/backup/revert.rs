@@ -120,7 +120,7 @@ fn a_restricted_user_reverts_from_a_snapshot_and_repeats_after_a_refusal() {
         let revert = format!("revert --prefix app/ --snapshot={file} --only-deleted --yes -w json");
         says(run_as("app:app", &format!("revert --all --snapshot={file} --yes")), false, DENIED);
         says(run_as("root:root", "limit set stop --prefix app/2 --writes-per-second 0"), true, "");
-        says(run_as("app:app", &revert), false, "repeat the command to continue");
+        says(run_as("app:app", &revert), false, "was not applied. Raise the limit, run `sinew limit remove stop`");
         says(run_as("root:root", "limit remove stop"), true, "");
         let report: Value = eventually("the limit is lifted", || async {
             let ended = run_as("app:app", &revert);

@@ -5,4 +5,5 @@ mod demo;
 mod settings;
 mod sim;
 mod subcommands;
+mod times;
 mod unix_sockets;

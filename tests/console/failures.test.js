@@ -2,8 +2,20 @@
 
 import { card, click, open, suite } from "./support/browser.js";
 import { lists, shows } from "./support/checks.js";
+import { largeOverview } from "./support/synthetic.js";
 
 const { cluster, check } = suite((cluster) => cluster.start(3));
+
+check("the failure of a backup stays text, and the history ID is shown", async (tab) => {
+  const json = largeOverview();
+  json.copies = [{ archive: "/<i>a</i>", revision: "7", lag_ms: 0, lagging: false, failing: true }];
+  json.findings = [{ severity: "warning", text: "The backup to /<i>a</i> cannot store <b>it</b>." }];
+  await tab.route("**/api/overview", (route) => route.fulfill({ json }));
+  await open(tab, "overview");
+  await shows(card(tab, "Findings"), /<i>a<\/i> cannot store <b>it<\/b>/);
+  await shows(card(tab, "Backups and standby"), /<i>a<\/i>\s+Failing/);
+  await shows(tab.locator(".account"), /History\s+00c0ffee5eed1234/);
+});
 
 check("a killed node, a lost quorum, an unreachable member and the recovery appear without a reload", async (tab) => {
   const [members, banner, status] = [card(tab, "Members"), tab.getByRole("alert"), card(tab, "Status")];
@@ -27,7 +39,7 @@ check("a killed node, a lost quorum, an unreachable member and the recovery appe
   await shows(banner, /may be stale/);
   await shows(status, /Unavailable/);
   await shows(card(tab, "Fault tolerance"), /No quorum/);
-  await shows(card(tab, "Findings").getByRole("listitem"), /^Critical\s+node2, node3 are unreachable/);
+  await shows(card(tab, "Findings").getByRole("listitem"), /^Critical\s+node2, node3 do not respond/);
 
   await cluster.kill(cluster.nodes[0].process);
   await shows(banner, /Cannot reach node1\. The last update was at/);

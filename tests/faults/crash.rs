@@ -7,6 +7,7 @@ use crate::support::background::Ended;
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::environment::has_partitions;
+use crate::support::history_id::history_id;
 use crate::support::load::Load;
 use crate::support::metrics::wait_log_compacted;
 use crate::support::scenario::{between, eventually, run, run_also_on_etcd, seed, skip};
@@ -186,6 +187,7 @@ fn a_node_that_missed_more_than_the_log_keeps_catches_up_by_snapshot() {
         let client = cluster.client(leader);
         client.put("first", "before").await.expect("a put");
         client.put("doomed", "before").await.expect("a put");
+        let history = history_id(&client).await;
         cluster.kill(behind);
         client.delete("doomed").await.expect("a delete");
         for at in 0..MISSED {
@@ -212,6 +214,7 @@ fn a_node_that_missed_more_than_the_log_keeps_catches_up_by_snapshot() {
                 }
             }
         };
+        assert_eq!(history_id(&caught_up).await, history);
         assert_eq!(read("last".into()).await.as_deref(), Some(&b"after"[..]));
         assert_eq!(read("first".into()).await.as_deref(), Some(&b"before"[..]));
         assert_eq!(read("doomed".into()).await, None, "a snapshot brought back a deleted key");

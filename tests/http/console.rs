@@ -130,7 +130,10 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
         // Until then, the console does not fetch the resources of other members.
         wait_for_format(&cluster, ClusterVersion::LATEST).await;
         let console = Console::at(cluster.nodes[0].endpoint());
-        let healthy = console.overview_when(|now| now["failures_tolerated"] == 1 && now["findings"] == json!([])).await;
+        // The test has no control over the free space of its machine.
+        let is_about_disk = |finding: &Value| finding.to_string().contains("The disk is nearly full");
+        let is_quiet = |now: &Value| now["findings"].as_array().expect("a list").iter().all(is_about_disk);
+        let healthy = console.overview_when(|now| now["failures_tolerated"] == 1 && is_quiet(now)).await;
         assert_eq!(healthy["availability"], "available");
         let writer = cluster.client(2);
         eventually("the writes through another member are counted", || async {
@@ -162,7 +165,7 @@ fn the_overview_agrees_with_status_and_needs_no_quorum() {
         let risky = console
             .overview_when(|now| now["availability"] == "at_risk" && now["nodes"][2]["reachable"] == false)
             .await;
-        let finding = format!("{} is unreachable", other["name"].as_str().expect("a name"));
+        let finding = format!("{} does not respond", other["name"].as_str().expect("a name"));
         assert!(risky["findings"].to_string().contains(&finding), "{risky}");
         assert_eq!(risky["nodes"][2]["memory_bytes"], Value::Null);
         assert_eq!(console.call("slow", json!({})).await.ok()["missing"], json!([other["id"]]));
@@ -237,6 +240,7 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         for (name, lease) in [("app/lock", 0xb), ("app/lock", 0xa), ("secret", 0xc), ("sinew-jobs/worker", 1)] {
             contend(&client, name, lease).await;
         }
+        cluster.succeeds(0, &["limit", "set", "hidden", "--prefix=secret/", "--keys=1"]).await;
         let mut admin = Admin::new(client.channel());
         admin.add_user("app", Some((Type::Read, "app/", "app0"))).await;
         admin.add_user("writer", Some((Type::Write, "app/", "app0"))).await;
@@ -272,6 +276,8 @@ fn users_see_only_what_they_may_read_and_polls_are_audited_once() {
         assert_eq!(root.call("leases", json!({"id": "1"})).await.ok()["locks"], json!([]));
         root.overview_when(|now| now["nodes"][0]["zone"] == "east").await;
         assert_eq!(app.call("overview", json!({})).await.ok()["nodes"][0]["zone"], "");
+        root.overview_when(|now| now["findings"].to_string().contains("hidden")).await;
+        assert!(!app.call("overview", json!({})).await.body.contains("hidden"));
 
         let poller = anonymous.login("writer").await;
         for name in ["overview", "overview", "top", "top"] {

@@ -4,5 +4,8 @@ mod etcd_export;
 mod etcd_restore;
 mod import;
 mod migrate;
+mod origin;
+mod settings;
 mod standby;
+mod switch;
 mod verify;

@@ -120,7 +120,7 @@ fn a_fence_stops_expiry_and_can_be_lifted_while_the_target_is_a_standby() {
         .await;
 
         // After the commit, the request that opens the target may be on its way.
-        let commit = FenceRequest { standby, commit: true, force: false };
+        let commit = FenceRequest { standby, commit: true, ..Default::default() };
         request(commit).await.expect_err("the switch was given up");
         fence(standby).await.expect("a fence");
         request(commit).await.expect("a commit");

@@ -5,16 +5,9 @@ use serde_json::{Value, json};
 
 use crate::support::client::{put, put_op, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::commands::{check, exits};
+use crate::support::commands::{apply, check, exits};
 use crate::support::migrate::{standby_of, verify};
 use crate::support::scenario::run;
-
-/// Runs commands, separated by semicolons, on a cluster.
-async fn apply(cluster: &Cluster, lines: &str) {
-    for line in lines.split("; ") {
-        exits(0, &format!("{line} --endpoints {}", cluster.nodes[0].endpoint())).await;
-    }
-}
 
 #[test]
 fn every_kind_of_difference_is_named() {

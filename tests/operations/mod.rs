@@ -2,6 +2,7 @@
 
 mod admin;
 mod files;
+mod findings;
 mod incidents;
 mod limits;
 mod metrics;

@@ -8,11 +8,12 @@ use api::sinew::v1::node::Role;
 use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::partitions_client::PartitionsClient;
 use api::sinew::v1::{ListNodesResponse, LocateRequest};
-use base::ClusterVersion;
+use base::{ClusterVersion, HistoryId};
 
 use crate::support::client::{Client, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
 use crate::support::commands::{restore_words, sinew};
+use crate::support::history_id::{history_id, replication_status};
 use crate::support::http;
 use crate::support::metrics::batched;
 use crate::support::scenario::{eventually, run};
@@ -73,6 +74,9 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> Vec<u32> {
     let listed = cluster.wait_placement("the loss is noticed", is_noticed).await;
     let lost = listed.partitions.iter().filter(|partition| partition.health() == Health::Unavailable);
     let lost: Vec<_> = lost.map(|partition| partition.number).collect();
+    let client = cluster.client(cluster.running()[0]);
+    // A node that died just after its start may have kept the cluster from getting an ID.
+    let original = HistoryId::new(replication_status(&client).await.history_id);
     let refusal = check(1, &["partition", "recover", &lost[0].to_string(), "--unsafe", &endpoints]);
     assert!(refusal.contains("remove"), "{refusal}");
     let warning = check(0, &["node", "remove", &cluster.nodes[dead[0]].name, "--unsafe", "--dry-run", &endpoints]);
@@ -86,9 +90,13 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> Vec<u32> {
     };
     cluster.wait_placement("only the lost partitions have no leader", is_still_lost).await;
     let numbers: Vec<_> = lost.iter().map(u32::to_string).collect();
+    check(0, &["partition", "recover", &numbers[0], "--dry-run", &endpoints]);
+    let before = history_id(&client).await;
+    assert!(original.is_none_or(|original| original == before), "a refusal or a dry run has changed the history ID");
     let words = ["partition", "recover", "--unsafe", &endpoints].into_iter().chain(numbers.iter().map(String::as_str));
     let output = check(0, &words.collect::<Vec<_>>());
     assert_eq!(output.matches(" is recovered on ").count(), lost.len());
+    assert_ne!(history_id(&client).await, before);
     assert!(output.contains(&format!(" was {}\n", cluster.nodes[dead[0]].name)), "{output}");
     let kept = cluster.succeeds(cluster.running()[0], &["events"]).await;
     assert!(kept.contains(&format!("! recovery  partition {} was recovered", lost[0])), "{kept}");

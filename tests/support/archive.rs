@@ -128,8 +128,8 @@ pub(crate) async fn stop(backup: Background) {
 impl Client {
     /// Reports as a backup would, or without an archive as `migrate` would, whose last progress was this long ago.
     pub(crate) async fn report_progress(&self, archive: &str, lag_ms: u64) {
-        let (archive, problem) = (archive.to_owned(), String::new());
-        let progress = Some(CopyProgress { archive, revision: 1, lag_ms, lag_ms_max: 60_000, problem });
+        let archive = archive.to_owned();
+        let progress = Some(CopyProgress { archive, revision: 1, lag_ms, lag_ms_max: 60_000, ..Default::default() });
         ReplicationClient::new(self.channel()).report(ReportProgressRequest { progress }).await.expect("a report");
     }
 }

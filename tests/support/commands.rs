@@ -4,6 +4,7 @@ use crate::support::background::Ended;
 use crate::support::cli::Cli;
 use crate::support::cluster::{Cluster, Node};
 use crate::support::files::file;
+use crate::support::scenario::eventually;
 
 pub(crate) fn sinew(words: &[&str]) -> Ended {
     Cli::new(words).run()
@@ -66,6 +67,22 @@ pub(crate) async fn exits(code: i32, line: &str) -> String {
 pub(crate) async fn check(code: i32, line: &str, expected: &str) {
     let output = exits(code, line).await;
     assert!(output.contains(expected), "{line}: no {expected:?} in: {output}");
+}
+
+/// Runs commands, separated by semicolons, on a cluster.
+pub(crate) async fn apply(cluster: &Cluster, lines: &str) {
+    for line in lines.split("; ") {
+        exits(0, &format!("{line} --endpoints={}", cluster.endpoints().join(","))).await;
+    }
+}
+
+/// Waits until the full report of `sinew status` contains `expected`.
+pub(crate) async fn status_shows(cluster: &Cluster, expected: &str) {
+    eventually(expected, || async {
+        let output = Cli::new(["status"]).endpoints(&cluster.endpoints()).spawn().ended().await.output;
+        output.contains(expected).then_some(()).ok_or(output)
+    })
+    .await;
 }
 
 /// Runs a verb with this text as its input.

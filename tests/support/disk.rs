@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Room for a few log segments and the engine.
-const SMALL_DISK: &str = "size=512m";
+const SMALL_DISK: &str = "512m";
 
 /// A file system of its own for one data directory; goes when dropped.
 pub(crate) struct SmallDisk {
@@ -16,9 +16,14 @@ pub(crate) struct SmallDisk {
 impl SmallDisk {
     /// `None` if this machine does not let the test mount anything.
     pub(crate) fn mount(path: &Path) -> Option<Self> {
+        Self::with_size(path, SMALL_DISK)
+    }
+
+    /// Like [`Self::mount`], with a size such as `1m`.
+    pub(crate) fn with_size(path: &Path, size: &str) -> Option<Self> {
         fs::create_dir_all(path).expect("a mount point");
         let mut command = Command::new("mount");
-        command.args(["-t", "tmpfs", "-o", SMALL_DISK, "tmpfs"]).arg(path);
+        command.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(path);
         let mounted = command.output().is_ok_and(|output| output.status.success());
         mounted.then(|| Self { path: path.to_owned() })
     }

@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod auth;
 pub(crate) mod background;
+pub(crate) mod bucket;
 pub(crate) mod certificates;
 pub(crate) mod cli;
 pub(crate) mod client;
@@ -15,6 +16,7 @@ pub(crate) mod environment;
 pub(crate) mod etcd_files;
 pub(crate) mod files;
 pub(crate) mod history;
+pub(crate) mod history_id;
 pub(crate) mod holders;
 pub(crate) mod http;
 pub(crate) mod import;

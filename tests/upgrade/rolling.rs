@@ -10,8 +10,11 @@ use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::{Cluster, Node};
+use crate::support::commands::{apply, check, status_shows};
+use crate::support::history_id::{history_id, replication_status};
 use crate::support::judge::Judge;
 use crate::support::load::Load;
+use crate::support::migrate::{migrate, start_follower, start_standby, verify, write_and_await};
 use crate::support::partitions::SIXTEEN;
 use crate::support::peers::call_all_members;
 use crate::support::placement::assert_even;
@@ -94,6 +97,10 @@ fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
         let line = format!("backup run {} --flush-every=100ms {}", archive.url, endpoints(&cluster));
         let old_backup = Cli::program(program(PREVIOUS)).args(line.split(' ')).isolate_temporary_files().spawn();
         old_backup.prints(RESTORABLE).await;
+        // A process of this release begins its archive before the cluster has a history ID.
+        let second_archive = TestArchive::in_directory();
+        let second_backup = second_archive.start(&cluster, "--flush-every=1s");
+        second_backup.prints(RESTORABLE).await;
         let before = mark(&cluster, "before").await;
 
         // Members of both releases split the data, which is enough to give every node a share.
@@ -114,12 +121,52 @@ fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
         stop(old_backup).await;
         let new_backup = archive.start(&cluster, "");
         let last = mark(&cluster, "last").await;
-        let list = archive.reaches(last).await;
-        assert_eq!(list["ranges"].as_array().map(Vec::len), Some(1), "the archive has a gap: {list}");
-        stop(new_backup).await;
+        for (archive, backup) in [(&archive, new_backup), (&second_archive, second_backup)] {
+            archive.reaches(last).await;
+            let list = eventually("the archive has the history ID", || async {
+                put(&cluster.client(0), "later", "").await;
+                let list = archive.list().await?;
+                if list["ranges"][0]["history_id"].is_string() { Ok(list) } else { Err(list.to_string()) }
+            })
+            .await;
+            assert_eq!(list["ranges"].as_array().map(Vec::len), Some(1), "the archive has a gap: {list}");
+            assert!(list["hold"].is_null(), "{list}");
+            stop(backup).await;
+        }
+        let verify = ["backup", "verify", &archive.url];
+        Cli::program(program(PREVIOUS)).args(verify).succeeds();
         for revision in [before, mixed, upgraded, last] {
             assert_eq!(archive.compare(&cluster, revision).await, Ok(()));
         }
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn a_standby_shows_what_it_cannot_copy_and_keeps_following_while_both_clusters_are_upgraded() {
+    run(async {
+        let (mut source, mut target) = (start_with_release(PREVIOUS, 1, &[]).await, Cluster::prepare(1, &[]));
+        target.nodes[0].program = Some(program(PREVIOUS));
+        let mut target = start_standby(&source, target).await;
+        // The previous release exports no users, so they need the download of a snapshot.
+        let follower = start_follower(&migrate(&source, &target), &[("TMPDIR", "/dev/null/missing")]);
+        follower.prints("Caught up").await;
+        start_as(&mut target, 0, None).await;
+        apply(&source, "user add alice --no-password").await;
+        status_shows(&target, "cannot copy the users and roles").await;
+        write_and_await(&source.client(0), &target.client(0), "before").await;
+
+        start_as(&mut source, 0, None).await;
+        write_and_await(&source.client(0), &target.client(0), "after").await;
+        status_shows(&target, "Trouble         none").await;
+        let history = history_id(&source.client(0)).await.get();
+        eventually("the standby stores the history of its source", || async {
+            let stored = replication_status(&target.client(0)).await.source_history_id;
+            (stored == history).then_some(()).ok_or_else(|| follower.output())
+        })
+        .await;
+        check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;
+        check(0, &verify(&source, &target), "1 user").await;
     });
 }
 

@@ -17,6 +17,9 @@ pub mod methods;
 
 pub use error_code::ErrorCode;
 
+/// The metadata key with which a call claims the exemption from an operator's limits. Its value is `true`.
+pub const EXEMPT_METADATA: &str = "sinew-exempt";
+
 /// Users, roles and permissions.
 pub mod authpb {
     include!("gen/authpb.rs");

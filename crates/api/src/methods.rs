@@ -213,6 +213,8 @@ methods! {
     ImportLeases => { access: Root, effect: Write },
     ImportUsers => { access: Root, effect: Write },
     ImportFinish => { access: Root, effect: Write },
+    // It reveals password hashes, as a snapshot does.
+    ImportExportUsers => { access: Root, effect: Read },
     // The response reveals keys and client addresses.
     InsightTop => { access: Root, effect: Read },
     LimitsSet => { access: Root, effect: Write },

@@ -147,9 +147,10 @@ interface Overview {
   leader: Id | null;
   term: number;
   revision: Revision;
+  history_id: Id | null;
   standby: boolean;
   fenced: boolean;
-  copies: { archive: string | null; revision: Revision | null; lag_ms: number; lagging: boolean }[];
+  copies: { archive: string | null; revision: Revision | null; lag_ms: number; lagging: boolean; failing: boolean }[];
   findings: Finding[];
   managed: boolean;
   replication_factor: string;

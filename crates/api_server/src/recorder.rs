@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::sinew::v1::{ClientLoad, MethodLoad};
+use api::sinew::v1::{ClientLoad, MethodLoad, Node};
 use member::clock;
 use member::metrics::calls::kv::KvCalls;
 use member::metrics::process;
 use member::state::MemberState;
 use parking_lot::Mutex;
+use tls::certificate::{self, CertificateInfo, Expiry};
 
 /// The calls with which the console fetches another member's records. Their requests are empty.
 pub(crate) const RESOURCES: &str = "/sinew.v1.Members/Resources";
@@ -38,7 +39,7 @@ const OTHER_METHODS: &str = "others";
 const USER_CHARACTERS_MAX: usize = 100;
 const KEYS_CHARACTERS_MAX: usize = 512;
 
-/// What a member uses of its machine.
+/// What a member uses of its machine, and how long its certificates last.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct Resources {
     #[prost(uint64, tag = "1")]
@@ -53,6 +54,36 @@ pub(crate) struct Resources {
     /// The average between the last two samples.
     #[prost(double, optional, tag = "5")]
     pub(crate) cpu_cores: Option<f64>,
+    /// This and the next field are those of [`Node`].
+    #[prost(int64, tag = "6")]
+    pub(crate) certificate_expires_unix_seconds: i64,
+    #[prost(bool, tag = "7")]
+    pub(crate) certificate_expires_soon: bool,
+}
+
+impl Resources {
+    /// Everything that needs no earlier sample.
+    pub(crate) fn measure(state: &MemberState) -> Self {
+        let (disk_free_bytes, disk_bytes) = state.metrics.fullest_disk().unzip();
+        let is_due = |it: &CertificateInfo| it.expiry(certificate::now()) == Expiry::Soon;
+        let certificates = state.certificates.kept().into_iter().map(|(_, kept)| kept.facts);
+        let next = certificates.min_by_key(|it| (!is_due(it), it.not_after));
+        Self {
+            stored_bytes: state.stores.stored_bytes(),
+            disk_free_bytes,
+            disk_bytes,
+            memory_bytes: process::resident_bytes(),
+            cpu_cores: None,
+            certificate_expires_unix_seconds: next.as_ref().map_or(0, |it| it.not_after),
+            certificate_expires_soon: next.as_ref().is_some_and(is_due),
+        }
+    }
+
+    pub(crate) fn add_to(self, node: &mut Node) {
+        (node.disk_free_bytes, node.disk_bytes) = self.disk_free_bytes.zip(self.disk_bytes).unwrap_or_default();
+        node.certificate_expires_unix_seconds = self.certificate_expires_unix_seconds;
+        node.certificate_expires_soon = self.certificate_expires_soon;
+    }
 }
 
 /// One reading of a member's counters.
@@ -150,7 +181,7 @@ impl Recorder {
                 unix_ms,
                 elapsed_ms: since.map_or(0, |(elapsed, _)| u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)),
                 calls: state.metrics.calls.kv(),
-                resources: Resources { cpu_cores, ..self.resources(&state) },
+                resources: Resources { cpu_cores, ..Resources::measure(&state) },
             };
             push(&mut self.samples.lock(), sample, SAMPLES_MAX);
             if since.is_some() {
@@ -167,14 +198,8 @@ impl Recorder {
     }
 
     pub(crate) fn resources(&self, state: &MemberState) -> Resources {
-        let (disk_free_bytes, disk_bytes) = state.metrics.fullest_disk().unzip();
-        Resources {
-            stored_bytes: state.stores.stored_bytes(),
-            disk_free_bytes,
-            disk_bytes,
-            memory_bytes: process::resident_bytes(),
-            cpu_cores: self.samples.lock().back().and_then(|sample| sample.resources.cpu_cores),
-        }
+        let cpu_cores = self.samples.lock().back().and_then(|sample| sample.resources.cpu_cores);
+        Resources { cpu_cores, ..Resources::measure(state) }
     }
 
     pub(crate) fn samples(&self) -> Samples {
@@ -292,7 +317,17 @@ mod tests {
     fn golden_bytes_of_the_responses() {
         let some = [2, 3, 4].map(Some);
         let [disk_free_bytes, disk_bytes, memory_bytes] = some;
-        let resources = Resources { stored_bytes: 1, disk_free_bytes, disk_bytes, memory_bytes, cpu_cores: Some(2.0) };
+        let resources = Resources {
+            stored_bytes: 1,
+            disk_free_bytes,
+            disk_bytes,
+            memory_bytes,
+            cpu_cores: Some(2.0),
+            ..Default::default()
+        };
+        let due =
+            Resources { certificate_expires_unix_seconds: 9, certificate_expires_soon: true, ..Default::default() };
+        assert_eq!(due.encode_to_vec(), b"\x30\x09\x38\x01");
         let sample = Sample { unix_ms: 5, elapsed_ms: 6, calls: KvCalls::default(), resources };
         let expected =
             b"\x0a\x19\x08\x05\x10\x06\x1a\x00\x22\x11\x08\x01\x10\x02\x18\x03\x20\x04\x29\0\0\0\0\0\0\0\x40";

@@ -1,9 +1,10 @@
-//! The names of the objects of an archive, and which of them a retention deletes.
+//! The names of the objects of an archive.
 //!
 //! Invariant: only a name exactly as Sinew writes it belongs to the archive. Other objects are never read or deleted.
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use crate::error::Damage;
 use crate::segment::Mark;
@@ -82,15 +83,20 @@ impl Catalog {
         self.snapshots.first().map_or(u64::MAX, |oldest| oldest.sequence + 1)
     }
 
-    /// The snapshot from which every time since `unix_ms` can be restored, and the objects before it, if there are any.
-    /// Snapshots come first, so that an interrupted deletion leaves no snapshot without its segments.
-    #[must_use]
-    pub fn expired(&self, unix_ms: u64) -> Option<(SnapshotName, Vec<String>)> {
-        // A later snapshot with an earlier time is from a wrong clock, and must not cause any deletion.
-        let kept = *self.snapshots.iter().take_while(|snapshot| snapshot.unix_ms <= unix_ms).last()?;
+    /// The names of the objects that are older than a snapshot. Snapshots come first, so that an interrupted deletion
+    /// leaves no snapshot without its segments.
+    pub fn objects_before(&self, kept: SnapshotName) -> impl Iterator<Item = String> {
         let snapshots = self.snapshots.range(..kept).map(SnapshotName::to_string);
-        let names: Vec<_> = snapshots.chain(self.segments.range(..kept.sequence).copied().map(segment_name)).collect();
-        (!names.is_empty()).then_some((kept, names))
+        snapshots.chain(self.segments.range(..kept.sequence).copied().map(segment_name))
+    }
+
+    /// The median time between consecutive snapshots; zero without two.
+    #[must_use]
+    pub fn snapshot_interval(&self) -> Duration {
+        let pairs = self.snapshots.iter().zip(self.snapshots.iter().skip(1));
+        let mut intervals_ms: Vec<_> = pairs.map(|(one, next)| next.unix_ms.saturating_sub(one.unix_ms)).collect();
+        intervals_ms.sort_unstable();
+        Duration::from_millis(intervals_ms.get(intervals_ms.len() / 2).copied().unwrap_or(0))
     }
 }
 
@@ -124,15 +130,5 @@ mod tests {
         }
         let snapshots = [SnapshotName { sequence: 7, unix_ms: 1500, revision: 42 }].into();
         assert_eq!(catalog, Catalog { segments: [7].into(), snapshots, bytes: 2 });
-    }
-
-    #[test]
-    fn a_retention_keeps_the_newest_snapshot_before_the_window_and_everything_after_it() {
-        let snapshot = |(sequence, unix_ms)| SnapshotName { sequence, unix_ms, revision: 1 };
-        let snapshots = [(1, 100), (3, 200), (5, 300), (6, 50)].map(snapshot);
-        let catalog = Catalog { segments: (1..=6).collect(), snapshots: snapshots.into(), bytes: 0 };
-        assert_eq!([99, 199].map(|cutoff| catalog.expired(cutoff)), [None, None]);
-        let names = vec![snapshots[0].to_string(), segment_name(1), segment_name(2)];
-        assert_eq!(catalog.expired(299), Some((snapshots[1], names)));
     }
 }

@@ -6,6 +6,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use base::HistoryId;
+
 use crate::catalog::SnapshotName;
 use crate::error::{Damage, Error};
 use crate::objects::Archive;
@@ -37,6 +39,8 @@ pub struct Plan {
     pub last_sequence: u64,
     /// The cluster, if it is known.
     pub cluster_id: Option<u64>,
+    /// Its history, if that is known.
+    pub history_id: Option<HistoryId>,
 }
 
 impl Target {
@@ -112,7 +116,8 @@ impl Archive {
         };
         // Two processes may have taken snapshots at once, whose revisions are not in the order of their names.
         snapshots.retain(|snapshot| snapshot.revision <= revision);
-        Ok(Plan { snapshots, revision, unix_ms, last_sequence: range.last_sequence, cluster_id: range.cluster_id })
+        let Range { last_sequence, cluster_id, history_id, .. } = *range;
+        Ok(Plan { snapshots, revision, unix_ms, last_sequence, cluster_id, history_id })
     }
 
     /// The newest state that is known to have been reached by a time, from a snapshot of before that time on.

@@ -9,6 +9,7 @@ use std::io::{Read as _, Write as _};
 use api::mvccpb::event::EventType;
 use api::mvccpb::{Event, KeyValue};
 use api::sinew::v1::{ImportUsersRequest, ImportedLease};
+use base::HistoryId;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::GzDecoder;
@@ -18,6 +19,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::catalog::segment_damage;
 use crate::error::{Damage, Error};
+use crate::retention::Policy;
+use crate::settings::Settings;
 
 /// The first bytes of a segment. The last of them is the version of the format.
 const MAGIC: &[u8; 8] = b"SINEWSG1";
@@ -28,7 +31,7 @@ const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// The cluster had reached `revision` at this time.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct Mark {
-    /// The time, by the clock of the backup process.
+    /// The time; see [`Clocks::recorded`](crate::Clocks::recorded).
     #[prost(uint64, tag = "1")]
     pub unix_ms: u64,
     /// The revision of a linearizable read that had just returned.
@@ -48,6 +51,8 @@ pub enum Gap {
     Adopted = 2,
     /// The last segment was damaged.
     Damaged = 3,
+    /// The last segment had a date in the future.
+    FutureDate = 4,
 }
 
 /// The contents of a segment. A *chain* is a sequence of segments without a gap between their revisions.
@@ -102,6 +107,12 @@ pub struct Segment {
     /// Whether authentication was enabled then.
     #[prost(bool, tag = "16")]
     pub auth_enabled: bool,
+    /// What the archive remembers; absent if release 0.4 wrote the segment.
+    #[prost(message, optional, tag = "17")]
+    pub policy: Option<Policy>,
+    /// The limits and the settings of automatic partitions, if they may have changed.
+    #[prost(message, optional, tag = "18")]
+    pub settings: Option<Settings>,
 }
 
 /// A segment as it is stored.
@@ -126,6 +137,12 @@ pub fn witness_of(pair: &KeyValue) -> KeyValue {
 }
 
 impl Segment {
+    /// The history of its cluster, if that is known. A chain gains one when its cluster or its process is upgraded.
+    #[must_use]
+    pub fn history_id(&self) -> Option<HistoryId> {
+        HistoryId::new(self.policy.as_ref()?.history_id)
+    }
+
     /// The last mark.
     #[must_use]
     pub fn last_mark(&self) -> Mark {
@@ -251,6 +268,7 @@ impl Stored {
             witness: self.segment.witness_at(through),
             auth_revision,
             auth_enabled,
+            policy: self.segment.policy.clone(),
             ..Segment::default()
         }
     }
@@ -300,6 +318,8 @@ mod tests {
             users: Some(ImportUsersRequest { auth_revision: 8, ..ImportUsersRequest::default() }),
             auth_revision: 8,
             auth_enabled: true,
+            policy: None,
+            settings: None,
         }
     }
 
@@ -317,6 +337,22 @@ mod tests {
         for encoded in [object(b"SINEWSG1", MESSAGE), sample().encode_object().unwrap()] {
             assert_eq!(encoded.decode(3).map(|stored| stored.segment), Ok(sample()));
         }
+    }
+
+    #[test]
+    fn the_policy_and_the_settings_follow_the_fields_of_release_0_4() {
+        let policy = Policy {
+            history_id: 2,
+            former_history_ids: vec![1],
+            retention_ms: 3,
+            is_retention_inferred: true,
+            adopted_unix_ms: Some(4),
+            is_unconfirmed: true,
+        };
+        let added =
+            b"\x8a\x01\x1b\x09\x02\0\0\0\0\0\0\0\x12\x08\x01\0\0\0\0\0\0\0\x18\x03\x20\x01\x28\x04\x30\x01\x92\x01\x02\x1a\0";
+        let segment = Segment { policy: Some(policy), settings: Some(Settings::default()), ..sample() };
+        assert_eq!(segment.encode_to_vec(), [MESSAGE, added].concat());
     }
 
     #[test]

@@ -6,9 +6,12 @@
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
+use base::HistoryId;
+
 use crate::catalog::{Catalog, SnapshotName, segment_damage, segment_name};
 use crate::error::{Damage, Error};
 use crate::objects::Archive;
+use crate::retention::Policy;
 use crate::segment::{Mark, Segment};
 use crate::time;
 
@@ -32,6 +35,8 @@ pub struct Range {
     pub last_sequence: u64,
     /// The cluster, unless no segment says it.
     pub cluster_id: Option<u64>,
+    /// Its history, if that is known.
+    pub history_id: Option<HistoryId>,
 }
 
 /// The state of an archive.
@@ -47,7 +52,49 @@ pub struct Survey {
     pub damage: Vec<Damage>,
 }
 
+/// Where an archive continues.
+#[derive(Debug, Clone, PartialEq)]
+pub struct End {
+    /// Its objects, as they were last listed.
+    pub catalog: Catalog,
+    /// The [successor](crate::Stored::successor) of the last readable segment.
+    pub next: Option<Segment>,
+    /// The first free number. It is above that of `next` if the last segment is damaged.
+    pub sequence: u64,
+}
+
+impl End {
+    /// The current policy, unless the archive is empty or release 0.4 wrote its last segment.
+    #[must_use]
+    pub fn policy(&self) -> Option<&Policy> {
+        self.next.as_ref()?.policy.as_ref()
+    }
+
+    /// The last recorded time; 0 if there is none.
+    #[must_use]
+    pub fn unix_ms(&self) -> u64 {
+        self.next.as_ref().map_or(0, |next| next.last_mark().unix_ms)
+    }
+}
+
 impl Archive {
+    /// Finds the end, even if the store does not list the newest segments yet.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn end(&self) -> Result<End, Error> {
+        let Survey { catalog, mut runs, .. } = self.survey().await?;
+        let mut end = End { next: runs.pop().map(|run| run.next), sequence: catalog.next_sequence(), catalog };
+        loop {
+            match self.find_segment(end.sequence).await {
+                Ok(Some(stored)) => (end.sequence, end.next) = (end.sequence + 1, Some(stored.successor())),
+                // A writer finds the damage when it tries to create that segment.
+                Ok(None) | Err(Error::Damaged(_)) => return Ok(end),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
     /// Lists the objects, and finds the ranges.
     ///
     /// # Errors
@@ -157,7 +204,8 @@ fn ranges(catalog: &Catalog, runs: &[Run]) -> Vec<Range> {
             }
             None => {
                 let cluster_id = run.map(|run| run.next.cluster_id);
-                ranges.push(Range { snapshots: vec![*snapshot], to, last_sequence, cluster_id });
+                let history_id = run.and_then(|run| run.next.history_id());
+                ranges.push(Range { snapshots: vec![*snapshot], to, last_sequence, cluster_id, history_id });
             }
         }
     }

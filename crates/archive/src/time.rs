@@ -1,4 +1,4 @@
-//! Times as the archive stores them, in milliseconds since the Unix epoch, and as users read and write them.
+//! Times as the archive stores them, in milliseconds since the Unix epoch, and as users read them.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,7 +18,8 @@ pub fn format(unix_ms: u64) -> String {
     format!("{:.3}", time.unwrap_or(Timestamp::MAX))
 }
 
-/// Parses a time with an offset, which is not before the epoch.
+/// Parses a time in ISO 8601 with an offset, which is not before the epoch. It is strict, because it also decides which
+/// objects are snapshots.
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
     text.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok()

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 use connect::Failure;
+use connect::flags::duration_or_seconds;
 use connect::identity::{Identity, IdentityArgs};
 use connect::security::TlsArgs;
 use http::{HeaderName, HeaderValue};
@@ -327,19 +328,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// A number and a unit; seconds without one.
+/// Parses a duration that may be zero.
 fn parse_pause(text: &str) -> Result<Duration, String> {
-    let unit_at = text.find(|letter: char| letter.is_ascii_alphabetic()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(unit_at);
-    let seconds_per_unit = match unit {
-        "ms" => 0.001,
-        "s" | "" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(format!("unknown unit '{unit}'; use ms, s, m or h, as in 500ms or 10s")),
-    };
-    let number: f64 = number.parse().map_err(|_| "not a duration; use for example 500ms, 10s or 2m".to_owned())?;
-    let duration = Duration::try_from_secs_f64(number * seconds_per_unit).ok().filter(|long| *long <= DURATION_MAX);
+    let duration = Some(duration_or_seconds(text)?).filter(|duration| *duration <= DURATION_MAX);
     duration.ok_or_else(|| "must be between 0 and 24h".to_owned())
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use check::Options;
 use check::history::Numbering;
 use clap::{ArgAction, Args, Subcommand, ValueEnum, value_parser};
-use connect::flags::{go_bool, go_duration};
+use connect::flags::{duration, go_bool};
 
 const EXAMPLES: &str = "\
 A history records client requests and their responses, one JSON object per line.
@@ -133,7 +133,7 @@ pub(crate) struct PerfArgs {
         action = ArgAction::Set, value_parser = go_bool)]
     pub(crate) auto_defrag: bool,
     /// Duration of the check; etcdctl always uses one minute
-    #[arg(long, default_value = "60s", value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, default_value = "60s", value_parser = duration, value_name = "DURATION")]
     pub(crate) duration: Duration,
 }
 
@@ -159,7 +159,7 @@ pub(crate) enum Load {
 #[command(after_help = CLUSTER_EXAMPLES)]
 pub(crate) struct ClusterArgs {
     /// Duration of the load
-    #[arg(long, default_value = "30s", value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, default_value = "30s", value_parser = duration, value_name = "DURATION")]
     pub(crate) duration: Duration,
     /// Number of clients, each with one request in flight
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=256), value_name = "N")]
@@ -188,7 +188,7 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "CMD")]
     pub(crate) nemesis_hook: Option<String>,
     /// Interval between runs of --nemesis-hook
-    #[arg(long, default_value = "5s", value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, default_value = "5s", value_parser = duration, value_name = "DURATION")]
     pub(crate) nemesis_interval: Duration,
     /// Save the history to this file, which must not already exist
     #[arg(long, value_name = "FILE")]

@@ -11,6 +11,8 @@ use bytesize::ByteSize;
 use clap::builder::{OsStringValueParser, StringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command};
 
+const DURATION_ADVICE: &str = "expected a number and a unit (ms, s, m, h, d or w), for example 500ms, 1m30s or 30d";
+
 /// Lets every switch of `command` and its subcommands take a value too (`--prefix=false`), and be repeated.
 pub fn go_style(command: Command) -> Command {
     let names: Vec<String> = command.get_subcommands().map(|sub| sub.get_name().to_owned()).collect();
@@ -79,35 +81,58 @@ pub fn go_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Parses a duration as Go does: `5s`, `1m30s`, `1.5h`, `300ms`.
-pub fn go_duration(text: &str) -> Result<Duration, String> {
-    const ADVICE: &str = "expected a number and a unit, for example 500ms, 5s or 1m30s";
+/// Parses a duration as Go does (`300ms`, `1m30s`, `1.5h`), or as people write one (`30d`, `2 weeks`, `1h 30min`).
+///
+/// etcd's flags need all of Go's syntax, so jiff's parser cannot be used: it rejects `.5s`, `30s1m` and `1.5h30m`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
         return Ok(Duration::ZERO);
     }
-    if rest.is_empty() {
-        return Err(ADVICE.to_owned());
-    }
     let mut seconds = 0.0;
-    while !rest.is_empty() {
-        let digits = rest.find(|character: char| !character.is_ascii_digit() && character != '.').unwrap_or(rest.len());
-        let number: f64 = rest[..digits].parse().map_err(|_| ADVICE.to_owned())?;
-        rest = &rest[digits..];
-        let end = rest.find(|character: char| character.is_ascii_digit() || character == '.').unwrap_or(rest.len());
-        let unit = match &rest[..end] {
-            "ns" => 1e-9,
-            "us" | "µs" | "μs" => 1e-6,
-            "ms" => 1e-3,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            _ => return Err(ADVICE.to_owned()),
-        };
-        seconds += number * unit;
-        rest = &rest[end..];
+    loop {
+        let (digits, after) = split_while(rest, |character| character.is_ascii_digit() || character == '.');
+        let number: f64 = digits.parse().map_err(|_| DURATION_ADVICE)?;
+        if digits == text {
+            return Err(format!("expected a number and a unit, for example {text}s, {text}m, {text}h or {text}d"));
+        }
+        let (unit, after) = split_while(after.trim_start(), char::is_alphabetic);
+        seconds += number * unit_seconds(unit)?;
+        if after.is_empty() {
+            return Duration::try_from_secs_f64(seconds).map_err(|_| "the duration is too long".to_owned());
+        }
+        rest = after.strip_prefix(',').unwrap_or(after).trim_start();
     }
-    Duration::try_from_secs_f64(seconds).map_err(|_| "the duration is too long".to_owned())
+}
+
+/// Parses a [`duration`], or a number of seconds without a unit.
+pub fn duration_or_seconds(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    seconds.map_or_else(|| duration(text), Ok)
+}
+
+fn split_while(text: &str, matches: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|character| !matches(character)).unwrap_or(text.len()))
+}
+
+fn unit_seconds(unit: &str) -> Result<f64, &'static str> {
+    if unit == "M" {
+        return Err("M could mean minutes or months; write m for minutes, or days, such as 30d for a month");
+    }
+    match unit.to_lowercase().as_str() {
+        "ns" | "nsec" | "nanosecond" | "nanoseconds" => Ok(1e-9),
+        "us" | "µs" | "μs" | "usec" | "microsecond" | "microseconds" => Ok(1e-6),
+        "ms" | "msec" | "millisecond" | "milliseconds" => Ok(1e-3),
+        "s" | "sec" | "secs" | "second" | "seconds" => Ok(1.0),
+        "m" | "min" | "mins" | "minute" | "minutes" => Ok(60.0),
+        "h" | "hr" | "hrs" | "hour" | "hours" => Ok(3600.0),
+        "d" | "day" | "days" => Ok(86_400.0),
+        "w" | "wk" | "wks" | "week" | "weeks" => Ok(604_800.0),
+        "mo" | "mos" | "mon" | "month" | "months" => Err("months differ in length; write days, such as 30d"),
+        "y" | "yr" | "yrs" | "year" | "years" => Err("years differ in length; write days, such as 365d"),
+        _ => Err(DURATION_ADVICE),
+    }
 }
 
 /// Parses a number of bytes with an optional unit: `1500`, `1.5MB` or `64MiB`.
@@ -209,13 +234,44 @@ mod tests {
 
     #[test]
     fn durations_are_read_as_go_reads_them() {
-        assert_eq!(go_duration("5s"), Ok(Duration::from_secs(5)));
-        assert_eq!(go_duration("1m30s"), Ok(Duration::from_secs(90)));
-        assert_eq!(go_duration("1.5h"), Ok(Duration::from_secs(5400)));
-        assert_eq!(go_duration("250ms"), Ok(Duration::from_millis(250)));
-        assert_eq!(go_duration("0"), Ok(Duration::ZERO));
-        for wrong in ["", "5", "s", "5 s", "-5s", "5s3", "1..5s", "5d", "99999999999999999999999h"] {
-            assert!(go_duration(wrong).is_err(), "{wrong}");
+        assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
+        assert_eq!(duration("1m30s"), Ok(Duration::from_secs(90)));
+        assert_eq!(duration("1.5h"), Ok(Duration::from_secs(5400)));
+        assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
+        assert_eq!(duration("0"), Ok(Duration::ZERO));
+        assert_eq!([".5s", "+5.s", "30s1m", "1.5m30s"].map(duration), [0.5, 5.0, 90.0, 120.0].map(seconds));
+    }
+
+    fn seconds(count: f64) -> Result<Duration, String> {
+        Duration::try_from_secs_f64(count).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn durations_are_read_as_people_write_them() {
+        for (expected, texts) in [
+            ("720h", &["30d", "30 days", "30D", "4w2d", "4 Weeks, 2 days", " 30d\r\n", "30\u{a0}d"][..]),
+            ("90m", &["1h 30m", "90 min", "1.5 hours", "1 hr 30 mins", "5400 s"]),
+            ("36h", &["1.5d", "1d12h"]),
+        ] {
+            for text in texts {
+                assert_eq!(duration(text), duration(expected), "{text}");
+            }
+        }
+        assert_eq!(["7", "0.5", "2 min"].map(duration_or_seconds), [7.0, 0.5, 120.0].map(seconds));
+    }
+
+    #[test]
+    fn an_ambiguous_duration_is_refused_with_advice() {
+        for (advice, texts) in [
+            ("30s, 30m, 30h or 30d", &["30"][..]),
+            ("minutes or months", &["1M", "1H30M"]),
+            ("write days", &["1mo", "3 months", "1y", "1 Year"]),
+            ("too long", &["99999999999999999999999h"]),
+            (DURATION_ADVICE, &["", "s", "-5s", "5s3", "1..5s", "1,5h", "1 000s", "1:30", "1h,", "2 hours ago"]),
+        ] {
+            for text in texts {
+                assert!(duration(text).is_err_and(|error| error.contains(advice)), "{text}");
+            }
         }
     }
 

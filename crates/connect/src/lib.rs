@@ -26,6 +26,6 @@ pub use client::{Client, Session};
 pub use failure::Failure;
 pub use fan_out::for_each;
 pub use follow::Follow;
-pub use output::{Format, Style, grouped};
+pub use output::{Format, Style, abridged, grouped};
 pub use progress_bar::progress_bar;
 pub use settings::{Globals, Settings};

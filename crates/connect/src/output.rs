@@ -1,4 +1,4 @@
-//! The output format that the user has chosen, and the formatting of numbers.
+//! The output format that the user has chosen, and the formatting of numbers and lists.
 
 /// `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,16 @@ pub struct Style {
     pub hex: bool,
     /// Omit the keys (simple format only).
     pub values_only: bool,
+}
+
+/// The first items, and the number of the others.
+pub fn abridged(items: impl Iterator<Item = String>) -> String {
+    const NAMED_MAX: usize = 6;
+    let items: Vec<String> = items.collect();
+    match items.split_at_checked(NAMED_MAX) {
+        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
+        _ => items.join(", "),
+    }
 }
 
 /// A number with a comma after every three digits from the right.

@@ -5,7 +5,7 @@
 
 use api::ErrorCode;
 use api::etcdserverpb::WatchResponse;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// The error of `Authenticate` if authentication is disabled.
 pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
@@ -110,6 +110,25 @@ pub fn watch_rejection(response: &WatchResponse) -> Option<Status> {
     (response.created && response.canceled).then(|| watch_cancellation(&response.cancel_reason))
 }
 
+/// Whether the status of a write proves that it was not applied. See "Write outcomes" in `docs/guarantees.md`.
+pub fn is_not_applied(status: &Status) -> bool {
+    // A status from the server has no source.
+    std::error::Error::source(status).is_none()
+        && match status.code() {
+            Code::ResourceExhausted
+            | Code::Aborted
+            | Code::InvalidArgument
+            | Code::FailedPrecondition
+            | Code::NotFound
+            | Code::AlreadyExists
+            | Code::Unauthenticated
+            | Code::PermissionDenied
+            | Code::Unimplemented => true,
+            // etcd and proxies also use `Unavailable` for timeouts, and `OutOfRange` may concern the response.
+            _ => ServerError::of(status) == Some(ServerError::NoLeader),
+        }
+}
+
 /// Whether a message has the prefix of etcd's errors.
 pub(crate) fn has_etcd_prefix(message: &str) -> bool {
     message.starts_with("etcdserver: ")
@@ -125,6 +144,14 @@ mod tests {
         for (text, error) in PREFIXES {
             assert_eq!(ServerError::parse(text), Some(error), "{text}");
         }
+    }
+
+    #[test]
+    fn only_a_refusal_proves_that_a_write_was_not_applied() {
+        assert!(is_not_applied(&Status::resource_exhausted("etcdserver: mvcc: database space exceeded")));
+        assert!(is_not_applied(&Status::unavailable("etcdserver: no leader")));
+        assert!(!is_not_applied(&Status::unavailable("etcdserver: request timed out")));
+        assert!(!is_not_applied(&Status::out_of_range("the request was executed at revision 5")));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base::{Ack, Consistency};
 use clap::Args;
 
-use crate::flags::{go_bool, go_duration, list_item};
+use crate::flags::{duration, go_bool, list_item};
 use crate::identity::{Identity, IdentityArgs};
 use crate::security::{Security, TlsArgs};
 use crate::{Failure, Format, Style};
@@ -29,10 +29,10 @@ pub struct Globals {
     #[arg(long, global = true)]
     hex: bool,
     /// Timeout for connecting [default: 2s]
-    #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, global = true, value_parser = duration, value_name = "DURATION")]
     dial_timeout: Option<Duration>,
     /// Timeout for each request [default: 5s]
-    #[arg(long, global = true, value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, global = true, value_parser = duration, value_name = "DURATION")]
     command_timeout: Option<Duration>,
     /// Write only if the given lock is still held. KEY is the key of the lock, and TOKEN is that key's create revision
     #[arg(long, global = true, value_name = "KEY=TOKEN")]
@@ -59,10 +59,10 @@ pub struct Globals {
     #[arg(long, global = true, hide = true)]
     debug: bool,
     /// Accepted for compatibility with etcdctl, and ignored
-    #[arg(long, global = true, hide = true, value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, global = true, hide = true, value_parser = duration, value_name = "DURATION")]
     keepalive_time: Option<Duration>,
     /// Accepted for compatibility with etcdctl, and ignored
-    #[arg(long, global = true, hide = true, value_parser = go_duration, value_name = "DURATION")]
+    #[arg(long, global = true, hide = true, value_parser = duration, value_name = "DURATION")]
     keepalive_timeout: Option<Duration>,
     /// Accepted for compatibility with etcdctl, and ignored
     #[arg(long, global = true, hide = true, value_name = "BYTES", value_parser = crate::flags::size::<usize>)]

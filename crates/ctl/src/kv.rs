@@ -14,7 +14,7 @@ use base::limits::REQUEST_BYTES_CEILING;
 use bytes::Bytes;
 use clap::Args;
 use connect::client::AttemptError;
-use connect::{Failure, Format, Style};
+use connect::{Failure, Format, Style, flags};
 use mvcc::end_of_prefix;
 
 /// A range end of one zero byte means: everything from the key on.
@@ -217,8 +217,16 @@ impl GetArgs {
     /// The consistency level given with `--consistency`, or `None` for etcdctl's `l` and `s`.
     pub(crate) fn level(&self) -> Result<Option<Consistency>, Failure> {
         let text = self.consistency.as_str();
-        let unknown = |advice| usage(&format!("unknown consistency flag {text:?}; {advice}, or l or s"));
-        if matches!(text, "l" | "s") { Ok(None) } else { text.parse().map(Some).map_err(unknown) }
+        match (text.parse(), text.strip_prefix("bounded=")) {
+            _ if matches!(text, "l" | "s") => Ok(None),
+            (Ok(level), _) => Ok(Some(level)),
+            // The flag accepts more durations than the metadata does.
+            (Err(_), Some(age)) => match flags::duration(age) {
+                Ok(age) => Ok(Some(Consistency::Bounded(age))),
+                Err(advice) => Err(usage(&format!("--consistency needs an age, as in bounded=500ms: {advice}"))),
+            },
+            (Err(advice), None) => Err(usage(&format!("unknown consistency flag {text:?}; {advice}, or l or s"))),
+        }
     }
 
     /// Builds the request for use inside a transaction.
@@ -468,7 +476,7 @@ mod tests {
     }
 
     fn parse<T: Args>(line: &[&str]) -> T {
-        let command = connect::flags::go_style(<Only<T> as clap::CommandFactory>::command());
+        let command = flags::go_style(<Only<T> as clap::CommandFactory>::command());
         let matches = command.no_binary_name(true).try_get_matches_from(line).expect("parses");
         Only::from_arg_matches(&matches).expect("fits").inner
     }

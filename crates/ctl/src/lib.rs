@@ -8,6 +8,7 @@
 mod admin;
 mod backup;
 mod command;
+mod duties;
 mod endpoint;
 mod events;
 mod explain;
@@ -32,6 +33,7 @@ mod snapshot;
 mod status;
 mod store;
 mod streams;
+mod times;
 mod top;
 mod txn;
 mod users;

@@ -8,7 +8,7 @@ use api::sinew::v1::limit::Subject;
 use api::sinew::v1::{Limit, LimitBound, LimitStatus, ListLimitsRequest, RemoveLimitRequest, SetLimitRequest};
 use clap::{ArgGroup, Args, Subcommand};
 use connect::client::{AttemptError, Kind, RECEIVE_BYTES_DEFAULT, UnaryRequest};
-use connect::flags::{go_duration, size};
+use connect::flags::{self, size};
 use connect::{Client, Failure, Format, Settings};
 use mvcc::{AddressRange, Resource};
 use serde_json::{Value, json};
@@ -211,7 +211,7 @@ fn count(text: &str) -> Result<u64, &'static str> {
 }
 
 fn milliseconds(text: &str) -> Result<u64, String> {
-    let milliseconds = u64::try_from(go_duration(text)?.as_millis()).ok().filter(|milliseconds| *milliseconds > 0);
+    let milliseconds = u64::try_from(flags::duration(text)?.as_millis()).ok().filter(|milliseconds| *milliseconds > 0);
     milliseconds.ok_or_else(|| "expected a positive duration, such as 30m".to_owned())
 }
 

@@ -9,7 +9,7 @@ use api::mvccpb::Event;
 use api::sinew::v1::ImportUsersRequest;
 use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
-use connect::flags::go_duration;
+use connect::flags::duration;
 use connect::{Failure, Settings};
 use placement::Factor;
 use tokio::sync::mpsc;
@@ -178,7 +178,7 @@ struct RestoreArgs {
 #[derive(Debug, Clone, Args)]
 struct PeriodicArgs {
     /// Save a snapshot at this interval until stopped; FILE is then a directory
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, requires = "keep")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, requires = "keep")]
     every: Option<Duration>,
     /// Number of snapshots to retain; the oldest is removed after a newer one is verified
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), requires = "every")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::sinew::v1::{Caller, ClientLoad, Prefix, TopResponse};
 use bytes::Bytes;
 use clap::Args;
-use connect::flags::go_duration;
+use connect::flags::duration;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings, for_each};
 
@@ -40,7 +40,7 @@ pub struct TopArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     limit: u32,
     /// Refresh interval
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "2s")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2s")]
     interval: Duration,
 }
 

@@ -15,7 +15,7 @@ use mvcc::{
 use watch_hub::{Create, NO_WATCH, Refused, Response, ResponseKind};
 
 use crate::errors::{self, BadTxn, Error};
-pub use users::{granted_permission, import_users, permission};
+pub use users::{granted_permission, import_users, permission, stored_users, users_request};
 
 /// A transaction that nests deeper is rejected before further processing. prost itself stops at 100 levels of messages,
 /// and each transaction takes two.

@@ -7,9 +7,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use base::{Fault, Revision, limits};
-use etcd_files::{Metadata, Writer};
+use etcd_files::{Auth, Metadata, User, Writer};
 use kernel::Mark;
-use mvcc::{Changes, Engine as _, Space, View};
+use member::convert;
+use mvcc::{Changes, Engine as _, ImportUser, ImportUsers, Space, View};
 use storage::DataDir;
 use storage::disk::publish;
 
@@ -18,7 +19,6 @@ use crate::offline_engine::OfflineEngine;
 use crate::output::refuse_existing;
 use crate::progress::Progress;
 use crate::restore::{refuse_input_in, remove};
-use crate::saved_users;
 
 /// The suffix of the working directory, which is next to the output file.
 const STAGING_SUFFIX: &str = ".exporting";
@@ -109,11 +109,13 @@ fn metadata(store: &dyn View) -> Result<Metadata, Fault> {
     let state = mvcc::state(store)?;
     // Unless checkpoints are enabled, etcd never clears a remaining time, and every renewal would give only that much.
     let lease = |mvcc::Lease { id, ttl_s, .. }: mvcc::Lease| etcd_files::Lease { id, ttl_s, remaining_s: 0 };
+    let ImportUsers { is_enabled, revision, users, roles } = convert::stored_users(store)?;
+    let user = |(name, ImportUser { password, roles })| (name, User { password, roles });
     Ok(Metadata {
         revision: state.revision,
         compaction_floor: state.compacted.max(Revision(0)),
         leases: mvcc::leases(store)?.into_iter().map(lease).collect(),
-        auth: saved_users::of_store(store)?,
+        auth: Auth { is_enabled, revision, users: users.into_iter().map(user).collect(), roles },
         ..Metadata::default()
     })
 }

@@ -100,7 +100,7 @@ impl<F: Fn(&[u8]) -> GroupId> Replay<'_, F> {
     }
 }
 
-fn users(metadata: &Metadata) -> ImportUsers {
+pub(crate) fn users(metadata: &Metadata) -> ImportUsers {
     let etcd_files::Auth { is_enabled, revision, users, roles } = metadata.auth.clone();
     let user = |(name, etcd_files::User { password, roles })| (name, ImportUser { password, roles });
     ImportUsers { is_enabled, revision, users: users.into_iter().map(user).collect(), roles }

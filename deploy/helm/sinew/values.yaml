@@ -75,7 +75,7 @@ backup:
   url: ""
   # A Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and so on.
   envSecret: ""
-  # Further flags of `sinew backup run`, such as --retention=720h.
+  # Further flags of `sinew backup run`, such as --retention=30d.
   extraArgs: []
   # Without a URL: the interval between snapshots, and how many are kept.
   intervalMinutes: 60

@@ -39,6 +39,7 @@ export function largeOverview() {
     leader: idOf(0),
     term: 7,
     revision: "9007199254740993",
+    history_id: "00c0ffee5eed1234",
     standby: false,
     fenced: false,
     copies: [],

@@ -29,7 +29,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("storage", &["base", "kernel", "mvcc", "durable", "fuzz"]),
     ("api", &[]),
     ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
-    ("archive", &["api", "fuzz"]),
+    ("archive", &["durable", "api", "base", "fuzz"]),
     ("client", &["api"]),
     ("tls", &["base", "durable"]),
     ("member", &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "storage", "api", "tls", "fuzz"]),

@@ -54,6 +54,7 @@ impl Method {
             Self::ImportLeases => &Declaration { path: "/sinew.v1.Import/Leases", service: "sinew.v1.Import", name: "Leases", kind: Kind::Unary },
             Self::ImportUsers => &Declaration { path: "/sinew.v1.Import/Users", service: "sinew.v1.Import", name: "Users", kind: Kind::Unary },
             Self::ImportFinish => &Declaration { path: "/sinew.v1.Import/Finish", service: "sinew.v1.Import", name: "Finish", kind: Kind::Unary },
+            Self::ImportExportUsers => &Declaration { path: "/sinew.v1.Import/ExportUsers", service: "sinew.v1.Import", name: "ExportUsers", kind: Kind::Unary },
             Self::InsightTop => &Declaration { path: "/sinew.v1.Insight/Top", service: "sinew.v1.Insight", name: "Top", kind: Kind::Unary },
             Self::JobsSubmit => &Declaration { path: "/sinew.v1.Jobs/Submit", service: "sinew.v1.Jobs", name: "Submit", kind: Kind::ClientStream },
             Self::JobsWork => &Declaration { path: "/sinew.v1.Jobs/Work", service: "sinew.v1.Jobs", name: "Work", kind: Kind::BidiStream },
@@ -268,6 +269,10 @@ impl UnaryRequest for crate::sinew::v1::ImportUsersRequest {
 impl UnaryRequest for crate::sinew::v1::ImportFinishRequest {
     const PATH: &'static str = Method::ImportFinish.declaration().path;
     type Response = crate::sinew::v1::ImportResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ExportUsersRequest {
+    const PATH: &'static str = Method::ImportExportUsers.declaration().path;
+    type Response = crate::sinew::v1::ImportUsersRequest;
 }
 impl UnaryRequest for crate::sinew::v1::TopRequest {
     const PATH: &'static str = Method::InsightTop.declaration().path;

@@ -21,6 +21,9 @@ pub struct ListEventsResponse {
     /// Why later events may be missing; empty if the list is current.
     #[prost(string, tag = "3")]
     pub incomplete: ::prost::alloc::string::String,
+    /// The history ID of the cluster; 0 if it has none. The numbering may begin again when it changes.
+    #[prost(uint64, tag = "4")]
+    pub history_id: u64,
 }
 /// Something that has happened.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -429,6 +432,9 @@ pub struct ImportUsersRequest {
     #[prost(uint64, tag = "4")]
     pub auth_revision: u64,
 }
+/// Requests the users and roles.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportUsersRequest {}
 /// Ends the import.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportFinishRequest {
@@ -464,7 +470,8 @@ pub mod import_client {
     /// standby serves reads and watches, refuses other writes and expires no lease.
     ///
     /// If authentication is enabled, every call but `Status` requires the root role. Every call can be repeated
-    /// safely, also after an unknown outcome. Once the import is finished, all but `Status` fail with `FAILED_PRECONDITION`.
+    /// safely, also after an unknown outcome. Once the import is finished, all but `Status` and `ExportUsers` fail with
+    /// `FAILED_PRECONDITION`.
     #[derive(Debug, Clone)]
     pub struct ImportClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -643,6 +650,32 @@ pub mod import_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Import", "Finish"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reads the users and roles of any cluster, with their password hashes, as the request that imports them. The read is
+        /// linearizable.
+        pub async fn export_users(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportUsersRequest>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Import/ExportUsers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Import", "ExportUsers"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -686,12 +719,22 @@ pub mod import_server {
             &self,
             request: tonic::Request<super::ImportFinishRequest>,
         ) -> std::result::Result<tonic::Response<super::ImportResponse>, tonic::Status>;
+        /// Reads the users and roles of any cluster, with their password hashes, as the request that imports them. The read is
+        /// linearizable.
+        async fn export_users(
+            &self,
+            request: tonic::Request<super::ExportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportUsersRequest>,
+            tonic::Status,
+        >;
     }
     /// Fills a standby: a cluster that was restored with `snapshot restore --standby`. Until the import is finished, a
     /// standby serves reads and watches, refuses other writes and expires no lease.
     ///
     /// If authentication is enabled, every call but `Status` requires the root role. Every call can be repeated
-    /// safely, also after an unknown outcome. Once the import is finished, all but `Status` fail with `FAILED_PRECONDITION`.
+    /// safely, also after an unknown outcome. Once the import is finished, all but `Status` and `ExportUsers` fail with
+    /// `FAILED_PRECONDITION`.
     #[derive(Debug)]
     pub struct ImportServer<T> {
         inner: Arc<T>,
@@ -978,6 +1021,51 @@ pub mod import_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinishSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Import/ExportUsers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportUsersSvc<T: Import>(pub Arc<T>);
+                    impl<
+                        T: Import,
+                    > tonic::server::UnaryService<super::ExportUsersRequest>
+                    for ExportUsersSvc<T> {
+                        type Response = super::ImportUsersRequest;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExportUsersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Import>::export_users(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportUsersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -3414,6 +3502,19 @@ pub struct Node {
     /// The recent rate of the snapshots that it receives, and of the copies that it makes for a split or merge.
     #[prost(uint64, tag = "14")]
     pub copy_bytes_per_second: u64,
+    /// Only in Availability: the free space on the disk of its data or of its log, whichever has less.
+    #[prost(uint64, tag = "15")]
+    pub disk_free_bytes: u64,
+    /// Only in Availability: the size of that disk; 0 if it is unknown.
+    #[prost(uint64, tag = "16")]
+    pub disk_bytes: u64,
+    /// Only in Availability: when its next certificate expires, in seconds since the Unix epoch; 0 if none is known.
+    /// Certificates that are due for renewal take precedence.
+    #[prost(int64, tag = "17")]
+    pub certificate_expires_unix_seconds: i64,
+    /// Only in Availability: whether that certificate is due for renewal, but has not expired yet.
+    #[prost(bool, tag = "18")]
+    pub certificate_expires_soon: bool,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {
@@ -3973,7 +4074,8 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Like List, but only what is available and what is moving: no zones, weights, quotas or stored sizes.
+        /// Like List, but only what is available and what is moving: no zones, weights, quotas or stored sizes. It also reports
+        /// the free disk space and the certificate expiry of each node.
         pub async fn availability(
             &mut self,
             request: impl tonic::IntoRequest<super::AvailabilityRequest>,
@@ -4172,7 +4274,8 @@ pub mod nodes_server {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         >;
-        /// Like List, but only what is available and what is moving: no zones, weights, quotas or stored sizes.
+        /// Like List, but only what is available and what is moving: no zones, weights, quotas or stored sizes. It also reports
+        /// the free disk space and the certificate expiry of each node.
         async fn availability(
             &self,
             request: tonic::Request<super::AvailabilityRequest>,
@@ -5630,10 +5733,24 @@ pub struct CopyProgress {
     /// Only in responses: what is wrong and what to do, if the lag is too great.
     #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
+    /// A duty of the process that keeps failing, as a clause with its remedy; empty if there is none. Every report
+    /// replaces it, even one without a revision. The server removes control characters, and keeps 1,024 bytes. It is
+    /// ignored below cluster version 5.
+    #[prost(string, tag = "6")]
+    pub failure: ::prost::alloc::string::String,
+    /// Only for a standby: the history ID of its source, or 0 if that is unknown. The first one is kept, and a report with
+    /// another one succeeds but changes nothing. It is ignored below cluster version 5.
+    #[prost(uint64, tag = "7")]
+    pub source_history_id: u64,
 }
 /// Requests the state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ReplicationStatusRequest {}
+pub struct ReplicationStatusRequest {
+    /// Includes every change that was committed before the call, and waits for the history ID if the cluster is about to
+    /// get one. Release 0.4 ignores it.
+    #[prost(bool, tag = "1")]
+    pub linearizable: bool,
+}
 /// The state.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplicationStatusResponse {
@@ -5646,6 +5763,21 @@ pub struct ReplicationStatusResponse {
     /// The ID of the cluster in whose favour this one is fenced; 0 if it is not fenced.
     #[prost(uint64, tag = "3")]
     pub fenced_for: u64,
+    /// A random number that is new after every founding, restore and recovery; 0 below cluster version 5.
+    #[prost(uint64, tag = "4")]
+    pub history_id: u64,
+    /// The history that this cluster follows as a standby, or followed until its import was finished; 0 if it is unknown.
+    #[prost(uint64, tag = "5")]
+    pub source_history_id: u64,
+    /// The history ID of the cluster `fenced_for`; 0 if it is unknown.
+    #[prost(uint64, tag = "6")]
+    pub fenced_for_history_id: u64,
+    /// The number of the last fence. It rises whenever a lifted fence is set again, and is 0 below cluster version 5.
+    #[prost(uint64, tag = "7")]
+    pub fence_number: u64,
+    /// Whether the switch is committed, so that the cluster `fenced_for` may accept writes.
+    #[prost(bool, tag = "8")]
+    pub is_committed: bool,
 }
 /// Records progress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5679,6 +5811,13 @@ pub struct FenceRequest {
     /// Lifts the fence even if the switch is committed.
     #[prost(bool, tag = "3")]
     pub force: bool,
+    /// The history ID of `standby`, or 0 if it has none. Fails if the fence is set for another history. It is ignored
+    /// below cluster version 5.
+    #[prost(uint64, tag = "4")]
+    pub standby_history_id: u64,
+    /// Unless it is 0, a commit succeeds only under the fence with this number.
+    #[prost(uint64, tag = "5")]
+    pub fence_number: u64,
 }
 /// The fence is set or lifted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5686,6 +5825,9 @@ pub struct FenceResponse {
     /// The revisions of this cluster have gaps, so the revision in its responses may still rise.
     #[prost(bool, tag = "1")]
     pub has_gaps: bool,
+    /// As in `ReplicationStatusResponse`.
+    #[prost(uint64, tag = "2")]
+    pub fence_number: u64,
 }
 /// Generated client implementations.
 pub mod replication_client {
@@ -5780,7 +5922,7 @@ pub mod replication_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the state that the responding member has applied. It needs no quorum.
+        /// Returns the state that the responding member has applied. It needs no quorum, unless `linearizable` is set.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplicationStatusRequest>,
@@ -5830,7 +5972,7 @@ pub mod replication_client {
                 .insert(GrpcMethod::new("sinew.v1.Replication", "Report"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes the progress of a backup.
+        /// Removes the progress and the failure of a backup.
         pub async fn forget(
             &mut self,
             request: impl tonic::IntoRequest<super::ForgetBackupRequest>,
@@ -5893,7 +6035,7 @@ pub mod replication_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ReplicationServer.
     #[async_trait]
     pub trait Replication: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the state that the responding member has applied. It needs no quorum.
+        /// Returns the state that the responding member has applied. It needs no quorum, unless `linearizable` is set.
         async fn status(
             &self,
             request: tonic::Request<super::ReplicationStatusRequest>,
@@ -5909,7 +6051,7 @@ pub mod replication_server {
             tonic::Response<super::ReportProgressResponse>,
             tonic::Status,
         >;
-        /// Removes the progress of a backup.
+        /// Removes the progress and the failure of a backup.
         async fn forget(
             &self,
             request: tonic::Request<super::ForgetBackupRequest>,

@@ -90,6 +90,7 @@ function account({ session, onLogout }) {
     User: session.user,
     Member: session.member.name,
     Cluster: session.cluster_id,
+    History: cluster.data?.history_id,
     Version: session.version,
   };
   return h(

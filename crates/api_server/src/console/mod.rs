@@ -3,7 +3,7 @@
 //! ```text
 //! assets ── the embedded files
 //! session ── who the user is, and which keys they may read; `polls` keeps polling out of the audit log
-//! overview ── availability and placement, from a `survey` of the members, with `findings` and `load`
+//! overview ── availability, findings and placement, from a `survey` of the members, with their `load`
 //! past ── the history of the charts and of the clients, events and slow requests
 //! keys, leases, activity, job_details ── the other pages
 //! json ── the encodings that they share
@@ -14,7 +14,6 @@
 
 mod activity;
 mod assets;
-mod findings;
 mod job_details;
 mod json;
 mod keys;

@@ -1,15 +1,14 @@
 //! Describes a survey for the overview, the charts and the map.
 //!
 //! Invariant: a user without the root role sees only what `Nodes/Availability`, `Maintenance/Status`,
-//! `Cluster/MemberList` and `/metrics` reveal.
+//! `Cluster/MemberList`, `Replication/Status` and `/metrics` reveal.
 
 use api::sinew::v1 as pb;
-use base::{GroupId, NodeId};
-use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX};
+use base::{GroupId, HistoryId, NodeId};
+use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Severity};
 use placement::PartitionId;
 use serde_json::{Value, json};
 
-use super::findings;
 use super::json::{base64, id};
 use super::load::Load;
 use super::survey::Survey;
@@ -18,8 +17,9 @@ use crate::grpc::node_list;
 pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
     let restricted = (!is_root).then(|| node_list::availability(survey.placement.clone()));
     let placement = restricted.as_ref().unwrap_or(&survey.placement);
-    let view = View { survey, assessment: survey.assessment(), is_root };
-    let assessment = &view.assessment;
+    let (diagnosis, replication) = (survey.diagnosis(is_root), survey.replication.as_ref().ok());
+    let assessment = &diagnosis.assessment;
+    let view = View { survey, assessment, is_root };
     let availability = match assessment.availability() {
         Availability::Available => "available",
         Availability::AtRisk => "at_risk",
@@ -39,9 +39,10 @@ pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
         "leader": assessment.leader().and_then(id),
         "term": assessment.term(),
         "revision": assessment.revision().to_string(),
+        "history_id": replication.and_then(|it| HistoryId::new(it.history_id)).map(|id| id.to_string()),
         "standby": survey.is_standby,
         "fenced": assessment.is_fenced,
-        "findings": findings::list(survey, assessment),
+        "findings": diagnosis.sentences().map(finding).collect::<Value>(),
         "managed": settings.managed,
         "replication_factor": settings.replication_factor,
         "load": survey.members.values().filter_map(|member| member.load).reduce(Load::plus).map(Load::describe),
@@ -52,8 +53,17 @@ pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
     overview["nodes"] = placement.nodes.iter().map(|node| view.node(node)).collect();
     overview["partitions"] = placement.partitions.iter().map(|partition| view.partition(partition)).collect();
     overview["moves"] = placement.partitions.iter().flat_map(|partition| &partition.moves).map(replica_move).collect();
-    overview["copies"] = survey.replication.standby.iter().chain(&survey.replication.backups).map(copy).collect();
+    overview["copies"] = replication.iter().flat_map(|it| it.standby.iter().chain(&it.backups)).map(copy).collect();
     overview
+}
+
+fn finding((severity, text): (Severity, String)) -> Value {
+    let severity = match severity {
+        Severity::Critical => "critical",
+        Severity::Warning => "warning",
+        Severity::Info => "info",
+    };
+    json!({ "severity": severity, "text": text })
 }
 
 fn copy(copy: &pb::CopyProgress) -> Value {
@@ -62,13 +72,14 @@ fn copy(copy: &pb::CopyProgress) -> Value {
         "revision": (copy.revision > 0).then(|| copy.revision.to_string()),
         "lag_ms": copy.lag_ms,
         "lagging": !copy.problem.is_empty(),
+        "failing": !copy.failure.is_empty(),
     })
 }
 
 /// A survey as one user sees it.
 struct View<'a> {
     survey: &'a Survey,
-    assessment: Assessment<'a>,
+    assessment: &'a Assessment<'a>,
     is_root: bool,
 }
 

@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 
 use api::etcdserverpb::maintenance_server::Maintenance as _;
 use api::etcdserverpb::{StatusRequest, StatusResponse};
-use api::sinew::v1::ListNodesResponse;
+use api::sinew::v1::{LimitStatus, ListNodesResponse, ReplicationStatusResponse};
 use base::{GroupId, NodeId};
-use connect::assessment::{Assessment, Observed};
+use connect::assessment::{Assessment, Diagnosis, Observed};
+use connect::client::AttemptError;
 use futures_util::future::join_all;
 use member::clock;
 use member::errors;
 use member::metrics::calls::kv::KvCalls;
-use member::request::{NodeClient, OnLearner, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
+use member::request::{LimitEditor, NodeClient, OnLearner, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
 use member::shared::node_status::learns;
 use member::state::MemberState;
 use placement::{PartitionMap, Report};
@@ -53,7 +54,8 @@ pub(super) struct Survey {
     pub(super) is_stale: bool,
     pub(super) read_failure: Option<String>,
     pub(super) is_standby: bool,
-    pub(super) replication: api::sinew::v1::ReplicationStatusResponse,
+    pub(super) replication: Result<ReplicationStatusResponse, String>,
+    limits: Vec<LimitStatus>,
 }
 
 /// One member in a survey.
@@ -61,25 +63,30 @@ pub(super) struct Member {
     is_learner: bool,
     pub(super) client_urls: Vec<String>,
     /// Its status, or why it is unreachable.
-    pub(super) status: Result<StatusResponse, String>,
+    status: Result<StatusResponse, AttemptError>,
     calls: Option<(Instant, KvCalls)>,
     pub(super) load: Option<Load>,
     pub(super) resources: Option<Resources>,
 }
 
 impl Survey {
-    pub(super) fn assessment(&self) -> Assessment<'_> {
-        let members = self.members.iter().map(|(id, member)| Observed {
-            id: *id,
-            is_learner: member.is_learner,
-            status: member.status.as_ref().ok(),
-        });
+    pub(super) fn diagnosis(&self, is_root: bool) -> Diagnosis<'_> {
+        let names: BTreeMap<_, _> = self.placement.nodes.iter().map(|node| (node.id, node.name.as_str())).collect();
+        let observe =
+            |(id, it): (&u64, &Member)| Observed { id: *id, is_learner: it.is_learner, status: self.status(*id) };
+        let mut members: Vec<_> = self.members.iter().map(observe).collect();
+        members.sort_by_key(|member| names.get(&member.id));
         let read_failure = self.read_failure.as_deref();
-        Assessment {
-            members: members.collect(),
-            placement: Some(&self.placement),
-            read_failure,
-            is_fenced: self.replication.fenced_for != 0,
+        let is_fenced = self.replication.as_ref().is_ok_and(|replication| replication.fenced_for != 0);
+        Diagnosis {
+            assessment: Assessment { members, placement: Some(&self.placement), read_failure, is_fenced },
+            names,
+            failures: self.members.iter().filter_map(|(id, it)| Some((*id, it.status.as_ref().err()?))).collect(),
+            placement_failure: None,
+            is_standby: Ok(self.is_standby),
+            // Without a quorum, this member may not know that the user has lost the root role.
+            limits: if is_root && !self.is_stale { &self.limits } else { &[] },
+            replication: self.replication.as_ref(),
         }
     }
 
@@ -128,6 +135,7 @@ pub(super) struct Surveyor {
     node: Arc<NodeClient>,
     peers: Arc<Peers>,
     editor: Arc<TopologyEditor>,
+    limits: Arc<LimitEditor>,
     maintenance: MaintenanceService,
     list: NodeList,
 }
@@ -141,6 +149,7 @@ impl Surveyor {
             node: Arc::clone(&path.node),
             peers: Arc::clone(&path.peers),
             editor: Arc::clone(&path.topology_editor),
+            limits: Arc::clone(&path.limit_editor),
             maintenance: MaintenanceService::new(path),
             list: NodeList::new(&path.state),
         }
@@ -165,7 +174,7 @@ impl Surveyor {
             let has_failed = !matches!(responses, Ok(Ok(_)));
             (responses, if has_failed { self.editor.placeholder(*id).await } else { None })
         });
-        let (responses, quorum) = tokio::join!(join_all(queries), self.confirm_quorum());
+        let (responses, quorum, limits) = tokio::join!(join_all(queries), self.confirm_quorum(), self.limits.list());
         let (mut members, mut reports) = (BTreeMap::new(), Reports::new());
         for (id, (responses, placeholder)) in ids.into_iter().zip(responses) {
             reports.extend(placeholder.map(|placeholder| (id, placeholder)));
@@ -177,13 +186,17 @@ impl Surveyor {
                 Ok(Err(reason)) => (Err(reason), None, None),
                 Err(_) => (Err(format!("no response within {RESPONSE_TIMEOUT:?}")), None, None),
             };
+            let status = status.map_err(AttemptError::Unreachable);
             let load = calls.as_ref().and_then(|calls| last?.load_until(id, calls));
             let is_learner = self.state.node_status.look(|status| learns(status, id));
             let client_urls = self.state.member_list.client_urls(id);
             members.insert(id.0, Member { is_learner, client_urls, status, calls, load, resources });
         }
         let cluster = self.editor.cluster(reports);
-        let placement = self.list.describe(&cluster);
+        let mut placement = self.list.describe(&cluster);
+        for node in &mut placement.nodes {
+            members.get(&node.id).and_then(|member| member.resources).unwrap_or_default().add_to(node);
+        }
         let routing = self.state.stores.routing.get();
         Survey {
             map: routing.map().with_splits(&cluster.topology.splits).unwrap_or_else(|_| routing.map().clone()),
@@ -196,7 +209,8 @@ impl Surveyor {
             read_failure: quorum.err().or_else(|| self.state.quota.is_corrupt().then(|| errors::corrupt().to_string())),
             placement,
             is_standby: self.state.stores.is_importing(),
-            replication: member::request::replication_status(&self.state).unwrap_or_default(),
+            replication: member::request::replication_status(&self.state).map_err(|error| error.to_string()),
+            limits: limits.limits,
         }
     }
 

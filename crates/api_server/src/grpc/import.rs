@@ -97,6 +97,14 @@ impl pb::import_server::Import for ImportService {
     async fn finish(&self, request: Request<pb::ImportFinishRequest>) -> StepResult {
         self.execute(request, |request| Ok(Import::Finish(Revision(request.cursor)))).await
     }
+
+    async fn export_users(
+        &self,
+        _: Request<pb::ExportUsersRequest>,
+    ) -> Result<Response<pb::ImportUsersRequest>, Status> {
+        let users = convert::stored_users(&*self.importer.view(false).await?).map_err(Error::from)?;
+        Ok(Response::new(convert::users_request(users)))
+    }
 }
 
 fn changes(request: pb::ImportChangesRequest) -> Result<Import, Error> {

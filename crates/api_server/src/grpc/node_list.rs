@@ -93,6 +93,7 @@ impl NodeList {
             copy_bytes_per_second: report.and_then(|it| it.measures.as_ref()).map_or(0, |it| it.copy_bytes_per_second),
             peer_urls: peer_urls.unwrap_or_default(),
             client_urls: self.state.member_list.client_urls(id),
+            ..Default::default()
         }
     }
 

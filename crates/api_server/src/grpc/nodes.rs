@@ -3,15 +3,19 @@
 //!
 //! Invariant: a dry run makes the same decision on the same input as the change itself, and proposes nothing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use base::{GroupId, NodeId};
+use futures_util::future::join_all;
 use member::access::join_token;
 use member::clock::unix_ms;
 use member::errors::{self, Error};
-use member::request::{Authorizer, Context, NodeClient, Partitioned, Proposal, Reports, RequestPath, TopologyEditor};
+use member::request::{
+    Authorizer, Context, NodeClient, Partitioned, Peers, Proposal, Reports, RequestPath, TopologyEditor,
+};
 use member::shared::member_list::Member;
 use member::state::MemberState;
 use placement::admin::{Cluster, Refusal};
@@ -22,9 +26,12 @@ use tracing::{info, warn};
 use super::advice::Advisor;
 use super::growth::GrowthRequest;
 use super::node_list::{self, NodeList};
+use crate::recorder::{RESOURCES, Resources};
 
 /// How long a join token is valid, unless the request says otherwise.
 const TOKEN_TTL_MS: u64 = 24 * 3600 * 1000;
+/// How long a member may take to send its resources. Its report, which is fetched meanwhile, may take as long.
+const RESOURCES_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Serves `sinew.v1.Nodes`.
 #[derive(Clone)]
@@ -34,6 +41,7 @@ pub(crate) struct NodesService {
     editor: Arc<TopologyEditor>,
     node: Arc<NodeClient>,
     partitioned: Arc<Partitioned>,
+    peers: Arc<Peers>,
     list: Arc<NodeList>,
     advisor: Arc<Advisor>,
 }
@@ -44,6 +52,14 @@ struct Change {
     /// What it does, in the imperative, for errors and for the log.
     action: String,
     is_dry_run: bool,
+    /// Whether it may lose acknowledged writes.
+    is_recovery: bool,
+}
+
+impl Change {
+    const fn new(context: Context, action: String, is_dry_run: bool) -> Self {
+        Self { context, action, is_dry_run, is_recovery: false }
+    }
 }
 
 impl NodesService {
@@ -54,9 +70,19 @@ impl NodesService {
             editor: Arc::clone(&path.topology_editor),
             node: Arc::clone(&path.node),
             partitioned: Arc::clone(&path.partitioned),
+            peers: Arc::clone(&path.peers),
             list: Arc::new(NodeList::new(&path.state)),
             advisor: Arc::new(Advisor::new(path)),
         }
+    }
+
+    /// The resources of the members that respond. The list of nodes shows which ones do not.
+    async fn resources(&self) -> BTreeMap<u64, Resources> {
+        let others = self.state.member_list.members().into_iter().map(|it| it.id).filter(|id| *id != self.state.me);
+        let call =
+            |id: NodeId| async move { Some((id.0, self.peers.open(id).await.ok()?.call(RESOURCES, ()).await.ok()?)) };
+        let responses = join_all(others.map(|id| tokio::time::timeout(RESOURCES_TIMEOUT, call(id)))).await;
+        responses.into_iter().flatten().flatten().chain([(self.state.me.0, Resources::measure(&self.state))]).collect()
     }
 
     /// Decides a change and, unless it is a dry run, makes it.
@@ -74,7 +100,10 @@ impl NodesService {
             let cluster = self.editor.cluster(reports);
             return decide(&cluster).map(|proposal| (cluster, proposal));
         }
-        let changed = self.editor.change(&change.context, reports, decide).await?;
+        let changed = match change.is_recovery {
+            true => self.editor.recover(&change.context, reports, decide).await?,
+            false => self.editor.change(&change.context, reports, decide).await?,
+        };
         info!(action = %change.action, "an operator has changed the topology");
         Ok(changed)
     }
@@ -115,7 +144,7 @@ impl NodesService {
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         self.editor.catch_up().await?;
         let member = select(self.state.member_list.members(), selector)?;
-        let change = Change { context, action: format!("{verb} {selector}"), is_dry_run };
+        let change = Change::new(context, format!("{verb} {selector}"), is_dry_run);
         let response = self.apply_with_forecast(&change, Some(member.id), |cluster| decide(cluster, member.id)).await?;
         Ok(Response::new(pb::NodeChangeResponse { node_id: member.id.0, node_name: member.name, ..response }))
     }
@@ -132,7 +161,12 @@ impl pb::nodes_server::Nodes for NodesService {
         &self,
         _: Request<pb::AvailabilityRequest>,
     ) -> Result<Response<pb::ListNodesResponse>, Status> {
-        Ok(self.list(Request::new(pb::ListNodesRequest {})).await?.map(node_list::availability))
+        let (reports, resources) = tokio::join!(self.editor.reports(), self.resources());
+        let mut listed = node_list::availability(self.list.describe(&self.editor.cluster(reports)));
+        for node in &mut listed.nodes {
+            resources.get(&node.id).copied().unwrap_or_default().add_to(node);
+        }
+        Ok(Response::new(listed))
     }
 
     async fn token(&self, request: Request<pb::JoinTokenRequest>) -> Result<Response<pb::JoinTokenResponse>, Status> {
@@ -142,7 +176,7 @@ impl pb::nodes_server::Nodes for NodesService {
         let now_ms = unix_ms();
         let stored = JoinToken { hash: join_token::hash(&token), expires_unix_ms: now_ms.saturating_add(ttl_ms) };
         let context = self.authorizer.context(&request);
-        let change = Change { context, action: String::from("create a join token"), is_dry_run: false };
+        let change = Change::new(context, String::from("create a join token"), false);
         self.apply(&change, Reports::new(), |cluster| Ok((cluster.add_token(stored, now_ms)?, ()))).await?;
         let me = self.state.member_list.member(self.state.me);
         let peer_urls = me.map(|me| me.peer_urls).unwrap_or_default();
@@ -184,7 +218,7 @@ impl pb::nodes_server::Nodes for NodesService {
             next.is_paused = paused.unwrap_or(next.is_paused);
             Ok(next)
         };
-        let change = Change { context, action: String::from("change the settings"), is_dry_run: dry_run };
+        let change = Change::new(context, String::from("change the settings"), dry_run);
         Ok(Response::new(self.apply_with_forecast(&change, None, decide).await?))
     }
 
@@ -209,7 +243,12 @@ impl pb::nodes_server::Nodes for NodesService {
         } else {
             self.node.skip_revisions().await?
         };
-        let change = Change { context, action: format!("recover partition {partition}"), is_dry_run: dry_run };
+        let change = Change {
+            context,
+            action: format!("recover partition {partition}"),
+            is_dry_run: dry_run,
+            is_recovery: true,
+        };
         let decide = |cluster: &Cluster| cluster.recover_partition(GroupId(partition.into()), revision);
         let (_, Proposal { topology, detail: loss, .. }) = self.apply(&change, reports, decide).await?;
         if !dry_run {
@@ -237,7 +276,7 @@ impl pb::nodes_server::Nodes for NodesService {
     async fn grow(&self, request: Request<pb::GrowRequest>) -> Result<Response<pb::GrowResponse>, Status> {
         let growth = GrowthRequest::parse(request.get_ref())?;
         let (context, is_dry_run) = (self.authorizer.context(&request), request.get_ref().dry_run);
-        let change = Change { context, action: growth.action(), is_dry_run };
+        let change = Change::new(context, growth.action(), is_dry_run);
         self.editor.catch_up().await?;
         self.editor.require_version(growth.since()).await?;
         let is_cancellation = growth.is_cancellation();

@@ -1,8 +1,9 @@
-//! The `sinew.v1.Replication` service: the progress of backups and of a standby, and the fence.
+//! The `sinew.v1.Replication` service: the history ID, the progress of backups and of a standby, and the fence.
 
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
+use base::HistoryId;
 use member::request::{Authorizer, ReplicationEditor, RequestPath, replication_status};
 use member::state::MemberState;
 use tonic::{Request, Response, Status};
@@ -28,8 +29,11 @@ impl ReplicationService {
 impl pb::replication_server::Replication for ReplicationService {
     async fn status(
         &self,
-        _: Request<pb::ReplicationStatusRequest>,
+        request: Request<pb::ReplicationStatusRequest>,
     ) -> Result<Response<pb::ReplicationStatusResponse>, Status> {
+        if request.get_ref().linearizable {
+            self.editor.catch_up().await?;
+        }
         Ok(Response::new(replication_status(&self.state)?))
     }
 
@@ -53,15 +57,14 @@ impl pb::replication_server::Replication for ReplicationService {
     }
 
     async fn fence(&self, request: Request<pb::FenceRequest>) -> Result<Response<pb::FenceResponse>, Status> {
-        let (pb::FenceRequest { standby, commit, force }, context) =
-            (*request.get_ref(), self.authorizer.context(&request));
-        let standby = Some(standby).filter(|standby| *standby != 0);
-        if standby.map_or(force, |_| commit) {
-            self.editor.commit(&context, standby).await?;
-        }
-        if standby.is_none() || !commit {
-            self.editor.fence(&context, standby).await?;
-        }
-        Ok(Response::new(pb::FenceResponse { has_gaps: self.state.stores.routing.has_several() }))
+        let context = self.authorizer.context(&request);
+        let pb::FenceRequest { standby, commit, force, standby_history_id, fence_number } = request.into_inner();
+        let (history, number) = (HistoryId::new(standby_history_id), Some(fence_number).filter(|number| *number != 0));
+        let fence_number = match (standby, commit) {
+            (0, _) => self.editor.lift_fence(&context, force).await?,
+            (_, false) => self.editor.set_fence(&context, standby, history).await?,
+            (_, true) => self.editor.commit(&context, standby, history, number).await?,
+        };
+        Ok(Response::new(pb::FenceResponse { has_gaps: self.state.stores.routing.has_several(), fence_number }))
     }
 }

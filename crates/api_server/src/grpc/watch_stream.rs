@@ -284,7 +284,9 @@ impl Stream for WatchStream {
             self.has_ended = response.is_err();
             if let Some(response) = response.as_ref().ok().filter(|response| !response.events.is_empty()) {
                 let mut charges = self.service.state.limits.of_watch(&self.context.requester);
-                self.pause = charges.pay(|| response.encoded_len());
+                if !charges.is_empty() && !self.service.authorizer.remains_exempt(&self.context) {
+                    self.pause = charges.pay(|| response.encoded_len());
+                }
             }
             Some(response.map_err(Status::from))
         })

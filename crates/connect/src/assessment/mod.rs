@@ -1,8 +1,10 @@
-//! Derives the availability of a cluster from what its members report.
+//! Derives the availability of a cluster, and its findings, from what its members report.
 //!
 //! Invariant: `sinew status` and the console draw their conclusions here, so they differ only in wording.
 
 pub mod alarms;
+mod findings;
+mod notices;
 mod stopping;
 
 use std::collections::BTreeSet;
@@ -14,6 +16,8 @@ use api::sinew::v1::partition_placement::Health;
 
 use crate::server_error::ServerError;
 use alarms::Alarm;
+pub use findings::{Diagnosis, Finding};
+pub use notices::{Notice, Severity, growth_failure, with_names};
 pub use stopping::Hazard;
 
 /// A member that is more entries behind than this is lagging. A healthy one is within a few batches.

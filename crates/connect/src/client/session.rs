@@ -82,6 +82,13 @@ impl Client {
 }
 
 impl Session {
+    /// Makes every request claim the exemption from an operator's limits. A server that does not grant it ignores it.
+    #[must_use]
+    pub fn claiming_exemption(mut self) -> Self {
+        self.metadata.insert(api::EXEMPT_METADATA, MetadataValue::from_static("true"));
+        self
+    }
+
     /// Obtains a token, or replaces one that has expired.
     pub fn authenticate(&self) -> Boxed<'_, Result<(), Status>> {
         Box::pin(async move {

@@ -3,6 +3,7 @@
 //! Invariant: the output has exactly the keys of one revision, or does not exist. No segment is ever skipped.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
@@ -48,8 +49,22 @@ impl Extracted {
     }
 }
 
+/// Verifies a snapshot. One in a directory is read in place, because `$TMPDIR` may be on the same full disk.
+pub(super) async fn verify_snapshot(
+    archive: &Archive,
+    name: SnapshotName,
+    snapshots: &'static dyn SnapshotFiles,
+) -> Result<(), archive::Error> {
+    // The download explains why a file cannot be opened, which need not be damage.
+    if let Some(file) = archive.local_path(name).filter(|file| File::open(file).is_ok()) {
+        return verify_file(name, &file, snapshots).await;
+    }
+    let scratch = Scratch::temporary().map_err(|failure| archive::Error::Unavailable(failure.reason()))?;
+    fetch_snapshot(archive, name, &scratch.path().join("verified.snap"), snapshots, &|_, _| ()).await
+}
+
 /// Downloads a snapshot to `file`, and verifies it.
-pub(super) async fn fetch_snapshot(
+async fn fetch_snapshot(
     archive: &Archive,
     name: SnapshotName,
     file: &Path,
@@ -57,12 +72,20 @@ pub(super) async fn fetch_snapshot(
     progress: &dyn Fn(u64, u64),
 ) -> Result<(), archive::Error> {
     archive.download(name, file, progress).await?;
+    verify_file(name, file, snapshots).await
+}
+
+async fn verify_file(
+    name: SnapshotName,
+    file: &Path,
+    snapshots: &'static dyn SnapshotFiles,
+) -> Result<(), archive::Error> {
     let path = file.to_owned();
     let revision = tokio::task::spawn_blocking(move || snapshots.revision(&path)).await;
     let reason = match revision.expect("reading a snapshot does not panic") {
         Ok(revision) if revision == name.revision => return Ok(()),
         Ok(revision) => format!("it has revision {revision}"),
-        Err(failure) => failure.reason().replace(&file.display().to_string(), "its copy"),
+        Err(failure) => failure.reason().replace(&file.display().to_string(), "the file"),
     };
     Err(name.damage(&format!("is damaged: {reason}")).into())
 }

@@ -9,10 +9,10 @@ use connect::{Failure, progress_bar, signals};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use super::extract::fetch_snapshot;
+use super::describe_retention;
+use super::extract::verify_snapshot;
 use crate::print::{bytes, grid, lag};
 use crate::quote::counted;
-use crate::scratch::Scratch;
 use crate::snapshot::SnapshotFiles;
 use crate::store::Error;
 
@@ -73,9 +73,8 @@ async fn read_all(
             Ok(previous.map_or(Ok(()), |expected| stored.check_continues(&expected))?)
         }))?;
     }
-    let scratch = Scratch::temporary()?;
     for name in &catalog.snapshots {
-        record(fetch_snapshot(archive, *name, &scratch.path().join("verified.snap"), snapshots, &|_, _| ()).await)?;
+        record(verify_snapshot(archive, *name, snapshots).await)?;
     }
     Ok(damage)
 }
@@ -83,17 +82,23 @@ async fn read_all(
 /// Prints the report, and fails if it has damage.
 fn print(archive: &Archive, survey: &Survey, is_json: bool, out: &mut dyn Write) -> Result<(), Failure> {
     let Survey { catalog, ranges, damage, .. } = survey;
+    let policy = survey.runs.last().and_then(|run| run.next.policy.as_ref());
+    let hold = policy.and_then(|policy| policy.hold(time::now_ms())).map(|hold| hold.to_string());
     if is_json {
         let mark = |mark: Mark| json!({ "time": time::format(mark.unix_ms), "revision": mark.revision });
         let range = |range: &Range| {
             let (cluster, snapshots) = (range.cluster_id.map(|id| format!("{id:x}")), range.snapshots.len());
-            json!({ "from": mark(range.from()), "to": mark(range.to), "cluster_id": cluster, "snapshots": snapshots })
+            json!({
+                "from": mark(range.from()), "to": mark(range.to), "cluster_id": cluster, "snapshots": snapshots,
+                "history_id": range.history_id.map(|id| id.to_string()),
+            })
         };
         let report = json!({
             "ranges": ranges.iter().map(range).collect::<Value>(),
             "gaps": gaps(survey).collect::<Value>(),
             "damage": damage.iter().map(Damage::to_string).collect::<Value>(),
             "snapshots": catalog.snapshots.len(), "segments": catalog.segments.len(), "bytes": catalog.bytes,
+            "retention_ms": policy.map(|policy| policy.retention_ms), "hold": hold,
         });
         writeln!(out, "{report}")?;
     } else {
@@ -108,6 +113,13 @@ fn print(archive: &Archive, survey: &Survey, is_json: bool, out: &mut dyn Write)
                 let table = grid(&titles, &ranges.iter().map(row).collect::<Vec<_>>());
                 writeln!(out, "{table}The newest restorable state is {age} old.")?;
             }
+        }
+        if let Some(policy) = policy {
+            let hold = hold.map_or(String::new(), |hold| format!(", but {hold}"));
+            writeln!(out, "The retention is {}{hold}.", describe_retention(policy))?;
+        }
+        if let Some(history_id) = ranges.last().and_then(|range| range.history_id) {
+            writeln!(out, "The newest state has the history ID {history_id}.")?;
         }
         gaps(survey).try_for_each(|gap| writeln!(out, "Gap: {gap}"))?;
         damage.iter().try_for_each(|found| writeln!(out, "Damage: {found}"))?;
@@ -130,7 +142,11 @@ fn gaps(survey: &Survey) -> impl Iterator<Item = String> {
         let reason = match next.next.gap() {
             Gap::Start | Gap::Damaged => "the last segment was damaged".to_owned(),
             Gap::Compacted => "the cluster had compacted the next changes, or was restored".to_owned(),
-            Gap::Adopted => format!("cluster {:x} adopted the archive", next.next.cluster_id),
+            Gap::FutureDate => "the recorded times were in the future".to_owned(),
+            Gap::Adopted => {
+                let history = next.next.history_id().map(|id| format!(" with the history ID {id}"));
+                format!("cluster {:x} adopted the archive{}", next.next.cluster_id, history.unwrap_or_default())
+            }
         };
         let time = time::format(one.next.last_mark().unix_ms);
         format!("after revision {} at {time}, {reason}", one.next.after)

@@ -1,17 +1,21 @@
 //! `sinew backup`: continuous backup to an archive, and the ways to read one. See decision 0045.
 //!
 //! `process` runs the parts of `backup run`: `recorder` writes the segments that `pending` collects, `polls` reads
-//! times, leases and users, `snapshots` takes snapshots and applies the retention, and `monitor` reports the progress.
+//! times, leases, users and settings, `snapshots` takes snapshots, `prune` applies the retention, and `monitor` reports
+//! the progress and the failing duties. `observation` and `clock` read what `archive::Writer` decides by.
 //! `inspect` lists and verifies an archive, and `extract` writes a snapshot of an earlier state.
 //!
 //! Invariant: the archive is the only state, so every subcommand can be killed, repeated, or run twice at once.
 
+mod clock;
 mod extract;
 mod inspect;
 mod monitor;
+mod observation;
 mod pending;
 mod polls;
 mod process;
+mod prune;
 mod recorder;
 mod snapshots;
 
@@ -20,23 +24,27 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::sinew::v1::ForgetBackupRequest;
-use archive::{Archive, Location, Target, time};
+use archive::{Adopt, Archive, Location, Policy, Target, time};
 use clap::{Args, Subcommand};
 use connect::client::Kind;
-use connect::flags::go_duration;
+use connect::flags::{duration, go_bool};
 use connect::{Client, Failure, Format, Settings, private_files};
 use serde_json::json;
 
 pub(crate) use self::extract::Extraction;
-pub(crate) use self::recorder::has_witness;
+pub(crate) use self::observation::has_witness;
+use crate::print;
 use crate::quote::counted;
 use crate::scratch::Scratch;
 use crate::snapshot::SnapshotFiles;
+use crate::times::parse_time;
 
 /// The longest interval between two segments, which is that of an idle cluster.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A backup with a greater lag needs attention, and so does a standby that follows one.
 pub(crate) const LAG_MS_MAX: u64 = 3 * IDLE_INTERVAL.as_millis() as u64;
+/// How often the archive is listed, to find lost objects and to apply the retention.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 const HELP: &str = "An ARCHIVE is s3://BUCKET/PREFIX or an existing directory. A bucket is configured by the variables
 AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL and the other AWS_* ones.
@@ -51,6 +59,10 @@ const RUN_HELP: &str =
     "The command runs until SIGTERM or SIGINT, and then stores the last changes. Once it has started, it
 outlasts failures of the cluster and of the archive. Several may run at once. If authentication is
 enabled, it needs a user with the root role. $TMPDIR needs disk space for two snapshots.";
+
+const PRUNE_HELP: &str =
+    "`sinew backup run` does this by itself. This command needs no cluster, and no free space in the
+archive. It counts the retention back from the end of the archive, and always keeps the latest state.";
 
 /// Arguments of `backup`.
 #[derive(Debug, Args)]
@@ -75,13 +87,16 @@ enum BackupCommand {
         archive: ArchiveArg,
         /// Snapshot file to create
         out: PathBuf,
-        /// The state at this time: RFC 3339 with an offset, or this long ago, such as 10m
+        /// The state at this time, such as '2027-01-31 09:58 UTC', or this long ago, such as 10m
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         to_time: Option<u64>,
         /// The state at this revision
         #[arg(long, value_name = "REV", value_parser = clap::value_parser!(i64).range(1..), conflicts_with = "to_time")]
         to_revision: Option<i64>,
     },
+    /// Delete the objects that are older than the retention
+    #[command(after_help = PRUNE_HELP)]
+    Prune(PruneArgs),
     /// Make `sinew status` stop reporting a retired backup; the archive is not changed
     Forget(ArchiveArg),
 }
@@ -98,30 +113,58 @@ struct RunArgs {
     #[command(flatten)]
     archive: ArchiveArg,
     /// Interval between two snapshots
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "6h")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "6h")]
     snapshot_every: Duration,
     /// Interval at which changes are stored, from 100ms to 1m; a disaster loses about this much
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "10s")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10s")]
     flush_every: Duration,
-    /// How far back the archive must reach; older objects are deleted. 0 deletes nothing
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "168h")]
-    retention: Duration,
-    /// Continue the archive of another cluster, after a restore, a recovery or a switch. Give it only once
-    #[arg(long)]
-    adopt: bool,
+    /// How far back the archive must reach, such as 30d; 0 deletes nothing. The archive remembers it, and a new one has
+    /// 7d
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    retention: Option<Duration>,
+    /// Continue the archive of another cluster, after a restore, a recovery or a switch. With the new cluster's history
+    /// ID from `sinew status`, the flag can stay in a configuration; without it, give it only once
+    #[arg(long, value_name = "HISTORY_ID", value_parser = parse_adopt, num_args = 0..=1, require_equals = true)]
+    #[arg(default_value = "false", default_missing_value = "true", hide_default_value = true)]
+    adopt: Adopt,
     /// Serve /metrics and /readyz at these http:// URLs
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     listen_metrics_urls: Vec<String>,
 }
 
-/// Parses a time in RFC 3339 with an offset, or a duration before now.
-pub(crate) fn parse_time(text: &str) -> Result<u64, String> {
-    let ago = || Some(time::now_ms().saturating_sub(go_duration(text).ok()?.as_millis().try_into().ok()?));
-    time::parse(text).or_else(ago).ok_or_else(|| {
-        "expected a time with an offset, such as 2027-01-31T09:58:00Z or 2027-01-31T10:58:00+01:00, or a duration \
-         before now, such as 10m"
-            .to_owned()
-    })
+#[derive(Debug, Args)]
+struct PruneArgs {
+    #[command(flatten)]
+    archive: ArchiveArg,
+    /// Apply this retention once, instead of the one that the archive remembers
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    retention: Option<Duration>,
+    /// Only show what would be deleted
+    #[arg(long)]
+    dry_run: bool,
+    /// Delete even if the retention is suspended, as after an adoption, or looks like a typing error
+    #[arg(long)]
+    force: bool,
+}
+
+fn parse_adopt(text: &str) -> Result<Adopt, &'static str> {
+    match (go_bool(text), text.parse()) {
+        (Ok(true), _) => Ok(Adopt::Any),
+        (Ok(false), _) => Ok(Adopt::No),
+        (_, Ok(history_id)) => Ok(Adopt::History(history_id)),
+        _ => Err("expected the history ID of the cluster, which `sinew status` shows: 16 hexadecimal digits"),
+    }
+}
+
+/// The retention of an archive, in days if that is exact.
+fn describe_retention(policy: &Policy) -> String {
+    const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+    let retention = match policy.retention_ms {
+        0 => "unlimited".to_owned(),
+        whole if whole.is_multiple_of(DAY_MS) => counted(whole / DAY_MS, "day"),
+        other => print::duration(Duration::from_millis(other)),
+    };
+    if policy.is_retention_inferred { format!("{retention} (until --retention sets one)") } else { retention }
 }
 
 /// Prepares the access to an archive. Files that are created afterwards are private, because they contain all values.
@@ -168,6 +211,7 @@ pub(crate) async fn run(
             }
             Ok(())
         }
+        BackupCommand::Prune(arguments) => prune::command(arguments, snapshots, is_json, out).await,
         BackupCommand::Forget(it) => {
             let archive = Location::parse(&it.archive).map_err(Failure::Usage)?.to_string();
             Client::new(&settings).call(Kind::Write, ForgetBackupRequest { archive: archive.clone() }).await?;

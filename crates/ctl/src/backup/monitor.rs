@@ -1,4 +1,5 @@
-//! Shows the progress of `backup run`: to the cluster, for `sinew status`, and at `/metrics` and `/readyz`.
+//! Shows the progress and the failures of `backup run`: to the cluster, for `sinew status`, and at `/metrics` and
+//! `/readyz`.
 //!
 //! Invariant: only a state that can be restored counts as progress, so segments without a snapshot do not.
 
@@ -22,10 +23,10 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::LAG_MS_MAX;
-use super::process::{Backoff, Process};
+use super::process::{Backoff, POLL_INTERVAL, Process};
+use crate::duties::Duty;
 use crate::store::Error;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The bounds of the HTTP server. Each connection serves one request.
 const CONNECTIONS_MAX: usize = 32;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +36,7 @@ struct Values {
     restorable: Mark,
     failures: u64,
     gaps: u64,
+    failing_duties: u64,
 }
 
 /// The metrics of the process.
@@ -84,7 +86,7 @@ impl Metrics {
         let values = *self.0.lock();
         let (status, text) = match path {
             "/metrics" => (StatusCode::OK, render(values)),
-            "/readyz" if lag_ms(values.restorable) <= LAG_MS_MAX => (StatusCode::OK, "ok\n".to_owned()),
+            "/readyz" if lag_ms(values.restorable, time::now_ms()) <= LAG_MS_MAX => (StatusCode::OK, "ok\n".to_owned()),
             "/readyz" => (StatusCode::SERVICE_UNAVAILABLE, "no recent state is restorable\n".to_owned()),
             _ => (StatusCode::NOT_FOUND, "not found\n".to_owned()),
         };
@@ -92,7 +94,7 @@ impl Metrics {
     }
 }
 
-fn render(Values { restorable, failures, gaps }: Values) -> String {
+fn render(Values { restorable, failures, gaps, failing_duties }: Values) -> String {
     [
         (
             "restorable_timestamp_seconds",
@@ -103,6 +105,7 @@ fn render(Values { restorable, failures, gaps }: Values) -> String {
         ("restorable_revision", "gauge", "The newest restorable revision.", restorable.revision.unsigned_abs()),
         ("failures_total", "counter", "Steps that failed and were retried.", failures),
         ("gaps_total", "counter", "Gaps that this process has recorded.", gaps),
+        ("failing_duties", "gauge", "Duties that keep failing, such as taking snapshots.", failing_duties),
     ]
     .map(|(name, kind, help, value)| {
         let name = format!("sinew_backup_{name}");
@@ -112,8 +115,8 @@ fn render(Values { restorable, failures, gaps }: Values) -> String {
 }
 
 /// A time in the future says nothing about the present, so it counts as a lag too.
-fn lag_ms(mark: Mark) -> u64 {
-    time::now_ms().abs_diff(mark.unix_ms)
+const fn lag_ms(mark: Mark, now_ms: u64) -> u64 {
+    now_ms.abs_diff(mark.unix_ms)
 }
 
 pub(super) async fn run(process: &Process<'_>) -> Infallible {
@@ -125,7 +128,16 @@ pub(super) async fn run(process: &Process<'_>) -> Infallible {
 }
 
 async fn update_metrics(process: &Process<'_>) -> Infallible {
+    let mut had_disagreement = false;
     loop {
+        let disagreement = process.clock.disagreement();
+        let failing = process.duties.borrow().failing().count() + disagreement.iter().count();
+        process.metrics.0.lock().failing_duties = failing as u64;
+        if !std::mem::replace(&mut had_disagreement, disagreement.is_some())
+            && let Some(disagreement) = disagreement
+        {
+            warn!("the backup {disagreement}");
+        }
         if let Some(restorable) = restorable(process)
             && std::mem::replace(&mut process.metrics.0.lock().restorable, restorable).revision == 0
         {
@@ -138,17 +150,20 @@ async fn update_metrics(process: &Process<'_>) -> Infallible {
 async fn report_changes(process: &Process<'_>) -> Infallible {
     let (mut reported, mut was_accepted, mut backoff) = (None, true, Backoff::new());
     loop {
-        let current = Some(restorable(process));
-        if process.tail.get().is_some() && current != reported {
-            match report(process).await {
+        let current = (restorable(process), failures(process));
+        // Without a tail, the first segment after a gap may be what cannot be stored.
+        let has_news = process.tail.get().is_some() || reported.is_some() && !current.1.is_empty();
+        if has_news && Some(&current) != reported.as_ref() {
+            match report(process, current.1.clone()).await {
                 Ok(is_accepted) => {
                     if std::mem::replace(&mut was_accepted, is_accepted) && !is_accepted {
                         warn!("`sinew status` cannot show this backup: the cluster has an older member, or 16 others");
                     }
-                    (reported, backoff) = (current, Backoff::new());
+                    reported = Some(current);
+                    backoff.reset();
                 }
                 Err(error) => {
-                    process.failed("report the progress to the cluster", error);
+                    process.failed(Duty::Report, error);
                     backoff.wait().await;
                 }
             }
@@ -161,10 +176,16 @@ fn restorable(process: &Process<'_>) -> Option<Mark> {
     process.tail.get().filter(|tail| process.restorable_chain.get() == Some(tail.chain)).map(|tail| tail.reached)
 }
 
+/// What keeps failing, as the rest of a sentence about the backup; empty if nothing does.
+pub(super) fn failures(process: &Process<'_>) -> String {
+    process.duties.borrow().failing().chain(process.clock.disagreement()).collect::<Vec<_>>().join("; it also ")
+}
+
 /// Sends the progress to the cluster, and returns whether that has stored it.
-pub(super) async fn report(process: &Process<'_>) -> Result<bool, Error> {
-    let (revision, lag_ms) = restorable(process).map_or((0, 0), |mark| (mark.revision, lag_ms(mark)));
+pub(super) async fn report(process: &Process<'_>, failure: String) -> Result<bool, Error> {
+    let now_ms = process.clock.estimate().recorded(process.end_ms.get());
+    let (revision, lag_ms) = restorable(process).map_or((0, 0), |mark| (mark.revision, lag_ms(mark, now_ms)));
     let archive = process.archive.location().to_string();
-    let progress = CopyProgress { archive, revision, lag_ms, lag_ms_max: LAG_MS_MAX, problem: String::new() };
+    let progress = CopyProgress { archive, revision, lag_ms, lag_ms_max: LAG_MS_MAX, failure, ..Default::default() };
     process.cluster.report(progress).await
 }

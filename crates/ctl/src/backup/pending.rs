@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use api::mvccpb::Event;
 use api::sinew::v1::{ImportUsersRequest, ImportedLease};
-use archive::{Mark, Segment};
+use archive::{Mark, Segment, Settings};
 use connect::follow::{Update, revision_of};
 use prost::Message as _;
 
@@ -23,6 +23,8 @@ pub(super) struct Polled {
     pub(super) leases: BTreeMap<i64, i64>,
     /// The users and roles, if they have ever changed.
     pub(super) users: Option<ImportUsersRequest>,
+    /// The limits and the settings of automatic partitions, for a standby that follows the archive.
+    pub(super) settings: Option<Settings>,
 }
 
 /// The events that have arrived and are not stored yet.
@@ -33,13 +35,22 @@ pub(super) struct Pending {
     bytes: usize,
     /// The leases as of the last segment, if this process has written that.
     recorded_leases: Option<BTreeMap<i64, i64>>,
+    /// Likewise the settings.
+    recorded_settings: Option<Settings>,
     /// The revision of the cluster when the watch began.
     backlog_end: i64,
 }
 
 impl Pending {
     pub(super) const fn after(revision: i64, backlog_end: i64) -> Self {
-        Self { complete: revision, events: Vec::new(), bytes: 0, recorded_leases: None, backlog_end }
+        Self {
+            complete: revision,
+            events: Vec::new(),
+            bytes: 0,
+            recorded_leases: None,
+            recorded_settings: None,
+            backlog_end,
+        }
     }
 
     /// Whether the polls are about as old as the events. Otherwise leases would end, and users change, too early.
@@ -80,7 +91,9 @@ impl Pending {
         self.has_whole_revision()
             || self.marks(next, polled).last().is_some_and(|mark| mark.revision > next.last_mark().revision)
             || self.is_current(polled)
-                && (self.recorded_leases.as_ref() != Some(&polled.leases) || newer_users(next, polled).is_some())
+                && (self.recorded_leases.as_ref() != Some(&polled.leases)
+                    || self.recorded_settings != polled.settings
+                    || newer_users(next, polled).is_some())
     }
 
     /// Whether it would record even that.
@@ -106,6 +119,9 @@ impl Pending {
         next.has_all_leases = recorded.is_none();
         next.ended_leases =
             recorded.unwrap_or_default().into_keys().filter(|id| !polled.leases.contains_key(id)).collect();
+        if self.recorded_settings != polled.settings {
+            (self.recorded_settings, next.settings) = (polled.settings.clone(), polled.settings.clone());
+        }
         if let Some(users) = newer_users(&next, polled) {
             (next.auth_revision, next.auth_enabled) = (users.auth_revision, users.auth_enabled);
             next.users = Some(users.clone());

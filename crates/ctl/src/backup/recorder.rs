@@ -6,93 +6,80 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use api::etcdserverpb::RangeRequest;
 use api::mvccpb::KeyValue;
-use archive::{Encoded, Gap, Mark, Segment, Stored, time, witness_of};
+use archive::{
+    Admission, Difference, Encoded, End, Gap, Mark, Observation, Policy, Segment, Stored, is_implausible, time,
+};
+use base::HistoryId;
 use bytes::Bytes;
 use connect::Failure;
-use connect::server_error::ServerError;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
+use super::observation::{observe, read_witness};
 use super::pending::{Pending, follows};
-use super::process::{Backoff, Process, Tail};
-use super::{IDLE_INTERVAL, LAG_MS_MAX, polls};
-use crate::store::{ALL_KEYS, Error, Feed, Store, probe};
+use super::process::{Backoff, POLL_INTERVAL, Process, Tail};
+use super::{IDLE_INTERVAL, LAG_MS_MAX, describe_retention, polls};
+use crate::duties::Duty;
+use crate::print::duration;
+use crate::store::{Error, Feed};
 
-/// How often the recorder checks whether a segment is due.
-const TICK: Duration = Duration::from_millis(50);
 /// A watch that lacks a known revision for this long is at a member that is cut off.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a segment waits for the TTLs of its leases, and for a witness.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether a store had this pair at a revision. Without a witness, it only finds whether that is compacted.
-pub(crate) async fn has_witness(store: &Store, witness: Option<&KeyValue>, revision: i64) -> Result<bool, Error> {
-    // Partitions are compacted one by one.
-    store.call(RangeRequest { revision, ..probe() }).await?;
-    let Some(witness) = witness else { return Ok(true) };
-    Ok(read_witness(store, &witness.key, revision).await?.0 == *witness)
-}
-
-/// The witness with this key, or with an empty key the first one, and the revision of the store. If there is no such
-/// pair, the witness is empty.
-async fn read_witness(store: &Store, key: &Bytes, revision: i64) -> Result<(KeyValue, i64), Error> {
-    let (key, range_end) = if key.is_empty() { (ALL_KEYS, ALL_KEYS) } else { (key.clone(), Bytes::new()) };
-    let found = store.call(RangeRequest { key, range_end, revision, limit: 1, ..RangeRequest::default() }).await?;
-    Ok((found.kvs.first().map(witness_of).unwrap_or_default(), found.header.unwrap_or_default().revision))
-}
-
 /// Appends segments.
 pub(super) struct Recorder<'a> {
     process: &'a Process<'a>,
-    /// The successor of the last readable segment.
-    next: Option<Segment>,
-    /// The first free number. It is above that of `next` if the last segment is damaged.
-    sequence: u64,
+    end: End,
+    /// How the cluster continues the archive, until a segment has stored that.
+    admission: Option<Admission>,
     /// Whether this process has found that it can write to the archive.
     has_started: bool,
-    may_adopt: bool,
-    /// When `sequence` was last known to be free, by the wall clock, which also runs while the machine is suspended.
+    /// When the next number was last known to be free, by the wall clock, which also runs during a suspension.
     confirmed_ms: u64,
     /// The key that last replaced a deleted witness. Finding another one makes the cluster count its keys.
     spare_key: Bytes,
 }
 
 /// Why a watch has ended without an error.
-enum End {
+enum Outcome {
     /// The process is to stop.
     Stopped,
-    /// The end of the archive, or the history of the cluster, has changed.
+    /// The end of the archive, the history of the cluster or the time has changed.
     Outdated,
 }
 
 impl<'a> Recorder<'a> {
     pub(super) async fn new(process: &'a Process<'a>) -> Result<Self, Error> {
-        let (confirmed_ms, mut survey) = (time::now_ms(), process.archive.survey().await?);
-        let (sequence, next) = (survey.catalog.next_sequence(), survey.runs.pop().map(|run| run.next));
-        let (may_adopt, spare_key) = (process.arguments.adopt, Bytes::new());
-        Ok(Self { process, next, sequence, has_started: false, may_adopt, confirmed_ms, spare_key })
+        let (confirmed_ms, end) = (time::now_ms(), process.archive.end().await?);
+        Ok(Self { process, end, admission: None, has_started: false, confirmed_ms, spare_key: Bytes::new() })
+    }
+
+    /// Whether any process has stored a segment.
+    pub(super) const fn has_segments(&self) -> bool {
+        self.end.sequence > 1
     }
 
     /// Records until the process is to stop.
     pub(super) async fn run(&mut self) -> Result<(), Error> {
         let mut backoff = Backoff::new();
         loop {
-            let (before, result) = (self.sequence, self.record().await);
+            let (before, result) = (self.end.sequence, self.record().await);
             match result {
-                Ok(End::Stopped) => return Ok(()),
-                Ok(End::Outdated) => {}
+                Ok(Outcome::Stopped) => return Ok(()),
+                Ok(Outcome::Outdated) => {}
                 Err(Error::Unavailable(_)) if self.has_started && self.process.stop_at.get() == Some(0) => {
                     return Ok(());
                 }
                 Err(error @ (Error::Unavailable(_) | Error::Compacted(_))) if self.has_started => {
                     self.process.tail.set(None);
-                    if self.sequence > before {
-                        backoff = Backoff::new();
+                    if self.end.sequence > before {
+                        backoff.reset();
                     }
                     if matches!(error, Error::Unavailable(_)) {
-                        self.process.failed("follow the cluster", error);
+                        self.process.failed(Duty::FollowCluster, error);
                     }
                     backoff.wait().await;
                 }
@@ -102,58 +89,95 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    async fn record(&mut self) -> Result<End, Error> {
-        if let Some(gap) = self.check_cluster().await? {
+    async fn record(&mut self) -> Result<Outcome, Error> {
+        let process = self.process;
+        let observation = observe(process, &self.end).await?;
+        let admitted = process.writer.borrow().admit(&self.end, &observation);
+        let admission = admitted.map_err(|difference| self.refusal(difference, &observation))?;
+        if !self.has_started || self.end.policy().is_some_and(|stored| *stored != admission.policy) {
+            self.log_policy(&admission, observation.clocks.own_ms);
+        }
+        let gap = admission.gap;
+        process.end_ms.set(self.end.unix_ms());
+        self.admission = Some(admission);
+        if let Some(gap) = gap {
+            process.tail.set(None);
             let first = self.first_of_chain(gap).await?;
-            let (before, after) = (self.next.as_ref().map_or(0, |next| next.after), first.after);
+            let (before, after) = (self.end.next.as_ref().map_or(0, |next| next.after), first.after);
+            process.check_history(observation.history_id).await?;
             if !self.append(first).await? {
-                return Ok(End::Outdated);
+                return Ok(Outcome::Outdated);
             }
             if gap != Gap::Start {
-                self.process.metrics.count_gap();
-                error!(?gap, from = before, to = after, "the archive has a gap; this is expected after a restore");
+                process.metrics.count_gap();
+                match gap {
+                    Gap::Adopted => info!(from = before, to = after, "adopted the archive, which therefore has a gap"),
+                    _ => error!(?gap, from = before, to = after, "the archive has a gap"),
+                }
             }
-            self.process.polled.take();
+            process.polled.take();
         }
-        self.may_adopt = false;
-        polls::leases(self.process).await?;
-        let (after, latest) = (self.publish().after, self.process.cluster.revision().await?);
-        let feed = Feed::open(&self.process.cluster, after, false).await?;
+        self.maybe_settle();
+        polls::leases(process).await?;
+        let (after, latest) = (self.publish().after, process.cluster.revision().await?);
+        let feed = Feed::open(&process.cluster, after, false).await?;
+        process.check_history(observation.history_id).await?;
         self.follow(feed, Pending::after(after, latest)).await
     }
 
-    /// Whether the cluster continues the archive, or after which kind of gap.
-    async fn check_cluster(&self) -> Result<Option<Gap>, Error> {
-        let cluster = &self.process.cluster;
-        let latest = cluster.revision().await?;
-        let difference = match &self.next {
-            None if self.sequence == 1 => return Ok(Some(Gap::Start)),
-            None => "it has no readable segment that names its cluster".to_owned(),
-            Some(next) if next.cluster_id != cluster.id() => {
-                format!("it is of cluster {:x}, and this is cluster {:x}", next.cluster_id, cluster.id())
-            }
-            Some(next) if self.may_adopt && next.last_mark().unix_ms > time::now_ms() + LAG_MS_MAX => {
-                return Ok(Some(Gap::Adopted));
-            }
-            Some(next) if latest < next.after => {
-                format!("it reaches revision {}, and this cluster only {latest}", next.after)
-            }
-            Some(next) => match has_witness(cluster, next.witness.as_ref(), next.after).await {
-                Ok(true) => return Ok((next.sequence < self.sequence).then_some(Gap::Damaged)),
-                Ok(false) => format!("a key of this cluster differs from it at revision {}", next.after),
-                Err(error) if error.is(ServerError::Compacted) => return Ok(Some(Gap::Compacted)),
-                Err(error) => return Err(error),
-            },
+    fn refusal(&self, difference: Difference, cluster: &Observation) -> Error {
+        let former = self.end.policy().map_or(&[][..], |policy| &policy.former_history_ids);
+        let current = self.end.next.as_ref().and_then(Segment::history_id);
+        let adopt = match cluster.history_id.filter(|id| Some(*id) != current && !former.contains(&id.get())) {
+            Some(history_id) => format!("add --adopt={history_id}"),
+            None => "run the command once with --adopt".to_owned(),
         };
-        if self.may_adopt {
-            return Ok(Some(Gap::Adopted));
-        }
-        Err(Error::Fatal(Failure::Usage(format!(
-            "{} is the backup of another cluster: {difference}. If this one was restored from it or has taken over, \
-             run the command once with --adopt; the retention then deletes the old backups as they age. If this \
-             cluster has lost its data, restore it first. Otherwise use another archive",
+        Error::Fatal(Failure::Usage(format!(
+            "{} is the backup of another cluster: {difference}. If this cluster has lost its data, restore it first, \
+             with `sinew backup extract` and `sinew snapshot restore`. If it has the right data, after a restore or a \
+             switch, {adopt}. Otherwise use another archive, and run `sinew backup forget` for this one",
             self.process.archive.location()
-        ))))
+        )))
+    }
+
+    fn log_policy(&self, admission: &Admission, now_ms: u64) {
+        let (arguments, retention) = (self.process.arguments, describe_retention(&admission.policy));
+        if let Some(requested) = arguments.retention.filter(|it| is_implausible(*it, arguments.snapshot_every)) {
+            let result = match admission.is_retention_rejected {
+                true => ". It is ignored; if it is intended, lower --snapshot-every",
+                false => "",
+            };
+            warn!(
+                "--retention {} is below a tenth of --snapshot-every, so it is probably a typing error (m means \
+                 minutes, and a month is 30d){result}",
+                duration(requested)
+            );
+        }
+        let hold = admission.policy.hold(now_ms).map_or(String::new(), |hold| format!(", but {hold}"));
+        info!("the retention is {retention}{hold}");
+    }
+
+    /// The policy of the next segment.
+    fn policy(&self) -> Option<&Policy> {
+        self.admission.as_ref().map(|admission| &admission.policy).or(self.end.policy())
+    }
+
+    /// The flags have taken effect once the archive has their policy.
+    fn maybe_settle(&mut self) {
+        if let Some(admission) = self.admission.take_if(|admission| self.end.policy() == Some(&admission.policy)) {
+            self.process.writer.borrow_mut().on_stored(&admission);
+        }
+    }
+
+    /// Whether the cluster must be admitted again although the watch works: the clocks were corrected, or an upgrade
+    /// has given it a history ID. Right after a flush, no compaction is likely to have removed the witness.
+    async fn is_outdated(&self) -> bool {
+        let Process { writer, clock, cluster, .. } = self.process;
+        let must_reset_time = writer.borrow().must_reset_time(self.end.unix_ms(), clock.estimate());
+        // A failed read is repeated after the next flush.
+        must_reset_time
+            || self.policy().is_some_and(|policy| policy.history_id == 0)
+                && matches!(timeout(READ_TIMEOUT, cluster.history()).await, Ok(Ok(Some(_))))
     }
 
     async fn first_of_chain(&self, gap: Gap) -> Result<Segment, Error> {
@@ -161,13 +185,13 @@ impl<'a> Recorder<'a> {
         let auth = cluster.auth_version().await?.ok_or_else(|| Error::fatal("the cluster is not Sinew".to_owned()))?;
         let (witness, revision) = read_witness(cluster, &Bytes::new(), 0).await?;
         Ok(Segment {
-            sequence: self.sequence,
-            chain: self.sequence,
+            sequence: self.end.sequence,
+            chain: self.end.sequence,
             gap: gap.into(),
             cluster_id: cluster.id(),
             after: revision,
             through: revision,
-            marks: vec![Mark { unix_ms: time::now_ms(), revision }],
+            marks: vec![Mark { unix_ms: self.process.now_ms().await?, revision }],
             witness: Some(witness),
             auth_revision: auth.revision,
             auth_enabled: auth.is_enabled,
@@ -175,7 +199,7 @@ impl<'a> Recorder<'a> {
         })
     }
 
-    async fn follow(&mut self, mut feed: Feed<'_>, mut pending: Pending) -> Result<End, Error> {
+    async fn follow(&mut self, mut feed: Feed<'_>, mut pending: Pending) -> Result<Outcome, Error> {
         let process = self.process;
         let (mut flushed, mut advanced) = (Instant::now(), Instant::now());
         loop {
@@ -199,13 +223,13 @@ impl<'a> Recorder<'a> {
             let is_last = (failure.is_some() || is_stopping) && self.has_news(&pending, true);
             if is_last || self.is_due(&pending, flushed) {
                 flushed = Instant::now();
-                if !self.flush(&mut pending).await? {
-                    return Ok(End::Outdated);
+                if !self.flush(&mut pending).await? || !is_last && self.is_outdated().await {
+                    return Ok(Outcome::Outdated);
                 }
                 advanced = Instant::now();
             }
             match failure {
-                _ if is_stopping => return Ok(End::Stopped),
+                _ if is_stopping => return Ok(Outcome::Stopped),
                 Some(error) => return Err(error),
                 None => {}
             }
@@ -215,19 +239,20 @@ impl<'a> Recorder<'a> {
     async fn until_due(&self, pending: &Pending, flushed: Instant, advanced: Instant) {
         let is_stopping = || self.process.stop_at.get().is_some_and(|revision| pending.complete() >= revision);
         while !self.is_due(pending, flushed) && !is_stopping() && advanced.elapsed() <= STALL_MAX {
-            sleep(TICK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     fn is_due(&self, pending: &Pending, flushed: Instant) -> bool {
         !self.has_started
+            || self.admission.is_some()
             || pending.is_full()
             || flushed.elapsed() >= self.process.arguments.flush_every
                 && self.has_news(pending, flushed.elapsed() >= IDLE_INTERVAL)
     }
 
     fn has_news(&self, pending: &Pending, counts_time: bool) -> bool {
-        let (next, polled) = (self.next.as_ref().expect("a chain has begun"), self.process.polled.borrow());
+        let (next, polled) = (self.end.next.as_ref().expect("a chain has begun"), self.process.polled.borrow());
         pending.has_changes(next, &polled) || counts_time && pending.has_marks(next, &polled)
     }
 
@@ -251,6 +276,7 @@ impl<'a> Recorder<'a> {
         if !self.append(segment).await? {
             return Ok(false);
         }
+        self.maybe_settle();
         self.publish();
         Ok(true)
     }
@@ -266,41 +292,51 @@ impl<'a> Recorder<'a> {
 
     /// Shows the end of the archive to the other parts, and returns the next segment.
     fn publish(&self) -> &Segment {
-        let next = self.next.as_ref().expect("a chain has begun");
+        let next = self.end.next.as_ref().expect("a chain has begun");
         let Segment { sequence, chain, after, auth_revision, auth_enabled, .. } = *next;
         self.process.polled.borrow_mut().marks.retain(|mark| follows(*mark, next.last_mark()));
         let reached = Mark { revision: after, ..next.last_mark() };
-        self.process.tail.set(Some(Tail { sequence: sequence - 1, chain, reached, auth_revision, auth_enabled }));
+        let history_id = self.policy().and_then(|policy| HistoryId::new(policy.history_id));
+        let tail = Tail { sequence: sequence - 1, chain, history_id, reached, auth_revision, auth_enabled };
+        self.process.tail.set(Some(tail));
+        self.process.end_ms.set(reached.unix_ms);
         next
     }
 
     /// Stores a segment, however long that takes. Returns false if another process has taken its number.
-    async fn append(&mut self, segment: Segment) -> Result<bool, Error> {
+    async fn append(&mut self, mut segment: Segment) -> Result<bool, Error> {
+        segment.policy = self.policy().cloned();
         let encoded = segment.encode_object()?;
         let next = Stored { segment, digest: encoded.digest() }.successor();
-        let (sequence, mut backoff) = (self.sequence, Backoff::new());
-        loop {
+        let (process, sequence, mut backoff) = (self.process, self.end.sequence, Backoff::new());
+        let is_created = loop {
+            if !self.has_started {
+                break process.write_at_start(async || self.create(sequence, &encoded).await).await?;
+            }
             match self.create(sequence, &encoded).await {
-                Ok(true) => break,
-                Ok(false) => return Ok(false),
-                Err(error @ Error::Unavailable(_)) if self.has_started => self.process.failed("store changes", error),
-                Err(error) => return Err(error),
+                Err(error @ Error::Unavailable(_)) => process.failed(Duty::StoreChanges, error),
+                result => break result?,
             }
             backoff.wait().await;
+        };
+        process.succeeded(Duty::StoreChanges);
+        if is_created {
+            (self.end.sequence, self.end.next) = (next.sequence, Some(next));
         }
-        (self.sequence, self.next) = (next.sequence, Some(next));
-        Ok(true)
+        Ok(is_created)
     }
 
     /// Returns whether the archive has this segment afterwards. If it has another, finds the new end.
     async fn create(&mut self, sequence: u64, encoded: &Encoded) -> Result<bool, Error> {
-        let (archive, retention, began_ms) = (&self.process.archive, self.process.arguments.retention, time::now_ms());
-        // Another process may have written this number, and deleted it again.
-        if !retention.is_zero() && Duration::from_millis(began_ms.saturating_sub(self.confirmed_ms)) >= retention {
-            let current = Self::new(self.process).await?;
+        let (archive, began_ms) = (&self.process.archive, time::now_ms());
+        let retention_ms = self.policy().map(|policy| policy.retention_ms).filter(|retention_ms| *retention_ms > 0);
+        // Another process may have written this number and deleted it again, also after shortening the retention.
+        if began_ms.abs_diff(self.confirmed_ms) >= retention_ms.unwrap_or(u64::MAX).min(LAG_MS_MAX) {
+            let current = archive.end().await?;
+            self.confirmed_ms = began_ms;
             if current.sequence > sequence {
-                *self = Self { has_started: true, may_adopt: self.may_adopt, ..current };
-                return Ok(false);
+                self.end = current;
+                return Ok(self.start(false));
             }
         }
         if archive.create_segment(sequence, encoded).await? {
@@ -334,7 +370,7 @@ impl<'a> Recorder<'a> {
         if !self.has_started {
             info!("another process writes to the archive too");
         }
-        (self.sequence, self.next) = (free, next.or(self.next.take()));
+        (self.end.sequence, self.end.next) = (free, next.or(self.end.next.take()));
         Ok(self.start(false))
     }
 

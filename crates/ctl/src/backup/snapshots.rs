@@ -1,76 +1,89 @@
-//! Takes the snapshots of a backup, and applies its retention.
+//! Takes the snapshots of a backup.
 //!
 //! Invariant: a snapshot names a segment that was stored before it was begun, so the later segments continue it.
-//! Nothing is deleted before the snapshot that replaces it has been read back and verified.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
-use archive::{Catalog, SnapshotName, Survey, time};
-use tokio::time::{Instant, sleep};
+use archive::{SnapshotName, Survey};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, info};
 
-use super::extract::fetch_snapshot;
-use super::process::{Process, Tail};
+use super::SURVEY_INTERVAL;
+use super::process::{Backoff, POLL_INTERVAL, Process};
+use crate::duties::Duty;
+use crate::print::duration;
 use crate::scratch::Scratch;
 use crate::store::Error;
 
-/// How often the archive is listed, to find lost objects and to apply the retention.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// The bounds of the pause after a failure, which may have wasted a whole download.
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
+/// The longest pause after a failure.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
-const TAIL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A snapshot counts as failing once it has taken three intervals, and at least this long.
+const OVERDUE_MIN: Duration = Duration::from_secs(30);
+/// How long a store may take to list a new object.
+const LISTING_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
+
+/// The last snapshot that this process has stored.
+#[derive(Clone, Copy)]
+struct Taken {
+    name: SnapshotName,
+    chain: u64,
+    at: Instant,
+}
 
 pub(super) async fn run(process: &Process<'_>) -> Infallible {
-    let mut retry_delay = RETRY_DELAY_MIN;
+    let (mut backoff, mut taken) = (Backoff::for_downloads(RETRY_DELAY_MAX), None);
     loop {
-        let chain = tail(process).await.chain;
-        let pause = match maintain(process, chain).await {
+        let chain = process.wait_for_tail().await.chain;
+        let pause = match maintain(process, chain, &mut taken).await {
             Ok(pause) => {
-                retry_delay = RETRY_DELAY_MIN;
+                backoff.reset();
                 pause
             }
             Err(error) => {
-                process.failed("store a snapshot", error);
-                let doubled = RETRY_DELAY_MAX.min(2 * retry_delay);
-                std::mem::replace(&mut retry_delay, doubled)
+                process.failed(Duty::StoreSnapshot, error);
+                backoff.next()
             }
         };
         // A gap needs a snapshot at once.
         let until = Instant::now() + pause;
         while Instant::now() < until && process.tail.get().is_none_or(|tail| tail.chain == chain) {
-            sleep(TAIL_POLL_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-async fn tail(process: &Process<'_>) -> Tail {
-    loop {
-        match process.tail.get() {
-            Some(tail) => return tail,
-            None => sleep(TAIL_POLL_INTERVAL).await,
-        }
-    }
-}
-
-/// Takes a snapshot if one is due, or else applies the retention. Returns the time until the next call.
-async fn maintain(process: &Process<'_>, chain: u64) -> Result<Duration, Error> {
+/// Takes a snapshot if one is due. Returns the time until the next call.
+async fn maintain(process: &Process<'_>, chain: u64, taken: &mut Option<Taken>) -> Result<Duration, Error> {
     let survey = process.archive.survey().await?;
     for damage in &survey.damage {
         error!(%damage, "the archive is damaged; see `sinew backup verify`");
     }
-    let usable = usable_snapshots(&survey, chain);
+    let (mut usable, mut is_lost) = (usable_snapshots(&survey, chain), false);
+    let is_listed = |own: &Taken| survey.catalog.snapshots.last() >= Some(&own.name);
+    let unlisted = taken.filter(|own| own.chain == chain && !is_listed(own));
+    match unlisted {
+        Some(own) if own.at.elapsed() < LISTING_DELAY_MAX => usable.push(own.name),
+        Some(own) => {
+            is_lost = true;
+            let reason = format!("{} was stored, but the archive does not list it: check what deletes it", own.name);
+            process.failed(Duty::StoreSnapshot, Error::fatal(reason));
+        }
+        None => {}
+    }
     process.restorable_chain.set((!usable.is_empty()).then_some(chain));
-    let wait = until_due(&usable, process.arguments.snapshot_every, time::now_ms());
+    let interval = process.arguments.snapshot_every;
+    let mut wait = until_due(&usable, interval, process.now_ms().await?);
     if wait.is_zero() {
-        return take(process).await.map(|()| wait);
+        let own = taken.insert(take_or_report(process).await?);
+        process.restorable_chain.set(Some(own.chain));
+        wait = until_due(&[own.name], interval, process.now_ms().await?);
     }
-    let started = Instant::now();
-    if let Err(error) = prune(process, &survey.catalog).await {
-        process.failed("apply the retention", error);
+    if !is_lost {
+        process.succeeded(Duty::StoreSnapshot);
     }
-    Ok(wait.min(SURVEY_INTERVAL).saturating_sub(started.elapsed()))
+    Ok(wait.min(SURVEY_INTERVAL))
 }
 
 /// The snapshots from which the end of the archive can be restored, if that is in this chain.
@@ -86,33 +99,33 @@ fn until_due(snapshots: &[SnapshotName], interval: Duration, now_ms: u64) -> Dur
     youngest.map_or(Duration::ZERO, |age| interval.saturating_sub(age))
 }
 
-async fn take(process: &Process<'_>) -> Result<(), Error> {
-    let (before, scratch) = (tail(process).await, Scratch::temporary()?);
+/// A transfer that makes progress never fails, so one that takes far too long is reported while it continues.
+async fn take_or_report(process: &Process<'_>) -> Result<Taken, Error> {
+    let (mut taking, overdue) =
+        (pin!(take(process)), process.arguments.snapshot_every.saturating_mul(3).max(OVERDUE_MIN));
+    if let Ok(result) = timeout(overdue, &mut taking).await {
+        return result;
+    }
+    let reason = format!("it is not finished after {}: check the link, or raise --snapshot-every", duration(overdue));
+    process.failed(Duty::StoreSnapshot, Error::fatal(reason));
+    taking.await
+}
+
+async fn take(process: &Process<'_>) -> Result<Taken, Error> {
+    let (before, scratch) = (process.wait_for_tail().await, Scratch::temporary()?);
     let file = scratch.path().join("new.snap");
-    let (cluster, revision) = process.files.download(&file, &process.settings).await?;
-    let name = SnapshotName { sequence: before.sequence, unix_ms: time::now_ms(), revision };
+    let downloaded = process.files.download(&file, &process.settings).await;
+    let (cluster, revision) = downloaded.map_err(|failure| Error::Unavailable(failure.reason()))?;
+    let name = SnapshotName { sequence: before.sequence, unix_ms: process.now_ms().await?, revision };
     if cluster != process.cluster.id() || revision < before.reached.revision {
         let reason =
             format!("the member has sent one of cluster {cluster:x} at revision {revision}, which is outdated");
         return Err(Error::Unavailable(reason));
     }
+    process.check_history(before.history_id).await?;
     process.archive.upload(name, &file).await?;
     info!(%name, "stored a snapshot");
-    Ok(())
-}
-
-async fn prune(process: &Process<'_>, catalog: &Catalog) -> Result<(), Error> {
-    let retention_ms = u64::try_from(process.arguments.retention.as_millis()).unwrap_or(u64::MAX);
-    if retention_ms == 0 {
-        return Ok(());
-    }
-    process.archive.remove_unfinished()?;
-    let Some((kept, expired)) = catalog.expired(time::now_ms().saturating_sub(retention_ms)) else { return Ok(()) };
-    let (scratch, objects) = (Scratch::temporary()?, expired.len());
-    fetch_snapshot(&process.archive, kept, &scratch.path().join("kept.snap"), process.files, &|_, _| ()).await?;
-    process.archive.delete(expired).await?;
-    info!(objects, oldest_snapshot = %kept, "deleted the objects before the retention");
-    Ok(())
+    Ok(Taken { name, chain: before.chain, at: Instant::now() })
 }
 
 #[cfg(test)]

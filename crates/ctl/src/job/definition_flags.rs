@@ -7,7 +7,7 @@ use std::time::Duration;
 use base::Revision;
 use clap::Args;
 use connect::Failure;
-use connect::flags::{go_duration, list_item};
+use connect::flags::{duration, list_item};
 use jobs::{Rules, Task, keys, txn};
 use mvcc::RangeRequest;
 
@@ -40,13 +40,13 @@ pub(super) struct RulesArgs {
     #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     tries: u32,
     /// Delay before the first retry; doubles with each retry, up to 5 minutes
-    #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = go_duration)]
+    #[arg(long, default_value = "1s", value_name = "DURATION", value_parser = duration)]
     pause: Duration,
     /// Time limit for one attempt
-    #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = go_duration)]
+    #[arg(long, default_value = "15m", value_name = "DURATION", value_parser = duration)]
     timeout: Duration,
     /// Cancel the job after this time
-    #[arg(long, value_name = "DURATION", value_parser = go_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     deadline: Option<Duration>,
     /// Maximum number of tasks that run concurrently
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -58,7 +58,7 @@ pub(super) struct RulesArgs {
     #[arg(long, default_value_t = 10, value_name = "SHARE", value_parser = clap::value_parser!(u32).range(1..=100))]
     share: u32,
     /// How long to retain the job after it ends
-    #[arg(long, default_value = "168h", value_name = "DURATION", value_parser = go_duration)]
+    #[arg(long, default_value = "168h", value_name = "DURATION", value_parser = duration)]
     keep: Duration,
     /// Start after these jobs have ended with all their tasks committed
     #[arg(long, value_name = "JOB,...", value_delimiter = ',', value_parser = list_item())]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::{LeaseId, Prng, Revision};
 use clap::Args;
+use connect::flags::duration_or_seconds;
 use connect::{Failure, Settings};
 use jobs::{Effect, End, JobRecord, LaneKeys, Outcome, PoolSet, Run, StopReason, StoreResponse, keys, pool_set, txn};
 use tokio::sync::{Notify, mpsc};
@@ -79,8 +80,8 @@ pub(crate) struct WorkArgs {
     /// line. In this mode, the SINEW_ variables are not set, and placeholders such as {target} cannot be used
     #[arg(long)]
     lines: bool,
-    /// With --direct: seconds until other workers take over the tasks if this one dies
-    #[arg(long, default_value_t = 10, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..=3600))]
+    /// With --direct: time until other workers take over the tasks if this one dies, in seconds or with a unit
+    #[arg(long, default_value_t = 10, value_name = "DURATION", value_parser = ttl_seconds)]
     ttl: i64,
     /// Claim tasks with ordinary etcd v3 transactions instead of receiving them from the server
     #[arg(long)]
@@ -88,6 +89,12 @@ pub(crate) struct WorkArgs {
     /// Maximum size of a result
     #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = connect::flags::size_in(1..=1_000_000_u64))]
     result_bytes: u64,
+}
+
+fn ttl_seconds(text: &str) -> Result<i64, String> {
+    let ttl = duration_or_seconds(text)?;
+    let is_valid = ttl.subsec_nanos() == 0 && (1..=3600).contains(&ttl.as_secs());
+    if is_valid { Ok(ttl.as_secs().cast_signed()) } else { Err("must be whole seconds, from 1s to 1h".to_owned()) }
 }
 
 /// An input of the event loop. A `usize` is the index of the worker pool that it concerns.

@@ -37,7 +37,8 @@ impl<'a, 'b> Copier<'a, 'b> {
     pub(super) async fn open(context: &'a Context<'b>, status: &ImportStatusResponse) -> Result<Self, Error> {
         let (cursor, latest) = (status.cursor, context.source.revision().await?);
         if latest < cursor {
-            return Err(origin::mismatch(&format!("it is at revision {cursor}, and the source only at {latest}")));
+            let is_switching = context.may_be_committed().await?;
+            return Err(if is_switching { unfinished_switch() } else { origin::ahead(cursor, latest) });
         }
         let mut feed = Feed::open(&context.source, cursor, false).await?;
         let first = match latest > cursor {
@@ -45,7 +46,9 @@ impl<'a, 'b> Copier<'a, 'b> {
             false => timeout(FIRST_EVENTS_TIMEOUT, feed.next()).await.ok().transpose()?,
         };
         let events = first.as_ref().map_or(&[][..], |update| &update.events);
-        origin::check(&context.source, &context.target, cursor, events).await?;
+        origin::check(&context.source, context.target, cursor, events).await?;
+        context.check_histories().await?;
+        origin::pin(context.target, &context.monitor, context.histories.get().source).await?;
         let batcher = ImportBatcher::new(ImportCursor { revision: Revision(cursor), events: status.offset });
         context.cursor.set(cursor);
         Ok(Self { context, feed, first, batcher })
@@ -72,6 +75,7 @@ impl<'a, 'b> Copier<'a, 'b> {
             let (context, status) = (self.context, self.context.status().await?);
             let cursor = ImportCursor { revision: Revision(status.cursor), events: status.offset };
             let feed = Feed::open(&context.source, status.cursor, false).await?;
+            context.check_histories().await?;
             context.cursor.set(status.cursor);
             *self = Self { context, feed, first: None, batcher: ImportBatcher::new(cursor) };
         }
@@ -105,7 +109,7 @@ impl<'a, 'b> Copier<'a, 'b> {
 
     /// Returns whether the cursor is at the end of the batch afterwards.
     async fn send(&self, batch: ImportChanges) -> Result<bool, Error> {
-        let (end, cursor) = (batch.to, send(&self.context.target, batch).await?);
+        let (end, cursor) = (batch.to, send(self.context.target, batch).await?);
         self.context.cursor.set(cursor.revision.0);
         Ok(cursor == end)
     }
@@ -127,4 +131,12 @@ pub(super) async fn send(target: &Store, batch: ImportChanges) -> Result<ImportC
         _ => error,
     })?;
     Ok(ImportCursor { revision: Revision(response.cursor), events: response.offset })
+}
+
+fn unfinished_switch() -> Error {
+    Error::fatal(
+        "a switch is unfinished: the source is fenced, and the target has all its changes but accepts no writes yet. \
+         Complete it with `sinew migrate --finish --fence-source`"
+            .to_owned(),
+    )
 }

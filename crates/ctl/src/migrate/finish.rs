@@ -18,8 +18,8 @@ use tonic::Code;
 
 use super::changes::Copier;
 use super::context::{self, Context};
-use super::leases;
 use super::users::{self, UsersState};
+use super::{leases, readiness, settings};
 use crate::quote::quoted;
 use crate::store::{Error, Feed, Store};
 
@@ -41,12 +41,13 @@ struct Observation {
 pub(super) async fn run(context: &Context<'_>, assumes_same_passwords: bool) -> Result<i64, Error> {
     match finish_if_quiet(context, assumes_same_passwords).await {
         // An earlier finish was interrupted after it had fixed the last revision.
-        Err(error) if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => finish_at_cursor(&context.target).await,
+        Err(error) if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => finish_at_cursor(context.target).await,
         result => result,
     }
 }
 
 async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) -> Result<i64, Error> {
+    readiness::require(context.target).await?;
     let status = context.status().await?;
     let first = observe(context).await?;
     let quiet_at = Instant::now() + QUIET_TIME;
@@ -56,7 +57,14 @@ async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) ->
     }
     let users = copy_users(context, &first.users, assumes_same_passwords);
     tokio::try_join!(copier.catch_up(first.revision), leases::copy(context, LEASES_REFRESHED_MAX), users)?;
-    sleep_until(quiet_at).await;
+    // What was just copied may have filled a disk.
+    sleep_until(if status.cursor < first.revision {
+        quiet_at.max(Instant::now() + readiness::ALARM_DELAY)
+    } else {
+        quiet_at
+    })
+    .await;
+    tokio::try_join!(settings::copy(context), readiness::require(context.target))?;
     for _ in 0..ATTEMPTS_MAX {
         // Read first, so that the observation covers everything up to the cursor.
         let cursor = context.status().await?.cursor;
@@ -70,7 +78,8 @@ async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) ->
         let cursor = cursor.max(copier.catch_up(last.revision).await?);
         // After the changes, so that no lease outlives the deletion of its keys.
         leases::copy(context, 0).await?;
-        if let Some(cursor) = finish_at(&context.target, cursor).await? {
+        context.check_histories().await?;
+        if let Some(cursor) = finish_at(context.target, cursor).await? {
             return Ok(cursor);
         }
     }

@@ -1,23 +1,26 @@
 //! `migrate --from ARCHIVE`: imports the segments of a backup, without a connection to its cluster.
 //!
 //! Invariant: nothing is imported before the target has matched the archive at its cursor, and never across a gap. The
-//! users and new leases of a segment are imported before its events, so that a restart skips none.
+//! users, settings and new leases of a segment are imported before its events, so that a restart skips none.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::time::Duration;
 
-use api::sinew::v1::{CopyProgress, ImportStatusResponse};
-use archive::{Archive, Segment, Stored, time};
-use base::Revision;
+use api::sinew::v1::ImportStatusResponse;
+use archive::{Archive, Segment, Settings, Stored, time};
+use base::{HistoryId, Revision};
 use connect::follow::revision_of;
-use connect::signals;
+use connect::{Failure, signals};
 use mvcc::{ImportBatcher, ImportChanges, ImportCursor};
 use tokio::time::{Instant, sleep};
 
+use super::context::Print;
+use super::monitor::Monitor;
+use super::settings::SettingsCopier;
 use super::{changes, context, follow, leases, origin};
 use crate::backup::{LAG_MS_MAX, has_witness};
+use crate::duties::Duty;
 use crate::store::{Error, Store, from_wire};
 
 /// How often the next segment is requested.
@@ -31,18 +34,18 @@ pub(super) async fn run(
     archive: &Archive,
     target: &Store,
     stops_at_end: bool,
-    err: &mut dyn Write,
+    settings: &SettingsCopier<'_>,
+    print: Print<'_>,
 ) -> Result<Option<i64>, Error> {
-    let err = RefCell::new(err);
-    let report = |line: &str| Ok(writeln!(err.borrow_mut(), "{line}")?);
-    let importer = Importer { archive, target, stops_at_end, report: &report };
+    let monitor = &Monitor::new(target, LAG_MS_MAX);
+    let importer = Importer { archive, target, stops_at_end, monitor, settings, uncopied: Cell::new(None), print };
     if stops_at_end {
         return importer.follow().await.map(Some);
     }
     // A wrong address or a wrong key is an error at the start, and an outage afterwards.
     tokio::try_join!(context::status(target), async { Ok(archive.list().await?) })?;
     tokio::select! {
-        cursor = follow::until_finished(target, &report, async || importer.follow().await) => cursor.map(Some),
+        cursor = follow::until_finished(target, monitor, print, async || importer.follow().await) => cursor.map(Some),
         () = signals::stop() => Ok(None),
     }
 }
@@ -51,7 +54,11 @@ struct Importer<'a> {
     archive: &'a Archive,
     target: &'a Store,
     stops_at_end: bool,
-    report: &'a dyn Fn(&str) -> Result<(), Error>,
+    monitor: &'a Monitor<'a>,
+    settings: &'a SettingsCopier<'a>,
+    /// The latest settings, if they are not copied yet.
+    uncopied: Cell<Option<Settings>>,
+    print: Print<'a>,
 }
 
 /// Why the import of segments has paused.
@@ -64,7 +71,7 @@ enum Pause {
 
 impl Importer<'_> {
     async fn follow(&self) -> Result<i64, Error> {
-        (self.report)(&format!("Following the archive from revision {}", context::status(self.target).await?.cursor))?;
+        (self.print)(&format!("Following the archive from revision {}", context::status(self.target).await?.cursor))?;
         loop {
             let status = context::status(self.target).await?;
             if !status.importing {
@@ -77,13 +84,19 @@ impl Importer<'_> {
     }
 
     /// The first segment that reaches the cursor, or the last one; and the sequence number at which the archive ends.
-    async fn locate(&self, cursor: i64) -> Result<(u64, u64), Error> {
+    async fn locate(&self, cursor: i64, pinned: Option<HistoryId>) -> Result<(u64, u64), Error> {
         let (survey, mut found) = (self.archive.survey().await?, None);
+        if pinned.is_some() && survey.runs.iter().any(|run| run.next.history_id() == pinned) {
+            self.monitor.confirm();
+        }
+        let mut refusal = Ok(());
         // The target may be ahead of the archive. After an adoption, an older run may have higher revisions.
         for (age, run) in
             survey.runs.iter().rev().enumerate().filter(|(age, run)| *age == 0 || run.next.after >= cursor)
         {
-            if self.archive.segment(*run.segments.start()).await?.segment.after <= cursor {
+            if let Err(error) = check_history(pinned, &run.next) {
+                refusal = Err(error);
+            } else if self.archive.segment(*run.segments.start()).await?.segment.after <= cursor {
                 found = Some(run);
                 if age > 0 || run.next.after >= cursor {
                     break;
@@ -91,6 +104,7 @@ impl Importer<'_> {
             }
         }
         let Some(run) = found else {
+            refusal?;
             return Err(Error::fatal(format!(
                 "{} does not have the changes after revision {cursor}: restore the target from `sinew backup extract`. \
                  {}",
@@ -104,7 +118,8 @@ impl Importer<'_> {
 
     async fn import_from(&self, status: &ImportStatusResponse) -> Result<Pause, Error> {
         let mut cursor = ImportCursor { revision: Revision(status.cursor), events: status.offset };
-        let (mut sequence, end) = self.locate(status.cursor).await?;
+        let pinned = origin::pinned(self.target).await?;
+        let (mut sequence, end) = self.locate(status.cursor, pinned).await?;
         let (mut expected, mut known_leases, mut has_caught_up) = (None::<Segment>, None, false);
         loop {
             let stored = match self.archive.find_segment(sequence).await? {
@@ -114,7 +129,7 @@ impl Importer<'_> {
                 None if self.stops_at_end => return Ok(Pause::End(cursor.revision.0)),
                 None => {
                     if !std::mem::replace(&mut has_caught_up, true) {
-                        (self.report)(&format!("Caught up with the archive at revision {}", cursor.revision))?;
+                        (self.print)(&format!("Caught up with the archive at revision {}", cursor.revision))?;
                     }
                     match self.wait_for(sequence).await? {
                         Some(stored) => stored,
@@ -122,6 +137,7 @@ impl Importer<'_> {
                     }
                 }
             };
+            check_history(pinned, &stored.segment)?;
             expected.iter().try_for_each(|expected| self.check_continues(&stored, expected, cursor))?;
             (sequence, expected) = (sequence + 1, Some(stored.successor()));
             if stored.segment.through < cursor.revision.0 {
@@ -129,12 +145,20 @@ impl Importer<'_> {
             }
             let known = match &mut known_leases {
                 Some(known) => known,
-                None => known_leases.insert(self.check_origin(&stored.segment, cursor.revision.0).await?),
+                None => {
+                    let leases = self.check_origin(&stored.segment, cursor.revision.0).await?;
+                    self.find_earlier_settings(&stored.segment, cursor.revision.0).await?;
+                    known_leases.insert(leases)
+                }
             };
-            match self.import(stored.segment, cursor, known).await? {
-                Some(reached) => cursor = reached,
-                None => return Ok(Pause::Lost),
+            origin::pin(self.target, self.monitor, stored.segment.history_id()).await?;
+            let mark = stored.segment.last_mark();
+            let Some(reached) = self.import(stored.segment, cursor, known).await? else { return Ok(Pause::Lost) };
+            // Each attempt first repeats a segment that the target has, which proves nothing about the next one.
+            if std::mem::replace(&mut cursor, reached) != reached || sequence >= end {
+                self.monitor.on_success(Duty::CopyChanges);
             }
+            self.monitor.report_progress(mark.revision, time::now_ms().saturating_sub(mark.unix_ms)).await?;
         }
     }
 
@@ -172,6 +196,36 @@ impl Importer<'_> {
         self.target.lease_ids().await
     }
 
+    /// A standby that was restored from `backup extract` has the settings of an archived snapshot. Before its `first`
+    /// segment, this looks for changes since that snapshot.
+    async fn find_earlier_settings(&self, first: &Segment, cursor: i64) -> Result<(), Error> {
+        let has_followed = self.target.replication_status().await?.standby.is_some_and(|it| it.revision > 0);
+        if has_followed || first.settings.is_some() {
+            return Ok(());
+        }
+        let snapshots = self.archive.list().await?.snapshots.into_iter();
+        let earlier =
+            snapshots.filter(|it| it.revision <= cursor && (first.chain..first.sequence).contains(&it.sequence));
+        let Some(after) = earlier.map(|snapshot| snapshot.sequence).max() else { return Ok(()) };
+        for sequence in (after + 1..first.sequence).rev() {
+            match self.archive.segment(sequence).await.map(|stored| stored.segment.settings) {
+                Ok(None) => {}
+                Ok(settings) => {
+                    self.uncopied.set(settings);
+                    break;
+                }
+                // The import itself does not need this segment.
+                Err(archive::Error::Damaged(damage)) => {
+                    return (self.print)(&format!(
+                        "Warning: {damage}, so the limits may be outdated; see `sinew limit list`"
+                    ));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the cursor after the segment, or `None` if another process has moved it.
     async fn import(
         &self,
@@ -187,6 +241,7 @@ impl Importer<'_> {
                 self.target.call(users).await?;
             }
         }
+        self.copy_settings(segment.settings.take()).await?;
         leases::import(self.target, &segment.leases, &[]).await?;
         let mut batcher = ImportBatcher::new(cursor);
         let events = std::mem::take(&mut segment.events).into_iter().filter(|it| revision_of(it) > cursor.revision.0);
@@ -200,10 +255,29 @@ impl Importer<'_> {
             }
         }
         leases::import(self.target, &[], &segment.update_leases(known_leases)).await?;
-        let mark = segment.last_mark();
-        let lag_ms = time::now_ms().saturating_sub(mark.unix_ms);
-        let progress = CopyProgress { revision: mark.revision, lag_ms, lag_ms_max: LAG_MS_MAX, ..Default::default() };
-        self.target.report(progress).await?;
         Ok(Some(reached))
     }
+
+    /// Settings that the target rejects do not stop the import, and are retried with each later segment.
+    async fn copy_settings(&self, changed: Option<Settings>) -> Result<(), Error> {
+        let Some(wanted) = changed.or(self.uncopied.take()) else { return Ok(()) };
+        let Err(error) = async { self.settings.apply(&wanted, self.target.settings().await?).await }.await else {
+            self.monitor.on_success(Duty::CopySettings);
+            return Ok(());
+        };
+        self.uncopied.set(Some(wanted));
+        if !matches!(error, Error::Rejected { .. }) {
+            return Err(error);
+        }
+        (self.print)(&format!(
+            "Warning: {}",
+            self.monitor.on_failure(Duty::CopySettings, &Failure::from(error).reason())
+        ))
+    }
+}
+
+/// Fails if the segment is of another history than the target follows. Release 0.4 records none, even for a cluster
+/// that has one, so only the witness can vouch for its segments.
+fn check_history(pinned: Option<HistoryId>, segment: &Segment) -> Result<(), Error> {
+    pinned.zip(segment.history_id()).map_or(Ok(()), |(pinned, found)| origin::check_history(pinned, Some(found)))
 }

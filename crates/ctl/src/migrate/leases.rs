@@ -19,7 +19,11 @@ pub(super) async fn copy(context: &Context<'_>, refresh_max: usize) -> Result<()
     let wanted = current.iter().copied().filter(|id| copied.len() <= refresh_max || !copied.contains(id));
     let ttls = context.source.granted_ttls(wanted).await?;
     let leases: Vec<_> = ttls.into_iter().map(|(id, ttl)| ImportedLease { id, ttl }).collect();
-    import(&context.target, &leases, &Vec::from_iter(copied.difference(&current).copied())).await
+    let removed = Vec::from_iter(copied.difference(&current).copied());
+    if !leases.is_empty() || !removed.is_empty() {
+        context.check_histories().await?;
+    }
+    import(context.target, &leases, &removed).await
 }
 
 /// Adds or updates `leases` in the target, and then removes others.

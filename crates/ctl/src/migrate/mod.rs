@@ -2,7 +2,8 @@
 //!
 //! Invariants: only `fence` writes to the source, and the target stores all progress, so every step can be interrupted,
 //! repeated, or run by two processes at once. `follow`, `finish` and `fence` direct the steps `origin`, `changes`,
-//! `leases` and `users`. `promote` finishes without the source, and `from_archive` follows its backup.
+//! `leases`, `users`, `settings` and `readiness`. `promote` finishes without the source, and `from_archive` follows its
+//! backup. `monitor` reports the lag and the failures to the target.
 
 mod changes;
 mod context;
@@ -11,11 +12,14 @@ mod finish;
 mod follow;
 mod from_archive;
 mod leases;
+mod monitor;
 mod origin;
 mod promote;
+mod readiness;
+mod settings;
 mod users;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io::Write;
 
 use archive::Location;
@@ -23,6 +27,8 @@ use clap::Args;
 use connect::{Failure, Format, Settings, signals};
 
 use self::context::Context;
+use self::monitor::Monitor;
+use self::settings::SettingsCopier;
 use crate::backup::open_archive;
 use crate::snapshot::SnapshotFiles;
 use crate::store::{FromFlags, Store};
@@ -110,22 +116,27 @@ pub(crate) async fn run(
     err: &mut dyn Write,
 ) -> Result<(), Failure> {
     arguments.validate(&settings)?;
-    let target = Store::new("the target", "--user", settings.clone());
+    let target = &Store::new("the target", "--user", settings.clone());
+    let err = RefCell::new(err);
+    let print = &|line: &str| Ok(writeln!(err.borrow_mut(), "{line}")?);
+    let copier = SettingsCopier::new(target, print);
     if arguments.is_from_archive() {
         // The parser has split the name at its commas.
         let archive = open_archive(&arguments.from.join(","))?;
-        match from_archive::run(&archive, &target, arguments.finish, err).await? {
+        match from_archive::run(&archive, target, arguments.finish, &copier, print).await? {
             Some(cursor) if !arguments.finish => return print_finished(cursor, out),
             Some(_) => {}
-            None => return Ok(writeln!(err, "{INTERRUPTED}")?),
+            None => return Ok(print(INTERRUPTED)?),
         }
     }
     if arguments.finish && arguments.force {
         let bump = arguments.bump_revision.unwrap_or(mvcc::BUMP_REVISION);
-        return print_finished(promote::run(&target, bump, err).await?, out);
+        print_finished(promote::run(target, bump, print).await?, out)?;
+        return Ok(copier.complete().await?);
     }
     let source = Store::new("the source", "--from-user", arguments.flags.settings(&arguments.from, &settings)?);
-    let context = Context { source, target, snapshots, cursor: Cell::new(0), err: RefCell::new(err) };
+    let (monitor, (cursor, histories)) = (Monitor::new(target, follow::LAG_MS_MAX), Default::default());
+    let context = Context { source, target, snapshots, cursor, histories, monitor, settings: copier, print };
     if arguments.unfence_source {
         fence::lift(&context, arguments.force).await?;
         return Ok(writeln!(out, "The source is not fenced, and accepts writes")?);
@@ -144,17 +155,19 @@ pub(crate) async fn run(
 }
 
 async fn migrate(arguments: &MigrateArgs, context: &Context<'_>, out: &mut dyn Write) -> Result<(), Failure> {
-    context.source.connect_with(&context.target).await?;
+    context.source.connect_with(context.target).await?;
     let status = context.status().await?;
     if !arguments.finish {
         return print_finished(follow::run(context).await?, out);
     }
+    origin::identify(context).await?;
     let cursor = match status.importing {
         true if arguments.fence_source => fence::finish(context).await?,
         true => finish::run(context, arguments.assume_same_passwords).await?,
         false => status.cursor,
     };
     print_finished(cursor, out)?;
+    context.settings.complete().await?;
     match arguments.fence_source {
         true => Ok(fence::check_afterwards(context).await?),
         false => finish::check_afterwards(context, cursor).await,

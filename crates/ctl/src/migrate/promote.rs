@@ -5,36 +5,46 @@
 //! the source's revisions fails instead of skipping events. Repeating an interrupted command only raises the revision
 //! further.
 
-use std::io::Write;
-
 use api::ErrorCode;
 use api::etcdserverpb::CompactionRequest;
 use api::sinew::v1::ImportChangesRequest;
+use connect::Failure;
 use connect::server_error::ServerError;
 
-use super::context::{self, replication_status};
+use super::context::{self, Print};
 use super::finish::{ATTEMPTS_MAX, finish_at, finish_at_cursor, still_importing};
+use super::readiness;
 use crate::print::lag;
+use crate::quote::printable;
 use crate::store::{Error, Store};
 
 /// The largest `--bump-revision`. An import accepts revisions up to twice as much.
 pub(super) const BUMP_MAX: i64 = 1 << 60;
 
 /// Finishes the import `bump` revisions above the imported one, and returns the revision at which it is finished.
-pub(super) async fn run(target: &Store, bump: i64, err: &mut dyn Write) -> Result<i64, Error> {
+pub(super) async fn run(target: &Store, bump: i64, print: Print<'_>) -> Result<i64, Error> {
     let status = context::status(target).await?;
     if !status.importing {
         return Ok(status.cursor);
     }
-    writeln!(err, "Warning: any changes of the source after revision {} are not in the target", status.cursor)?;
-    if let Some(standby) = replication_status(target).await?.standby.filter(|standby| standby.revision > 0) {
-        writeln!(err, "The target was last known to have all of them {} ago", lag(standby.lag_ms))?;
+    print(&format!("Warning: any changes of the source after revision {} are not in the target", status.cursor))?;
+    let standby = target.replication_status().await?.standby.unwrap_or_default();
+    if standby.revision > 0 {
+        print(&format!("The target was last known to have all of them {} ago", lag(standby.lag_ms)))?;
+    }
+    if !standby.failure.is_empty() {
+        print(&format!("Warning: `sinew migrate` last reported: {}", printable(&standby.failure)))?;
+    }
+    // There is no other cluster left, and only an open one can delete keys to free space.
+    let unknown = |error| Some(format!("the target may be unable to serve writes: {}", Failure::from(error).reason()));
+    if let Some(obstacle) = readiness::obstacle(target).await.unwrap_or_else(unknown) {
+        print(&format!("Warning: {obstacle}"))?;
     }
     if bump > 0 {
         match finish_above(target, bump).await {
             // That finish has copied everything from a source without writers, and has fixed the last revision.
             Err(error) if error.is(ServerError::Own(ErrorCode::ImportFrozen)) => {
-                writeln!(err, "Warning: an earlier finish was interrupted; completing it, which keeps the revisions")?;
+                print("Warning: an earlier finish was interrupted; completing it, which keeps the revisions")?;
             }
             result => return result,
         }

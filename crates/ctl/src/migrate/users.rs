@@ -1,4 +1,5 @@
-//! Copies users and roles. Password hashes are not part of etcd's API, so they are taken from a snapshot of the source.
+//! Copies users and roles. Password hashes are not part of etcd's API, so they are taken from a snapshot of a source
+//! that does not export them.
 //!
 //! A snapshot is as large as the database, so one is downloaded only if something has changed. Since etcd 3.5 the auth
 //! revision shows every change. On 3.4 all changes are visible except that of a password.
@@ -49,11 +50,17 @@ async fn has_same_roles_and_no_users(context: &Context<'_>) -> Result<bool, Erro
     Ok(copied.users.is_empty() && copied == context.source.users().await?)
 }
 
-/// Replaces the users and roles of the target by those in a new snapshot of the source.
+/// Replaces the users and roles of the target by the present ones of the source.
 pub(super) async fn copy(context: &Context<'_>) -> Result<(), Error> {
-    context.report("Downloading a snapshot of the source, for its users and roles")?;
-    let users = context.source.saved_users(context.snapshots).await?;
+    let users = match context.source.exported_users().await? {
+        Some(users) => users,
+        None => {
+            context.report("Downloading a snapshot of the source, for its users and roles")?;
+            context.source.saved_users(context.snapshots).await?
+        }
+    };
     let counts = format!("users: {}, roles: {}", users.users.len(), users.roles.len());
+    context.check_histories().await?;
     context.target.call(users).await?;
     context.report(&format!("Copied the users and roles ({counts})"))
 }

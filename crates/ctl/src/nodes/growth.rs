@@ -1,6 +1,7 @@
 //! The progress of a growth, as `status`, `node list` and the commands that wait for it show it.
 
 use api::sinew::v1::PartitionGrowth;
+use connect::assessment::growth_failure;
 use serde_json::{Value, json};
 
 use crate::print::bytes;
@@ -40,24 +41,7 @@ pub(super) fn outline(growth: &PartitionGrowth) -> Option<String> {
 
 /// Why the last attempt has failed, and what to do if the growth has stopped.
 pub(crate) fn failure(growth: &PartitionGrowth) -> Option<String> {
-    let (PartitionGrowth { goal, source, failures, .. }, reason) = (growth, printable(&growth.last_error));
-    if growth.merged_with != 0 {
-        let merge = format!("the merge of partitions {source} and {}", growth.merged_with);
-        return (*failures > 0).then(|| match growth.stopped {
-            true => format!(
-                "{merge} has stopped after {failures} attempts: {reason}; repeat its command to resume it, or run \
-                 `sinew partition merge --cancel`"
-            ),
-            false => format!("an attempt at {merge} has failed and is repeated: {reason}"),
-        });
-    }
-    if growth.stopped {
-        return Some(format!(
-            "the growth to {goal} partitions has stopped after {failures} attempts to split partition {source}: \
-             {reason}; repeat its command to resume it, or run `sinew partition grow --cancel`"
-        ));
-    }
-    (*failures > 0).then(|| format!("an attempt to split partition {source} has failed and is repeated: {reason}"))
+    (growth.failures > 0).then(|| printable(&growth_failure(growth)))
 }
 
 pub(crate) fn json(growth: &PartitionGrowth) -> Value {

@@ -10,7 +10,7 @@ use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{
     AvailabilityRequest, ListNodesRequest, ListNodesResponse, Node, PartitionPlacement, PlacementSettings, ReplicaMove,
 };
-use connect::assessment::lost_partition_remedy;
+use connect::assessment::{lost_partition_remedy, with_names};
 use connect::client::Kind;
 use connect::server_error::ServerError;
 use connect::{Client, Failure};
@@ -93,22 +93,18 @@ impl Listing {
     /// Why pending work does not proceed, with names in place of the IDs of nodes.
     pub fn obstacle(&self) -> Option<String> {
         let waiting = &self.response.waiting;
-        (!waiting.is_empty()).then(|| self.with_names(printable(waiting)))
+        (!waiting.is_empty()).then(|| self.with_names(&printable(waiting)))
     }
 
-    /// A sentence of the server, with names in place of the IDs of nodes.
-    fn with_names(&self, text: String) -> String {
-        self.response.nodes.iter().fold(text, |text, node| {
-            let [id, name] = [format!("node {:x}", node.id), format!("node {}", self.name(node.id))];
-            [" ", ":"].iter().fold(text, |text, end| text.replace(&format!("{id}{end}"), &format!("{name}{end}")))
-        })
+    fn with_names(&self, text: &str) -> String {
+        with_names(text, self.response.nodes.iter().map(|node| (node.id, self.name(node.id))))
     }
 
     /// Names the nodes in a refusal: in place on a terminal, and otherwise on further lines, which scripts ignore.
     pub(super) fn name_nodes(&self, failure: Failure) -> Failure {
         let Failure::Request(text) = failure else { return failure };
         if std::io::stderr().is_terminal() {
-            return Failure::Request(self.with_names(text));
+            return Failure::Request(self.with_names(&text));
         }
         let named =
             self.response.nodes.iter().filter(|it| !it.name.is_empty() && text.contains(&format!(" {:x}", it.id)));
@@ -156,16 +152,15 @@ impl Listing {
         (rate > 0 && left > 0).then(|| format!("copying {}/s, about {} left", bytes(rate), time()))
     }
 
-    /// The unavailable and the under-replicated partitions, one line for each kind, and a failure of a growth.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let line = |health, text: &str| {
-            let numbers = self.partitions_with(health);
-            (!numbers.is_empty()).then(|| format!("{}: {text}", describe_partitions(&numbers)))
+    /// The line about the partitions with this health, if there are any and they need attention.
+    pub(crate) fn problem(&self, health: Health) -> Option<String> {
+        let (numbers, remedy) = (self.partitions_with(health), lost_partition_remedy(&self.response));
+        let text = match health {
+            Health::Unavailable => &format!("no majority of the replicas is reachable; {remedy}"),
+            Health::UnderReplicated => "under-replicated",
+            Health::Healthy => return None,
         };
-        let lost = &format!("no majority of the replicas is reachable; {}", lost_partition_remedy(&self.response));
-        let failure = self.response.growth.as_ref().and_then(growth::failure);
-        let lines = [line(Health::Unavailable, lost), line(Health::UnderReplicated, "under-replicated"), failure];
-        lines.into_iter().flatten().collect()
+        (!numbers.is_empty()).then(|| format!("{}: {text}", describe_partitions(&numbers)))
     }
 
     /// The warning before the removal of the node with this name or ID, if its return would restore a majority.
@@ -211,7 +206,9 @@ impl Listing {
     pub fn text(&self) -> String {
         let rows: Vec<Vec<String>> = self.response.nodes.iter().map(row).collect();
         let titles = ["NAME", "ID", "STATE", "ZONE", "WEIGHT", "GROUP 0", "REPLICAS", "LEADERS", "SIZE", "ENDPOINT"];
-        let lines = [vec![describe_settings(&self.settings())], self.movements(), self.problems()].concat();
+        let mut lines = [vec![describe_settings(&self.settings())], self.movements()].concat();
+        lines.extend([Health::Unavailable, Health::UnderReplicated].into_iter().filter_map(|it| self.problem(it)));
+        lines.extend(self.response.growth.as_ref().and_then(growth::failure));
         format!("{}{}\n", grid(&titles, &rows), lines.join("\n"))
     }
 

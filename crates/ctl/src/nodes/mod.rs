@@ -17,7 +17,7 @@ use api::sinew::v1::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use connect::client::{Kind, UnaryRequest};
-use connect::flags::go_duration;
+use connect::flags::duration;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 use placement::Factor;
@@ -349,7 +349,7 @@ fn advise(failure: Failure) -> Failure {
 
 /// The server takes 0 milliseconds to mean its default.
 fn positive_duration(text: &str) -> Result<Duration, String> {
-    let parsed = go_duration(text)?;
+    let parsed = duration(text)?;
     if parsed < Duration::from_millis(1) { Err("must be at least 1ms".to_owned()) } else { Ok(parsed) }
 }
 

@@ -23,6 +23,7 @@ use connect::{Format, Style};
 use placement::PartitionMap;
 use prost::Message as _;
 
+pub(crate) use connect::abridged;
 pub(crate) use json::{Object, list};
 pub(crate) use table::grid;
 pub(crate) use users::AuthOutput;
@@ -263,16 +264,6 @@ pub(crate) fn rounded(time: Duration) -> String {
 /// A duration for this stream: rounded on a terminal, and otherwise exact, as scripts expect it.
 pub(crate) fn readable(time: Duration, stream: &impl std::io::IsTerminal) -> String {
     if stream.is_terminal() { rounded(time) } else { duration(time) }
-}
-
-/// The first items, and the number of the others.
-pub(crate) fn abridged(items: impl Iterator<Item = String>) -> String {
-    const NAMED_MAX: usize = 6;
-    let items: Vec<String> = items.collect();
-    match items.split_at_checked(NAMED_MAX) {
-        Some((named, rest @ [_, ..])) => format!("{} and {} more", named.join(", "), rest.len()),
-        _ => items.join(", "),
-    }
 }
 
 /// Formats a rate, with one decimal if it is small.

@@ -1,7 +1,7 @@
 //! `sinew revert`: returns a key or a range of a running cluster to an earlier state. See decision 0044.
 //!
 //! Invariants: it writes only what its plan shows, and each write is conditional on the key being as the plan found it.
-//! It uses only etcd's API.
+//! A plan is written only to the history for which it was made. Apart from the history ID, it uses only etcd's API.
 
 mod apply;
 mod plan;
@@ -10,22 +10,24 @@ use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader, Write};
 use std::path::PathBuf;
 
-use archive::Target;
+use archive::{Archive, Target};
+use base::HistoryId;
 use bytes::Bytes;
 use clap::Args;
 use connect::server_error::ServerError;
 use connect::{Failure, Format, Settings, grouped, signals};
 use serde_json::json;
 
-use self::apply::Applied;
+use self::apply::{Applied, Baseline};
 use self::plan::{KEYS_SHOWN, Plan};
-use crate::backup::{Extraction, open_archive, parse_time};
+use crate::backup::{Extraction, open_archive};
 use crate::kv::span;
 use crate::quote::{counted, quoted};
 use crate::scratch::Scratch;
 use crate::snapshot::{SnapshotFiles, SnapshotKeys};
-use crate::store::{ALL_KEYS, Error, PageSource, Pages, Store};
+use crate::store::{ALL_KEYS, Error, LimitWait, PageSource, Pages, Store};
 use crate::streams::Streams;
+use crate::times::parse_time;
 
 /// The arguments of `revert`.
 #[derive(Debug, Args)]
@@ -42,7 +44,7 @@ pub struct RevertArgs {
     /// Return to the state at this revision; `sinew get --history` helps to find it
     #[arg(long, value_name = "REV", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
-    /// With --archive: return to the state at this time, in RFC 3339 with an offset, or this long ago, such as 10m
+    /// With --archive: return to the state at this time, such as "2027-01-31 09:58 UTC", or this long ago, such as 10m
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "to_revision")]
     to_time: Option<u64>,
     /// Read the earlier state from this archive of `sinew backup run` instead of the cluster's history
@@ -94,20 +96,24 @@ pub(crate) async fn run(
     };
     let range = arguments.range()?;
     let store = Store::new("the cluster", "--user", settings.clone()).with_probe_of(range.0.clone());
-    let file = match (&arguments.archive, &arguments.snapshot) {
+    let archive = arguments.archive.as_deref().map(open_archive).transpose()?;
+    // It is read first, so that it also covers the reads of the plan.
+    let history = store.history().await?;
+    let file = match (&archive, &arguments.snapshot) {
         (Some(archive), _) => {
             let target = arguments.to_time.map(Target::Time).or(arguments.to_revision.map(Target::Revision));
             let target = target.expect("the arguments are checked");
-            Some(archived_keys(archive, target, &range, &store, snapshots, streams.err).await?)
+            Some(archived_keys(archive, target, &range, (store.id(), history), snapshots, streams.err).await?)
         }
         (None, Some(file)) => Some(snapshots.keys(file, &range.0, &range.1)?),
         (None, None) => None,
     };
     let began = store.revision().await?;
-    let source = file.as_deref().map_or(PageSource::Store(&store), PageSource::File);
+    let reads = LimitWait::new(&store);
+    let source = file.as_deref().map_or(PageSource::Limited(&reads), PageSource::File);
     let mut earlier = Pages::of_range(source, arguments.to_revision.unwrap_or(0), range.clone());
     earlier.fill().await.map_err(|error| with_advice(error, arguments))?;
-    let present = Pages::of_range(PageSource::Store(&store), began, range);
+    let present = Pages::of_range(PageSource::Limited(&reads), began, range);
     let mut plan = Plan::compare(earlier, present, arguments.only_deleted).await?;
 
     // Standard output has only the JSON object.
@@ -121,7 +127,8 @@ pub(crate) async fn run(
         if !arguments.yes {
             confirm(streams)?;
         }
-        result = apply::apply(&store, &mut plan, &mut applied, streams.err).await;
+        result =
+            apply::apply(&store, Baseline { history, revision: began }, &mut plan, &mut applied, streams.err).await;
         if !is_json {
             let (keys, transactions) = (counted(applied.keys, "key"), counted(applied.transactions, "transaction"));
             writeln!(streams.out, "Reverted {keys} in {transactions}.")?;
@@ -146,23 +153,28 @@ pub(crate) async fn run(
 }
 
 async fn archived_keys(
-    archive: &str,
+    archive: &Archive,
     target: Target,
     (key, range_end): &(Bytes, Bytes),
-    store: &Store,
+    (cluster_id, history): (u64, Option<HistoryId>),
     snapshots: &'static dyn SnapshotFiles,
     err: &mut dyn Write,
 ) -> Result<Box<dyn SnapshotKeys>, Failure> {
-    let archive = open_archive(archive)?;
-    // An unreachable cluster is reported before the long step.
-    store.revision().await?;
     let scratch = Scratch::temporary()?;
     let output = scratch.path().join("earlier.snap");
-    let extracted = Extraction { archive: &archive, target, snapshots, scratch: &scratch }.write(&output, err).await?;
+    let extracted = Extraction { archive, target, snapshots, scratch: &scratch }.write(&output, err).await?;
     signals::exit_on_stop()?;
     writeln!(err, "The earlier state is {}.", extracted.describe())?;
-    if let Some(other) = extracted.plan.cluster_id.filter(|id| *id != store.id()) {
-        writeln!(err, "Warning: that state is of cluster {other:x}, and this is cluster {:x}", store.id())?;
+    if let Some(other) = extracted.plan.cluster_id.filter(|id| *id != cluster_id) {
+        writeln!(err, "Warning: that state is of cluster {other:x}, and this is cluster {cluster_id:x}")?;
+    }
+    if let Some(other) = extracted.plan.history_id.filter(|id| Some(*id) != history) {
+        writeln!(
+            err,
+            "Warning: that state is of another history: it has the history ID {other}, and this cluster has {}. This \
+             is expected after a restore, a recovery or a switch. Otherwise, check --archive and --endpoints",
+            history.map_or_else(|| "none".to_owned(), |id| id.to_string())
+        )?;
     }
     snapshots.keys(&output, key, range_end)
 }

@@ -30,6 +30,9 @@ pub(super) struct Change {
     /// The key's `mod_revision` when the plan was made; 0 if it was missing.
     #[prost(int64, tag = 3)]
     pub(super) expected: i64,
+    /// Whether it creates the key or enlarges its value. A quota refuses no other write.
+    #[prost(bool, tag = 4)]
+    pub(super) needs_space: bool,
 }
 
 impl Change {
@@ -62,7 +65,8 @@ fn verdict(earlier: Option<&KeyValue>, present: Option<&KeyValue>, only_deleted:
         return Verdict::Skip(key.clone());
     }
     let (value, expected) = (earlier.map(|kv| kv.value.clone()), present.map_or(0, |kv| kv.mod_revision));
-    Verdict::Write(Change { key: key.clone(), value, expected })
+    let needs_space = earlier.is_some_and(|old| present.is_none_or(|new| old.value.len() > new.value.len()));
+    Verdict::Write(Change { key: key.clone(), value, expected, needs_space })
 }
 
 /// The changes, in the order of their keys.
@@ -153,7 +157,12 @@ mod tests {
             Some(KeyValue { key: key.into(), value: value.into(), lease, mod_revision: 7, ..KeyValue::default() })
         };
         let write = |value: Option<&'static str>, expected| {
-            Verdict::Write(Change { key: "k".into(), value: value.map(Bytes::from), expected })
+            Verdict::Write(Change {
+                key: "k".into(),
+                value: value.map(Bytes::from),
+                expected,
+                needs_space: expected == 0,
+            })
         };
         for (earlier, present, only_deleted, expected) in [
             (kv("k", "a", 0), kv("k", "a", 0), false, Verdict::Keep),

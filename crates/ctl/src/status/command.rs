@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use connect::assessment::Hazard;
-use connect::flags::go_duration;
+use connect::flags::duration;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Format, Settings};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -43,7 +43,7 @@ pub struct StatusArgs {
     #[arg(long)]
     wait: bool,
     /// How long --wait waits
-    #[arg(long, value_parser = go_duration, value_name = "DURATION", default_value = "10m", requires = "wait")]
+    #[arg(long, value_parser = duration, value_name = "DURATION", default_value = "10m", requires = "wait")]
     timeout: Duration,
 }
 

@@ -2,7 +2,6 @@
 
 use api::sinew::v1::{CopyProgress, ReplicationStatusRequest, ReplicationStatusResponse};
 use connect::Client;
-use connect::assessment::fence_advice;
 use connect::client::Kind;
 use connect::server_error::ServerError;
 use serde_json::{Value, json};
@@ -12,7 +11,7 @@ use crate::quote::printable;
 
 /// etcd and earlier releases have none of these.
 pub(super) async fn fetch(client: &Client) -> Result<ReplicationStatusResponse, String> {
-    match client.call(Kind::Read, ReplicationStatusRequest {}).await {
+    match client.call(Kind::Read, ReplicationStatusRequest::default()).await {
         Err(failure) if failure.server_error() == Some(ServerError::Unimplemented) => Ok(Default::default()),
         response => response.map_err(|failure| failure.reason()),
     }
@@ -25,17 +24,13 @@ pub(super) fn sections(status: &ReplicationStatusResponse) -> impl Iterator<Item
         _ => format!("{} behind the source", lag(standby.lag_ms)),
     });
     let backups = status.backups.iter().map(|backup| match (printable(&backup.archive), backup.revision) {
+        // The archive may have the backups of a lost cluster.
+        (archive, 0) if !backup.failure.is_empty() => format!("{archive}: this cluster is not backed up there"),
         (archive, 0) => format!("{archive}: nothing is restorable yet"),
         (archive, revision) => format!("{archive}: restorable up to revision {revision}, {} ago", lag(backup.lag_ms)),
     });
     let sections: [(_, Vec<_>); 2] = [("Import lag", standby.collect()), ("Backups", backups.collect())];
     sections.into_iter().filter(|(_, lines)| !lines.is_empty())
-}
-
-pub(super) fn problems(status: &ReplicationStatusResponse) -> impl Iterator<Item = String> {
-    let lagging = status.standby.iter().chain(&status.backups).filter(|copy| !copy.problem.is_empty());
-    let fence = (status.fenced_for != 0).then(|| format!("this cluster is {}", fence_advice(status.fenced_for)));
-    fence.into_iter().chain(lagging.map(|copy| printable(&copy.problem)))
 }
 
 pub(super) fn add_json(object: &mut Object, status: &ReplicationStatusResponse) {

@@ -8,6 +8,9 @@
 
 pub(crate) mod command;
 mod copies;
+#[cfg(test)]
+mod findings_tests;
+mod sections;
 mod summary;
 
 use std::time::Duration;
@@ -18,7 +21,8 @@ use api::sinew::v1::{
     AdviseRequest, AdviseResponse, ClusterEvent, ImportStatusRequest, LimitStatus, ListEventsRequest,
     ListLimitsRequest, ReplicationStatusResponse,
 };
-use connect::assessment::{Assessment, Availability, LAG_ENTRIES_MAX, Observed, alarms};
+use base::HistoryId;
+use connect::assessment::{Assessment, Availability, Diagnosis, Observed};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, for_each};
@@ -164,6 +168,22 @@ impl Report {
         }
     }
 
+    fn diagnosis(&self) -> Diagnosis<'_> {
+        Diagnosis {
+            assessment: self.assessment(),
+            names: self.members.iter().map(|it| (it.member.id, it.member.name.as_str())).collect(),
+            failures: self.members.iter().filter_map(|it| Some((it.member.id, it.status.as_ref().err()?))).collect(),
+            placement_failure: self.placement.as_ref().err(),
+            is_standby: self.import_cursor.as_ref().map(Option::is_some),
+            limits: &self.limits,
+            replication: self.replication.as_ref(),
+        }
+    }
+
+    fn history_id(&self) -> Option<HistoryId> {
+        HistoryId::new(self.replication.as_ref().ok()?.history_id)
+    }
+
     fn listing(&self) -> Option<&Listing> {
         self.placement.as_ref().ok()?.as_ref()
     }
@@ -195,84 +215,6 @@ impl Report {
         abridged(ids.iter().map(|id| self.name(*id)))
     }
 
-    /// Learners, lagging members and moving replicas, one line each.
-    fn movements(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for entry in &self.members {
-            let Ok(status) = &entry.status else { continue };
-            let (name, lag) = (self.name(entry.member.id), self.assessment().lag(status));
-            if entry.member.is_learner {
-                lines.push(format!("{name} is a learner, {lag} entries behind"));
-            } else if lag > LAG_ENTRIES_MAX {
-                lines.push(format!("{name} catches up, {lag} entries behind"));
-            }
-        }
-        lines.extend(self.managed().into_iter().flat_map(Listing::movements));
-        lines
-    }
-
-    /// Problems that need an operator's attention, one line each.
-    fn problems(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for entry in &self.members {
-            let name = self.name(entry.member.id);
-            match &entry.status {
-                Err(reason) if reason.is_rejection() => {
-                    lines.push(format!("{name} runs, and does not tell how it is: {reason}"));
-                }
-                Err(reason) => lines
-                    .push(format!("{name} does not answer: {reason}; {}", self.assessment().remedy(entry.member.id))),
-                Ok(status) => {
-                    let (_, others) = alarms::sort(status.errors.iter());
-                    if self.managed().and_then(|it| it.node(entry.member.id)).is_some_and(|node| !node.reachable) {
-                        lines.push(format!(
-                            "{name} runs, but another member cannot connect to it at {}: check the peer certificates \
-                             and the firewall; if it has moved, see `sinew member update`",
-                            printable(&entry.member.peer_urls.join(","))
-                        ));
-                    }
-                    lines.extend(others.iter().map(|error| match ServerError::parse(error) {
-                        Some(ServerError::NoLeader) => {
-                            format!("{name} knows no leader: see that a majority of the members runs and is reachable")
-                        }
-                        _ => format!("{name}: {error}"),
-                    }));
-                }
-            }
-        }
-        lines.extend(self.managed().into_iter().flat_map(Listing::problems));
-        let alarms = self.assessment().alarms().into_iter().map(|alarm| self.advice_for(alarm));
-        lines.extend(self.cluster_problems(alarms));
-        lines
-    }
-
-    fn status_of(&self, id: u64) -> Option<&StatusResponse> {
-        self.members.iter().find(|entry| entry.member.id == id)?.status.as_ref().ok()
-    }
-
-    fn advice_for(&self, alarm: alarms::Alarm) -> String {
-        alarm.advice(&self.name(alarm.member()), self.status_of(alarm.member()))
-    }
-
-    /// The problems that no failed node or partition explains, with these lines about alarms.
-    fn cluster_problems(&self, alarms: impl Iterator<Item = String>) -> Vec<String> {
-        let mut lines = Vec::new();
-        if let (Ok(_), Err(reason)) = (&self.read, &self.placement) {
-            lines.push(format!("the holders of the partitions are unknown, so fewer members may be spare: {reason}"));
-        }
-        if let (Ok(_), Err(reason)) = (&self.read, &self.import_cursor) {
-            lines.push(format!("cannot determine whether the cluster is a standby: {reason}"));
-        }
-        lines.extend(alarms);
-        lines.extend(self.limits.iter().filter(|it| !it.problem.is_empty()).map(|it| printable(&it.problem)));
-        match (&self.read, &self.replication) {
-            (_, Ok(replication)) => lines.extend(copies::problems(replication)),
-            (Ok(_), Err(reason)) => lines.push(format!("cannot determine the state of backups: {reason}")),
-            (Err(_), Err(_)) => {}
-        }
-        lines
-    }
-
     /// The availability line. "yes" means that no action is needed.
     fn availability(&self) -> String {
         let (alive, voters) = (self.assessment().voters_alive(), self.voters());
@@ -298,7 +240,7 @@ impl Report {
     }
 
     fn text(&self) -> String {
-        let available = self.availability();
+        let (available, sections) = (self.availability(), self.sections());
         let left = match (self.read.is_ok(), self.failures_left()) {
             (false, _) => "none".to_owned(),
             (true, 0) if self.voters() == 1 => "none: there is only one voter".to_owned(),
@@ -343,8 +285,12 @@ impl Report {
         for (title, copies) in self.replication.iter().flat_map(copies::sections) {
             lines(title, copies, "");
         }
-        lines("Moving", self.movements(), "nothing");
-        lines("Trouble", self.problems(), "none");
+        self.history_id().iter().for_each(|id| lines("History ID", vec![id.to_string()], ""));
+        if !sections.warnings.is_empty() {
+            lines("Warnings", sections.warnings, "");
+        }
+        lines("Moving", sections.moving, "nothing");
+        lines("Trouble", sections.trouble, "none");
         if let Some(advice) = &self.advice {
             match (printable(&advice.finding), printable(&advice.command)) {
                 (finding, command) if command.is_empty() => lines("Advice", vec![finding], ""),
@@ -403,7 +349,7 @@ impl Report {
             list(lines.iter().map(|line| serde_json::Value::from(line.as_str()).to_string()))
                 .unwrap_or_else(|| "[]".to_owned())
         };
-        let mut object = Object::new();
+        let (mut object, sections) = (Object::new(), self.sections());
         object.always_text("cluster_id", &format!("{:x}", self.cluster));
         object.raw("available", Some(self.is_available().to_string()));
         object.raw("refuses_writes", Some(self.assessment().refuses_writes().to_string()));
@@ -431,12 +377,14 @@ impl Report {
         object.raw("growth", growth.map(|growth| growth::json(growth).to_string()));
         let advice = self.advice.iter().map(|it| serde_json::json!({ "finding": it.finding, "command": it.command }));
         object.raw("advice", Some(advice.collect::<serde_json::Value>().to_string()));
-        object.raw("moving", Some(strings(self.movements())));
-        object.raw("trouble", Some(strings(self.problems())));
+        object.raw("moving", Some(strings(sections.moving)));
+        object.raw("trouble", Some(strings(sections.trouble)));
         let members = list(self.members.iter().map(|entry| self.member_json(entry)));
         object.raw("members", Some(members.unwrap_or_else(|| "[]".to_owned())));
         object.raw("limits", (!self.limits.is_empty()).then(|| limit::to_json(&self.limits).to_string()));
         self.replication.iter().for_each(|replication| copies::add_json(&mut object, replication));
+        object.raw("warnings", Some(strings(sections.warnings)));
+        object.raw("history_id", self.history_id().map(|id| format!("\"{id}\"")));
         let mut text = object.finish();
         text.push('\n');
         text
@@ -597,7 +545,7 @@ Trouble         none
         listing.response.partitions[1].set_health(Health::Unavailable);
         report.read = Err("context deadline exceeded".to_owned());
         assert_eq!(report.availability(), "IN PARTS, 3 of 3 voters answer; no majority in 1 of 2 partitions");
-        assert!(report.problems()[1].starts_with("partition 2: no majority") && !report.is_available());
+        assert!(report.sections().trouble[1].starts_with("partition 2: no majority") && !report.is_available());
     }
 
     #[test]
@@ -624,10 +572,10 @@ Trouble         none
     #[test]
     fn a_node_whose_replicas_are_rebuilt_needs_no_replacement() {
         let mut report = managed(7, &[&[1, 2, 3]]);
-        assert!(report.problems()[0].ends_with("replace it if its data is lost"));
+        assert!(report.sections().trouble[0].ends_with("replace it if its data is lost"));
         let listing = report.placement.as_mut().ok().and_then(Option::as_mut).expect("a listing");
         listing.response.nodes[6].set_state(State::Dead);
-        assert!(report.problems()[0].ends_with("on other nodes now: start it, or run `sinew node remove 7`"));
+        assert!(report.sections().trouble[0].ends_with("on other nodes now: start it, or run `sinew node remove 7`"));
     }
 
     #[test]
@@ -639,9 +587,12 @@ Trouble         none
             member(4, Some(4_000), true),
         ];
         let report = report(members, true);
-        assert_eq!(report.movements(), ["m2 catches up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]);
+        assert_eq!(
+            report.sections().moving,
+            ["m2 catches up, 4990 entries behind", "m4 is a learner, 1000 entries behind"]
+        );
         let silent = "m3 does not answer: Connection refused; start it, or replace it if its data is lost";
-        assert_eq!(report.problems(), [silent]);
+        assert_eq!(report.sections().trouble, [silent]);
     }
 
     #[test]
@@ -650,7 +601,7 @@ Trouble         none
         for error in [AttemptError::Refused(anonymous), AttemptError::Tls("no cipher suite in common".to_owned())] {
             let reason = error.to_string();
             let refusing = MemberStatus { status: Err(error), ..member(2, None, false) };
-            let reported = report(vec![member(1, Some(9), false), refusing], true).problems();
+            let reported = report(vec![member(1, Some(9), false), refusing], true).sections().trouble;
             assert_eq!(reported, [format!("m2 runs, and does not tell how it is: {reason}")]);
         }
     }
@@ -667,7 +618,7 @@ Trouble         none
             let third = MemberStatus::verified(0xc, listed, url, status.map(|it| StatusResponse { header, ..it }));
             let report = report(vec![member(1, Some(9), false), member(2, Some(9), false), third], true);
             assert!(report.availability().starts_with(availability), "{}", report.availability());
-            assert_eq!(report.problems().concat().split(';').next(), Some(problem));
+            assert_eq!(report.sections().trouble.concat().split(';').next(), Some(problem));
         }
     }
 
@@ -685,7 +636,7 @@ Trouble         none
         }
         let full = report(members, true);
         assert!(full.availability().starts_with("FOR READS ONLY, 3 of 3") && !full.is_available());
-        let problems = full.problems();
+        let problems = full.sections().trouble;
         assert!(problems.len() == 1 && problems[0].starts_with("m2 has a disk that is nearly full"), "{problems:?}");
         let json: serde_json::Value = serde_json::from_str(&full.json()).expect("JSON");
         assert!(json["refuses_writes"] == true && json["failures_left"] == 1, "{json}");
@@ -698,7 +649,7 @@ Trouble         none
             let alarm = format!("memberID:{full} alarm:NOSPACE ");
             report.members[0].status.as_mut().expect("it responds").errors.push(alarm);
             assert!(report.availability().starts_with(expected), "{}", report.availability());
-            assert!(report.problems()[0].contains("nearly full"));
+            assert!(report.sections().trouble[0].contains("nearly full"));
         }
     }
 

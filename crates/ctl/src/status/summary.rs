@@ -6,11 +6,10 @@ use std::collections::BTreeSet;
 
 use api::sinew::v1::node::State;
 use api::sinew::v1::partition_placement::Health;
-use connect::assessment::{Availability, LAG_ENTRIES_MAX, alarms, lost_partition_remedy};
-use connect::server_error::ServerError;
+use connect::assessment::{Availability, Finding, LAG_ENTRIES_MAX, Notice};
 
 use super::{MemberStatus, Report, copies};
-use crate::nodes::{Listing, growth};
+use crate::nodes::Listing;
 use crate::print::{abridged, bytes, rounded};
 use crate::quote::printable;
 
@@ -18,12 +17,6 @@ const LINES_MAX: usize = 23;
 /// The most lines under one title.
 const SECTION_LINES_MAX: usize = 3;
 const FULL_REPORT: &str = "`sinew status -w table`";
-
-/// Something that is wrong, and what to do unless the text says so itself.
-struct Finding {
-    text: String,
-    remedy: Option<String>,
-}
 
 impl Report {
     pub(super) fn summary(&self) -> String {
@@ -36,14 +29,19 @@ impl Report {
             let titles = std::iter::once(title).chain(std::iter::repeat(""));
             lines.extend(titles.zip(texts).map(|(title, text)| format!("{title:<16}{text}")));
         };
-        let mut findings = self.findings().into_iter();
-        if let Some(Finding { text, remedy }) = findings.next() {
-            add("Cause", vec![text]);
-            add("Next", vec![remedy.unwrap_or_else(|| "`sinew events --since 1h` shows when it began".to_owned())]);
+        let has_own_line =
+            |it: &Finding<'_>| matches!(it, Finding::Learner(..) | Finding::CatchingUp(..) | Finding::Standby);
+        let notices = self.diagnosis().notices();
+        let mut causes = notices.iter().filter(|it| !it.is_consequence && !has_own_line(&it.finding));
+        if let Some(Notice { text, remedy, .. }) = causes.next() {
+            add("Cause", vec![printable(text)]);
+            add(
+                "Next",
+                vec![printable(remedy.as_deref().unwrap_or("`sinew events --since 1h` shows what has changed"))],
+            );
         }
         add("Status", vec![self.condition()]);
-        let with_remedy = |it: Finding| it.remedy.map_or(it.text.clone(), |remedy| format!("{}; {remedy}", it.text));
-        add("Also", findings.map(with_remedy).collect());
+        add("Also", causes.map(|notice| printable(&notice.to_string())).collect());
         add("Nodes", vec![self.node_counts()]);
         add("Partitions", self.shown_placement().map(partition_counts).into_iter().collect());
         add("Last hour", self.recent_warnings().into_iter().collect());
@@ -62,7 +60,8 @@ impl Report {
         let caveat = self.advice.iter().filter(|it| !it.caveat.is_empty()).map(|it| printable(&it.caveat));
         add("Advice", advice.chain(caveat).collect());
         let (term, revision) = (self.assessment().term(), self.assessment().revision());
-        add("Cluster", vec![format!("{:x}, term {term}, revision {revision}", self.cluster)]);
+        let history = self.history_id().map(|id| format!(", history ID {id}")).unwrap_or_default();
+        add("Cluster", vec![format!("{:x}, term {term}, revision {revision}{history}", self.cluster)]);
         lines.push(String::new());
         lines.extend(self.node_table(LINES_MAX.saturating_sub(lines.len() + 1)));
         lines.join("\n") + "\n"
@@ -82,101 +81,6 @@ impl Report {
                 let spare = if spare == 1 { "1 node".to_owned() } else { format!("{spare} nodes") };
                 let took = read.iter().map(|took| format!("; a read took {}", rounded(*took))).collect::<String>();
                 format!("available, and can lose {spare}{took}")
-            }
-        }
-    }
-
-    /// Causes precede their consequences, and consequences that a cause explains are left out.
-    fn findings(&self) -> Vec<Finding> {
-        let select = |is: &dyn Fn(&MemberStatus) -> bool| -> Vec<u64> {
-            self.members.iter().filter(|entry| is(entry)).map(|entry| entry.member.id).collect()
-        };
-        let is_leaderless = |entry: &MemberStatus| entry.status.as_ref().is_ok_and(|status| status.leader == 0);
-        let is_unreachable = |entry: &MemberStatus| {
-            entry.status.is_ok()
-                && self.listing().and_then(|it| it.node(entry.member.id)).is_some_and(|it| !it.reachable)
-        };
-        let silent = select(&|entry| entry.status.as_ref().is_err_and(|error| !error.is_rejection()));
-        let rejecting = select(&|entry| entry.status.as_ref().is_err_and(|error| error.is_rejection()));
-        // Without a quorum, it is no news that the remaining nodes have no leader.
-        let cut_off =
-            select(&|entry| is_unreachable(entry) || is_leaderless(entry) && (self.read.is_ok() || silent.is_empty()));
-        let mut findings = Vec::new();
-        let mut add = |ids: &[u64], [one, several]: [&str; 2], remedy: String| {
-            let errors = self.members.iter().filter(|it| ids.contains(&it.member.id));
-            let reason = errors.filter_map(|it| it.status.as_ref().err()).map(|error| format!(" ({error})")).next();
-            let text = format!(
-                "{} {}{}",
-                self.names(ids),
-                if ids.len() == 1 { one } else { several },
-                reason.unwrap_or_default()
-            );
-            findings.extend((!ids.is_empty()).then_some(Finding { text, remedy: Some(remedy) }));
-        };
-        add(&silent, ["does not respond", "do not respond"], self.remedy(&silent));
-        let network = "check the network, the firewall and the peer certificates".to_owned();
-        add(&cut_off, ["runs, but is cut off from other nodes", "run, but are cut off from other nodes"], network);
-        add(&rejecting, ["rejects this client", "reject this client"], "check its user and certificates".to_owned());
-        let is_explained = !findings.is_empty();
-        let errors = self.members.iter().flat_map(|entry| {
-            let errors = entry.status.iter().flat_map(|status| alarms::sort(status.errors.iter()).1);
-            errors.map(|error| (entry.member.id, error))
-        });
-        let is_moving = self.managed().is_some_and(|it| it.moves().next().is_some() || it.response.growth.is_some());
-        let errors = errors.filter(|(_, error)| match ServerError::parse(error) {
-            Some(ServerError::NoLeader | ServerError::PartitionsWithoutLeader) => !is_explained,
-            Some(ServerError::ReplicasMissing) => !is_explained && !is_moving,
-            _ => true,
-        });
-        let placement = self.managed().into_iter().flat_map(|listing| {
-            let failure = listing.response.growth.as_ref().and_then(growth::failure);
-            let has_alarm = !self.assessment().alarms().is_empty();
-            failure.into_iter().chain(listing.obstacle().filter(|_| !is_explained && !has_alarm))
-        });
-        findings.extend(self.assessment().alarms().into_iter().map(|alarm| self.finding_of(alarm)));
-        let others = self.cluster_problems(std::iter::empty()).into_iter().chain(placement);
-        let others = others.chain(errors.map(|(id, error)| format!("{}: {}", self.name(id), printable(error))));
-        findings.extend(others.map(|text| Finding { text, remedy: None }));
-        findings
-    }
-
-    /// Deleting keys does not help if other files fill the disk, so the member's own share is named.
-    fn finding_of(&self, alarm: alarms::Alarm) -> Finding {
-        match (alarm, self.status_of(alarm.member())) {
-            (alarms::Alarm::NoSpace(id), Some(status)) if !alarms::is_near_quota(status) => {
-                let (name, stored) = (self.name(id), bytes(status.db_size.try_into().unwrap_or(0)));
-                let share = match self.assessment().refuses_writes() {
-                    true => format!("its keys take {stored}"),
-                    false => "it has no replica, so no write is refused".to_owned(),
-                };
-                Finding {
-                    text: format!("the disk of {name} is nearly full (alarm NOSPACE); {share}"),
-                    remedy: Some(alarms::DISK_REMEDY.to_owned()),
-                }
-            }
-            _ => Finding { text: self.advice_for(alarm), remedy: None },
-        }
-    }
-
-    /// What to do about nodes that do not respond.
-    fn remedy(&self, silent: &[u64]) -> String {
-        let (them, they) = if silent.len() == 1 { ("it", "it is") } else { ("them", "they are") };
-        let Some(listing) = self.managed() else {
-            return match self.read.is_ok() {
-                true => format!("start {them}; if {they} lost for good, see `sinew member remove --help`"),
-                false => format!("start {them}; if a majority is lost for good, see `sinew recover --help`"),
-            };
-        };
-        let idle = listing.response.nodes.iter().find(|node| node.reachable && node.state() == State::Drained);
-        match (listing.partitions_with(Health::Unavailable).is_empty(), idle) {
-            (false, _) => lost_partition_remedy(&listing.response).to_owned(),
-            (true, Some(idle)) => format!("start {them}, or `sinew node drain --cancel {}`", listing.name(idle.id)),
-            (true, None) => {
-                let nodes = match silent {
-                    [id] => self.name(*id),
-                    _ => "NAME...".to_owned(),
-                };
-                format!("start {them}; if {they} lost for good, run `sinew node remove {nodes}`")
             }
         }
     }
@@ -298,7 +202,7 @@ m5    no response         1      -  http://127.0.0.1:5
         let listing = (1..=40).fold(listing, |it, number| it.with_move(number, (1, u64::from(number) + 3), 500, 500));
         let mut report = cluster(50, &[49], listing);
         for entry in &mut report.members[..9] {
-            entry.status.as_mut().expect("it responds").errors.push("its disk is slow".to_owned());
+            entry.status.as_mut().expect("it responds").errors.push(format!("error {}", entry.member.id));
         }
         let summary = report.summary();
         assert_eq!(summary.lines().count(), LINES_MAX, "{summary}");

@@ -11,7 +11,7 @@ use connect::server_error::ServerError;
 use prost::Message as _;
 use tonic::Code;
 
-use super::{Error, Store};
+use super::{Error, LimitWait, Store};
 use crate::snapshot::SnapshotKeys;
 
 /// As both the key and the end of a range, this selects every key.
@@ -27,6 +27,8 @@ const PAGE_KEYS_MAX: usize = 10_000;
 /// Where pages are read from.
 pub(crate) enum PageSource<'a> {
     Store(&'a Store),
+    /// A store whose rate limits may apply to the user.
+    Limited(&'a LimitWait<'a>),
     File(&'a dyn SnapshotKeys),
 }
 
@@ -34,6 +36,7 @@ impl PageSource<'_> {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         match self {
             Self::Store(store) => store.call(request).await,
+            Self::Limited(store) => store.range(request).await,
             Self::File(file) => {
                 file.range(request).map_err(|status| Error::Rejected { message: describe(&status), status })
             }

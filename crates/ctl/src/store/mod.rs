@@ -8,6 +8,8 @@ mod feed;
 mod flags;
 mod keys;
 mod leases;
+mod limit_wait;
+mod settings;
 mod users;
 
 use std::cell::{Cell, RefCell};
@@ -15,7 +17,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, StatusRequest};
-use api::sinew::v1::{CopyProgress, ImportStatusRequest, ImportStatusResponse, ReportProgressRequest};
+use api::sinew::v1::{
+    CopyProgress, ImportStatusRequest, ImportStatusResponse, ReplicationStatusRequest, ReplicationStatusResponse,
+    ReportProgressRequest,
+};
+use base::HistoryId;
 use bytes::Bytes;
 use connect::client::UnaryRequest;
 use connect::identity::Identity;
@@ -28,6 +34,8 @@ use tonic::{Code, Status};
 pub(crate) use feed::{Feed, compacted, from_wire, to_wire};
 pub(crate) use flags::{AgainstFlags, FromFlags};
 pub(crate) use keys::{ALL_KEYS, PageSource, Pages, Pairs};
+pub(crate) use limit_wait::{LimitRefusal, LimitWait};
+pub(crate) use settings::{auto_flags, limit_flags, partitioning_differences, shares_auto};
 pub(crate) use users::{AuthVersion, Users};
 
 /// The delay after all endpoints have failed.
@@ -166,14 +174,48 @@ impl Store {
         self.cluster.get().unwrap_or(0)
     }
 
-    /// Connects to both clusters, and fails if they are the same one.
+    /// The history ID, from a linearizable read; `None` for etcd and below cluster version 5. It is not cached, because
+    /// a restore or a recovery changes it behind the same endpoints.
+    pub(crate) async fn history(&self) -> Result<Option<HistoryId>, Error> {
+        match self.call(ReplicationStatusRequest { linearizable: true }).await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
+            response => Ok(HistoryId::new(response?.history_id)),
+        }
+    }
+
+    /// The history IDs, the lag and the fence. etcd and releases before 0.4 have none of them.
+    pub(crate) async fn replication_status(&self) -> Result<ReplicationStatusResponse, Error> {
+        let read = self.with_link(async |link| {
+            // A member of release 0.4 responds with what it has applied, even if the request is linearizable.
+            self.revision_at(link).await?;
+            link.call(ReplicationStatusRequest::default()).await
+        });
+        match read.await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => Ok(ReplicationStatusResponse::default()),
+            response => response,
+        }
+    }
+
+    /// Connects to both clusters, and fails if they are the same one or cannot be distinguished.
     pub(crate) async fn connect_with(&self, other: &Self) -> Result<(), Error> {
         tokio::try_join!(self.revision(), other.revision())?;
         if self.cluster.get() != other.cluster.get() {
             return Ok(());
         }
+        let history = self.history().await?;
+        // The ID of a single cluster may change between two reads, but never changes back.
+        if other.history().await? != history && self.history().await? == history {
+            return Ok(());
+        }
+        let advice = match history {
+            Some(_) => "",
+            None => {
+                ". If they are correct, these are two clusters with the same cluster ID and no history IDs: start all \
+                 their members with Sinew 0.5, or restore one of them with another --initial-cluster-token"
+            }
+        };
         Err(Error::Fatal(Failure::Usage(format!(
-            "{} ({}) and {} ({}) are the same cluster; check the endpoints",
+            "{} ({}) and {} ({}) are the same cluster; check the endpoints{advice}",
             self.name,
             self.settings.endpoints.join(","),
             other.name,
@@ -260,7 +302,7 @@ impl Store {
         let link = Link {
             name: self.name,
             user_flag: self.user_flag,
-            session: session.map_err(unreachable)?,
+            session: session.map_err(unreachable)?.claiming_exemption(),
             has_password: matches!(self.settings.identity, Identity::Password { .. }),
             timeout: self.settings.command_timeout,
         };

@@ -1,4 +1,5 @@
-//! Reads the users and roles of a [`Store`]. The API reveals everything except passwords, which a snapshot has.
+//! Reads the users and roles of a [`Store`]. etcd's API reveals everything except password hashes, which are exported
+//! by Sinew, and otherwise read from a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -8,7 +9,7 @@ use api::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserGetRequest, AuthUserListRequest,
     AuthenticateRequest, SnapshotRequest,
 };
-use api::sinew::v1::ImportUsersRequest;
+use api::sinew::v1::{ExportUsersRequest, ImportUsersRequest};
 use bytes::Bytes;
 use connect::server_error::ServerError;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -81,6 +82,14 @@ impl Store {
         });
         let (users, roles) = tokio::try_join!(users, roles)?;
         Ok(Users { users, roles })
+    }
+
+    /// The users with their password hashes, and the roles. `None` for etcd and releases before 0.5.
+    pub(crate) async fn exported_users(&self) -> Result<Option<ImportUsersRequest>, Error> {
+        match self.call(ExportUsersRequest {}).await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
+            users => users.map(Some),
+        }
     }
 
     /// Downloads a snapshot, which is as large as the database, and reads its users with their password hashes.

@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::authpb::permission::Type;
 use api::mvccpb::KeyValue;
+use api::sinew::v1::ImportUsersRequest;
+use archive::{SavedLimit, Settings};
 use bytes::Bytes;
 
 use crate::quote::quoted;
-use crate::store::Users;
+use crate::store::{Users, auto_flags, limit_flags, shares_auto};
 
 /// What differs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +22,8 @@ pub(super) enum Subject {
     Authentication,
     User(String),
     Role(String),
+    Limit(String),
+    PartitionAuto,
 }
 
 /// How it differs.
@@ -91,10 +95,54 @@ pub(super) fn users(here: &Users, there: &Users) -> Vec<Difference> {
     differences
 }
 
+/// Compares the password hashes of the users that both stores have.
+pub(super) fn passwords(here: &ImportUsersRequest, there: &ImportUsersRequest) -> Vec<Difference> {
+    let hashes_there: BTreeMap<_, _> = there.users.iter().map(|user| (&user.name, &user.password)).collect();
+    let describe = |hash: &Bytes, text: &str| if hash.is_empty() { "none" } else { text }.to_owned();
+    let differences = here.users.iter().filter_map(|user| {
+        let other = hashes_there.get(&user.name).filter(|other| ***other != user.password)?;
+        let field =
+            Field { name: "password", here: describe(&user.password, "one"), there: describe(other, "another") };
+        let subject = Subject::User(String::from_utf8_lossy(&user.name).into_owned());
+        Some(Difference { subject, detail: Detail::Fields(vec![field]) })
+    });
+    differences.collect()
+}
+
 /// Compares whether authentication is enabled.
 pub(super) fn authentication(here: bool, there: bool) -> Option<Difference> {
     let fields = vec![field("enabled", &here, &there, bool::to_string)?];
     Some(Difference { subject: Subject::Authentication, detail: Detail::Fields(fields) })
+}
+
+/// Compares the limits.
+pub(super) fn limits(here: &Settings, there: &Settings) -> Vec<Difference> {
+    let names: BTreeSet<_> = here.limits.iter().chain(&there.limits).map(|limit| &limit.definition.name).collect();
+    let differences = names.into_iter().filter_map(|name| {
+        let [here, there] = [here, there].map(|it| it.limits.iter().find(|limit| limit.definition.name == *name));
+        Some(Difference { subject: Subject::Limit(name.clone()), detail: detail(here, there, limit_fields)? })
+    });
+    differences.collect()
+}
+
+/// Compares the settings of `partition auto`, unless this store is taken to have its own by choice.
+pub(super) fn auto(here: &Settings, there: &Settings) -> Option<Difference> {
+    let fields = vec![field("settings", &here.auto, &there.auto, |auto| auto_flags(*auto))?];
+    shares_auto(there, here).then_some(Difference { subject: Subject::PartitionAuto, detail: Detail::Fields(fields) })
+}
+
+fn limit_fields(here: &SavedLimit, there: &SavedLimit) -> Vec<Field> {
+    // The times vary a little between readings, and a difference counts as lasting only if its description does not.
+    let expiry = |own: &SavedLimit, other: &SavedLimit| match (own.expires_unix_ms, other.expires_unix_ms) {
+        (None, _) => "never".to_owned(),
+        (Some(own), Some(other)) if own > other => "later".to_owned(),
+        (Some(_), _) => "earlier".to_owned(),
+    };
+    let mut fields = Vec::from_iter(field("definition", &here.definition, &there.definition, limit_flags));
+    if !here.expires_with(there) {
+        fields.push(Field { name: "expiry", here: expiry(here, there), there: expiry(there, here) });
+    }
+    fields
 }
 
 fn maps<K: Ord + Clone, V: PartialEq>(

@@ -16,6 +16,9 @@ pub(super) struct Report {
     pub(super) keys: u64,
     pub(super) leases: Option<usize>,
     pub(super) users_and_roles: Option<(usize, usize)>,
+    pub(super) limits: Option<usize>,
+    /// How the partitioning differs. A migration may change it on purpose, so the stores can match nevertheless.
+    pub(super) notes: Vec<String>,
     pub(super) not_compared: Vec<&'static str>,
     /// The first `listed_max` differences.
     listed: Vec<Difference>,
@@ -31,6 +34,8 @@ impl Report {
             keys: 0,
             leases: None,
             users_and_roles: None,
+            limits: None,
+            notes: Vec::new(),
             not_compared: vec!["older revisions"],
             listed: Vec::new(),
             listed_max,
@@ -65,7 +70,11 @@ impl Report {
         if let Some((users, roles)) = self.users_and_roles {
             compared.push_str(&format!(", {}, {}", counted(users as u64, "user"), counted(roles as u64, "role")));
         }
+        if let Some(limits @ 1..) = self.limits {
+            compared.push_str(&format!(", {}", counted(limits as u64, "limit")));
+        }
         lines.push(compared);
+        lines.extend(self.notes.iter().map(|note| format!("Note: {note}")));
         if self.latest != self.revisions {
             lines.push(format!("The latest revision is {} here and {} there", self.latest.0, self.latest.1));
         }
@@ -86,6 +95,8 @@ impl Report {
             "leases": self.leases,
             "users": self.users_and_roles.map(|(users, _)| users),
             "roles": self.users_and_roles.map(|(_, roles)| roles),
+            "limits": self.limits,
+            "notes": self.notes,
             "not_compared": self.not_compared,
             "difference_count": self.differences,
             "differences": self.listed.iter().map(object).collect::<Vec<_>>(),
@@ -102,6 +113,8 @@ fn line(difference: &Difference) -> String {
         Subject::Authentication => "authentication".to_owned(),
         Subject::User(name) => format!("user {}", quoted(name.as_bytes())),
         Subject::Role(name) => format!("role {}", quoted(name.as_bytes())),
+        Subject::Limit(name) => format!("limit {}", quoted(name.as_bytes())),
+        Subject::PartitionAuto => "partition auto".to_owned(),
     };
     let detail = match &difference.detail {
         Detail::OnlyHere => "only in this store".to_owned(),
@@ -123,6 +136,8 @@ fn object(difference: &Difference) -> Value {
         Subject::Authentication => json!({ "kind": "authentication" }),
         Subject::User(name) => json!({ "kind": "user", "name": name }),
         Subject::Role(name) => json!({ "kind": "role", "name": name }),
+        Subject::Limit(name) => json!({ "kind": "limit", "name": name }),
+        Subject::PartitionAuto => json!({ "kind": "partition_auto" }),
     };
     match &difference.detail {
         Detail::OnlyHere => object["only"] = "here".into(),

@@ -12,6 +12,7 @@ pub mod certificates;
 mod copiers;
 mod disk_full_handover;
 mod events;
+mod history_id;
 mod member_comparison;
 mod peer_address;
 mod quota_advice;
@@ -27,6 +28,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
     tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
+    tokio::spawn(history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
     tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(disk_full_handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));

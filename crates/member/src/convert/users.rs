@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use api::authpb;
 use api::authpb::permission::Type;
 use api::sinew::v1::ImportUsersRequest;
+use base::Fault;
 use bytes::Bytes;
-use mvcc::{ImportUser, ImportUsers, Permission, Secret};
+use mvcc::{Auth, ImportUser, ImportUsers, Permission, Secret, View};
 
 use crate::errors::Error;
 
@@ -45,6 +46,41 @@ pub fn import_users(request: ImportUsersRequest) -> Result<ImportUsers, Error> {
         revision: request.auth_revision,
         users: by_name("user", request.users.into_iter().map(user))?,
         roles: by_name("role", request.roles.into_iter().map(role))?,
+    })
+}
+
+/// Converts the users and roles of an import to their wire type.
+pub fn users_request(ImportUsers { is_enabled, revision, users, roles }: ImportUsers) -> ImportUsersRequest {
+    let user = |(name, ImportUser { password, roles }): (String, ImportUser)| authpb::User {
+        name: name.into(),
+        options: Some(authpb::UserAddOptions { no_password: password.is_none() }),
+        password: password.unwrap_or_default().0,
+        roles: roles.into_iter().collect(),
+    };
+    let role = |(name, permissions): (String, Vec<_>)| authpb::Role {
+        name: name.into(),
+        key_permission: permissions.iter().map(permission).collect(),
+    };
+    ImportUsersRequest {
+        auth_enabled: is_enabled,
+        auth_revision: revision,
+        users: users.into_iter().map(user).collect(),
+        roles: roles.into_iter().map(role).collect(),
+    }
+}
+
+/// The users and roles of a store, as another store would import them.
+pub fn stored_users(store: &dyn View) -> Result<ImportUsers, Fault> {
+    let auth = Auth::load(store)?;
+    let user = |name: &str| {
+        let mvcc::User { password, roles, .. } = auth.user(name)?.clone();
+        Some((name.to_owned(), ImportUser { password, roles }))
+    };
+    Ok(ImportUsers {
+        is_enabled: auth.is_enabled(),
+        revision: auth.revision(),
+        users: auth.users().filter_map(user).collect(),
+        roles: auth.roles().filter_map(|name| Some((name.to_owned(), auth.role(name)?.clone()))).collect(),
     })
 }
 

@@ -9,8 +9,8 @@ pub(crate) mod changes;
 pub(crate) mod observation;
 
 use api::sinew::v1::{ClusterEvent, ListEventsRequest, ListEventsResponse};
-use base::{ClusterVersion, NodeId};
-use mvcc::{Journal, JournalEntry};
+use base::{ClusterVersion, HistoryId, NodeId};
+use mvcc::{Journal, JournalEntry, Replication};
 
 use self::observation::Observation;
 use crate::errors::Error;
@@ -69,5 +69,6 @@ pub fn read(state: &MemberState, query: &ListEventsRequest, is_root: bool) -> Re
         ""
     };
     let last_sequence = Journal::load(&*view)?.last_sequence;
-    Ok(ListEventsResponse { events: events.collect(), last_sequence, incomplete: incomplete.to_owned() })
+    let history_id = Replication::load(&*view)?.history.map_or(0, HistoryId::get);
+    Ok(ListEventsResponse { events: events.collect(), last_sequence, incomplete: incomplete.to_owned(), history_id })
 }

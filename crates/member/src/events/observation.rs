@@ -196,6 +196,11 @@ impl Observation {
                 let texts = [format!("{subject} {text}"), copy.problem.clone(), format!("{subject} {end}")];
                 self.add(format!("copy {}", copy.archive), (kind, !copy.problem.is_empty()), texts);
             }
+            if !copy.failure.is_empty() {
+                let end = format!("{subject} no longer reports a failure");
+                let texts = [format!("{subject} keeps failing"), copy.failure.clone(), end];
+                self.add(format!("failure {}", copy.archive), (kind, true), texts);
+            }
         }
         if status.fenced_for != 0 {
             let reason = format!("a switch to cluster {:x}", status.fenced_for);

@@ -139,6 +139,11 @@ impl Charges {
         Self { taken: limits.into_iter().map(|enforced| (enforced, Amounts::default())).collect(), is_range: false }
     }
 
+    /// Whether no limit applies.
+    pub fn is_empty(&self) -> bool {
+        self.taken.is_empty()
+    }
+
     /// Pays for bytes that were read. A stream must await the returned pause before it sends more.
     pub fn pay(&mut self, bytes: impl FnOnce() -> usize) -> Option<BoxFuture<'static, ()>> {
         if self.taken.is_empty() {

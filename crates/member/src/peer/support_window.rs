@@ -28,6 +28,7 @@ pub(crate) fn may_receive(
         _ if has_starts => return !shared.too_old.borrow().contains(&id),
         _ => ClusterVersion::FIRST,
     };
+    shared.member_list.record_support(id, supported);
     let mut too_old = shared.too_old.borrow_mut();
     // Every member has announced the current cluster version.
     if supported.max(shared.member_list.cluster_version()) >= ClusterVersion::PREVIOUS {

@@ -9,6 +9,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use api::EXEMPT_METADATA;
 use api::methods::Access;
 use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap};
@@ -65,6 +66,27 @@ impl Authorizer {
 
     /// On whose behalf a call runs. That is known before its request has arrived, and before it is authorized.
     pub fn requester<B>(&self, connection: &Connection, request: &http::Request<B>) -> Requester {
+        let requester = self.connection_requester(connection, request);
+        // A call has few headers, so comparing their lengths is cheaper than hashing the name.
+        let is_exempt =
+            request.headers().iter().any(|(name, value)| name.as_str() == EXEMPT_METADATA && value == "true")
+                && self.may_be_exempt(&Caller::of(request.headers(), request.extensions()));
+        if is_exempt { requester.exempt() } else { requester }
+    }
+
+    /// Whether a stream is exempt from rate limits. The exemption ends with the user's role, not with its token.
+    pub fn remains_exempt(&self, context: &Context) -> bool {
+        context.requester.is_exempt() && self.caller(context).is_none_or(|caller| self.may_be_exempt(caller))
+    }
+
+    /// Whether the caller could also remove the limits. The claim of any other caller is ignored rather than refused,
+    /// because the tools make it without knowing their user's roles.
+    fn may_be_exempt(&self, caller: &Caller) -> bool {
+        self.still_has(caller, Need::Root)
+    }
+
+    /// The requester that the calls of a connection share while their credentials are the same.
+    fn connection_requester<B>(&self, connection: &Connection, request: &http::Request<B>) -> Requester {
         let access = &self.state.access;
         if !access.state.is_enabled() {
             return connection.anonymous();
@@ -196,13 +218,16 @@ impl Authorizer {
 
     /// Whether an existing watch may continue. That depends on the user's permissions, not on the age of the token.
     pub fn may_keep_watching(&self, context: &Context, span: &Span) -> bool {
+        self.caller(context).is_none_or(|caller| self.still_has(caller, Need::Keys(Right::Read, span.clone())))
+    }
+
+    /// Checks `need` against the local state. A token that this call has already used may have expired since.
+    fn still_has(&self, caller: &Caller, need: Need) -> bool {
         let access = &self.state.access;
         let (_, auth) = access.state.get();
-        let Some(caller) = self.caller(context).filter(|_| auth.is_enabled()) else { return true };
-        let needs = [Need::Keys(Right::Read, span.clone())];
         let is_allowed =
-            |who: Option<Identity>| auth.check(who.as_ref(), &needs, &*self.state.stores.cluster()).is_ok();
-        access.identify_again(&auth, caller).is_ok_and(is_allowed)
+            |who: Option<Identity>| auth.check(who.as_ref(), &[need], &*self.state.stores.cluster()).is_ok();
+        !auth.is_enabled() || access.identify_again(&auth, caller).is_ok_and(is_allowed)
     }
 
     /// Like [`Self::check`], but catches up before it refuses: this member may not have applied a user or a

@@ -39,6 +39,7 @@ mod context;
 mod enrolment;
 mod feeds;
 mod fence;
+pub(crate) mod history_id;
 mod holder;
 mod host;
 mod import;
@@ -250,6 +251,7 @@ impl RequestPath {
             }),
             replication_editor: Arc::new(ReplicationEditor {
                 state: state(),
+                node: node.clone(),
                 writer: writer.clone(),
                 blocking: blocking(),
             }),

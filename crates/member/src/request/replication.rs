@@ -6,17 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, Revision};
+use base::{ClusterVersion, HistoryId, Revision};
 use mvcc::{Command, CopyProgress, OutcomeResult, Replication, ReplicationChange};
 use node::read::ReadView;
 
-use super::{BlockingReads, Context, Writer, reaches_version};
+use super::{BlockingReads, Context, NodeClient, OnLearner, Writer, history_id, reaches_version};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::state::MemberState;
 
 /// The longest name of an archive.
 const ARCHIVE_BYTES_MAX: usize = 1024;
+/// The text of a failure is truncated to this length.
+const FAILURE_BYTES_MAX: usize = 1024;
 /// A standby that has never had a report needs attention after this time.
 const FIRST_REPORT_MS_MAX: u64 = 60_000;
 /// How long a fence waits for the keys of ended leases to be deleted. It is below the default command timeout.
@@ -26,14 +28,21 @@ const LEASE_ENDS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Records progress, and sets the fence.
 pub struct ReplicationEditor {
     pub(super) state: Arc<MemberState>,
+    pub(super) node: Arc<NodeClient>,
     pub(super) writer: Arc<Writer>,
     pub(super) blocking: Arc<BlockingReads>,
 }
 
 impl ReplicationEditor {
+    /// Waits until this member has applied every earlier change, and the history ID if the cluster is about to get one.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        history_id::settled(&self.state).await.map(drop)
+    }
+
     /// Records the progress of a backup, or of this standby.
     pub async fn report(&self, context: &Context, report: pb::CopyProgress) -> Result<(), Error> {
-        let pb::CopyProgress { archive, revision, lag_ms, lag_ms_max, .. } = report;
+        let pb::CopyProgress { archive, revision, lag_ms, lag_ms_max, failure, source_history_id, .. } = report;
         if archive.len() > ARCHIVE_BYTES_MAX || archive.contains(char::is_control) {
             return Err(Error::invalid(format!(
                 "sinew: the name of an archive has at most {ARCHIVE_BYTES_MAX} bytes, and no control characters"
@@ -41,9 +50,15 @@ impl ReplicationEditor {
         }
         let unix_ms = clock::unix_ms().saturating_sub(lag_ms);
         let progress = CopyProgress { revision: Revision(revision), unix_ms, lag_ms_max };
-        let change = match archive.is_empty() {
-            true => ReplicationChange::Standby(progress),
-            false => ReplicationChange::Backup(archive, progress),
+        let change = match (self.cluster_version().await? >= ClusterVersion::HISTORY_ID, archive.is_empty()) {
+            (true, true) => {
+                ReplicationChange::StandbyReport(progress, one_line(&failure), HistoryId::new(source_history_id))
+            }
+            (true, false) => ReplicationChange::BackupReport(archive, progress, one_line(&failure)),
+            // The command of version 4 would replace the progress.
+            (false, true) if revision <= 0 => return Ok(()),
+            (false, true) => ReplicationChange::Standby(progress),
+            (false, false) => ReplicationChange::Backup(archive, progress),
         };
         self.change(context, change, || {
             let most = Replication::BACKUPS_MAX;
@@ -52,39 +67,74 @@ impl ReplicationEditor {
         .await
     }
 
-    /// Removes the progress of a backup.
+    /// Removes the progress and the failure of a backup.
     pub async fn forget(&self, context: &Context, archive: String) -> Result<(), Error> {
+        self.cluster_version().await?;
         let missing = format!("sinew: there is no backup to {archive:?}; `sinew status` lists the backups");
         self.change(context, ReplicationChange::Forget(archive), || Error::not_found(missing)).await
     }
 
-    /// Commits the switch to `standby`, or revokes that.
-    pub async fn commit(&self, context: &Context, standby: Option<u64>) -> Result<(), Error> {
-        let lifted = || Error::precondition("sinew: the fence was lifted, so the target remains a standby");
-        self.change(context, ReplicationChange::Commit(standby), lifted).await
-    }
-
-    /// Sets or lifts the fence. Once it is set, no key changes any more.
-    pub async fn fence(&self, context: &Context, standby: Option<u64>) -> Result<(), Error> {
-        if self.state.stores.is_importing() {
-            return Err(Error::precondition("sinew: a standby cannot be fenced, because its import continues"));
-        }
-        let conflict = || {
-            Error::precondition(match standby {
-                Some(_) => "sinew: this cluster is fenced for another one; see `sinew status`",
-                None => {
-                    "sinew: the switch is committed, so the target may accept writes at any moment: repeat `sinew \
-                     migrate --finish --fence-source`, or stop the target for good and add --force"
-                }
-            })
+    /// Sets the fence, and returns its number. Afterwards no key changes any more.
+    pub async fn set_fence(&self, context: &Context, standby: u64, history: Option<HistoryId>) -> Result<u64, Error> {
+        self.refuse_on_standby()?;
+        let change = match self.cluster_version().await? >= ClusterVersion::HISTORY_ID {
+            true => ReplicationChange::NumberedFence(standby, history),
+            false => ReplicationChange::Fence(Some(standby)),
         };
-        self.change(context, ReplicationChange::Fence(standby), conflict).await?;
-        if standby.is_none() {
-            return Ok(());
-        }
+        let conflict = || Error::precondition("sinew: this cluster is fenced for another one; see `sinew status`");
+        self.change(context, change, conflict).await?;
+        // It is read before the wait, which says nothing about the leases that end before a later fence.
+        let number = self.fence_number()?;
         tokio::time::timeout(LEASE_ENDS_TIMEOUT, self.leases_have_ended()).await.unwrap_or_else(|_| {
             Err(Error::conflict("sinew: the cluster is fenced, but still deletes the keys of ended leases: retry"))
-        })
+        })?;
+        Ok(number)
+    }
+
+    /// Commits the switch to `standby`, and returns the number of the fence. Fails if that is not the given one.
+    pub async fn commit(
+        &self,
+        context: &Context,
+        standby: u64,
+        history: Option<HistoryId>,
+        number: Option<u64>,
+    ) -> Result<u64, Error> {
+        let lifted = || Error::precondition("sinew: the fence was lifted, so the target remains a standby");
+        let change = match self.cluster_version().await? >= ClusterVersion::HISTORY_ID {
+            true => ReplicationChange::NumberedCommit(standby, history, number),
+            false if number.is_some() => return Err(lifted()),
+            false => ReplicationChange::Commit(Some(standby)),
+        };
+        self.change(context, change, lifted).await?;
+        self.fence_number()
+    }
+
+    /// Lifts the fence, and returns the number that it had.
+    pub async fn lift_fence(&self, context: &Context, is_forced: bool) -> Result<u64, Error> {
+        self.refuse_on_standby()?;
+        self.cluster_version().await?;
+        let committed = || {
+            Error::precondition(
+                "sinew: the switch is committed, so the target may accept writes at any moment: repeat `sinew migrate \
+                 --finish --fence-source`, or stop the target for good and add --force",
+            )
+        };
+        if is_forced {
+            self.change(context, ReplicationChange::Commit(None), committed).await?;
+        }
+        self.change(context, ReplicationChange::Fence(None), committed).await?;
+        self.fence_number()
+    }
+
+    fn refuse_on_standby(&self) -> Result<(), Error> {
+        match self.state.stores.is_importing() {
+            true => Err(Error::precondition("sinew: a standby cannot be fenced, because its import continues")),
+            false => Ok(()),
+        }
+    }
+
+    fn fence_number(&self) -> Result<u64, Error> {
+        Ok(Replication::load(&*self.state.stores.cluster())?.fence_number)
     }
 
     /// With several partitions, a lease that ended before the fence may not have lost its keys yet.
@@ -95,15 +145,25 @@ impl ReplicationEditor {
         Ok(())
     }
 
+    /// The cluster version. Fails if it is too low for any of these changes.
+    async fn cluster_version(&self) -> Result<ClusterVersion, Error> {
+        let member_list = &self.state.member_list;
+        if !reaches_version(member_list, ClusterVersion::REPLICATION).await {
+            return Err(Error::precondition("sinew: this needs Sinew 0.4 on all members: finish the upgrade first"));
+        }
+        if member_list.cluster_version() < ClusterVersion::HISTORY_ID {
+            // The caller may have seen the next version at another member, and then relies on its checks.
+            self.node.read_point(OnLearner::Reject).await?;
+        }
+        Ok(member_list.cluster_version())
+    }
+
     async fn change(
         &self,
         context: &Context,
         change: ReplicationChange,
         refusal: impl FnOnce() -> Error,
     ) -> Result<(), Error> {
-        if !reaches_version(&self.state.member_list, ClusterVersion::REPLICATION).await {
-            return Err(Error::precondition("sinew: this needs Sinew 0.4 on all members: finish the upgrade first"));
-        }
         match self.writer.write(context, &Command::Replication(Box::new(change))).await? {
             (_, OutcomeResult::Replication(is_accepted)) => is_accepted.then_some(()).ok_or_else(refusal),
             _ => Err(errors::mismatched_response()),
@@ -124,14 +184,27 @@ fn describe(stored: Replication, standby_since: Option<u64>, now_ms: u64) -> pb:
     let copy = |archive: String, CopyProgress { revision, unix_ms, lag_ms_max }| {
         let lag_ms = now_ms.saturating_sub(unix_ms);
         let problem = if lag_ms > lag_ms_max { problem(&archive, revision, unix_ms) } else { String::new() };
-        pb::CopyProgress { archive, revision: revision.0, lag_ms, lag_ms_max, problem }
+        let failure = stored.failures.get(&archive).cloned().unwrap_or_default();
+        let source_history_id = stored.source_history.filter(|_| archive.is_empty()).map_or(0, HistoryId::get);
+        pb::CopyProgress { archive, revision: revision.0, lag_ms, lag_ms_max, problem, failure, source_history_id }
     };
     let unreported = |unix_ms| CopyProgress { revision: Revision(0), unix_ms, lag_ms_max: FIRST_REPORT_MS_MAX };
     pb::ReplicationStatusResponse {
         backups: stored.backups.into_iter().map(|(archive, progress)| copy(archive, progress)).collect(),
         standby: standby_since.map(|since| copy(String::new(), stored.standby.unwrap_or(unreported(since)))),
         fenced_for: stored.fenced_for.unwrap_or(0),
+        history_id: stored.history.map_or(0, HistoryId::get),
+        source_history_id: stored.source_history.map_or(0, HistoryId::get),
+        fenced_for_history_id: stored.fenced_for_history.map_or(0, HistoryId::get),
+        fence_number: stored.fence_number,
+        is_committed: stored.is_committed,
     }
+}
+
+/// The text of a failure as it is stored. Refusing a long or unprintable one would hide the failure.
+fn one_line(failure: &str) -> String {
+    let kept = &failure[..failure.floor_char_boundary(FAILURE_BYTES_MAX)];
+    kept.split(char::is_control).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
 fn problem(archive: &str, revision: Revision, unix_ms: u64) -> String {

@@ -1,7 +1,8 @@
 //! Delays a client's request for its rate limits, and a write for its turn.
 //!
 //! Invariant: a request is delayed or refused before it has any effect. A caller without the permission for some keys
-//! takes nothing from the limits of their prefixes, so it cannot slow down those who have it.
+//! takes nothing from the limits of their prefixes, so it cannot slow down those who have it. An exempt call takes
+//! nothing from any limit, but waits for its turn.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -92,7 +93,9 @@ impl Throttle {
     }
 
     fn limits_of(&self, context: &Context, needs: &[Need]) -> Vec<Arc<Enforced>> {
-        let Some(account) = context.requester.account() else { return Vec::new() };
+        let Some(account) = context.requester.account().filter(|_| !context.requester.is_exempt()) else {
+            return Vec::new();
+        };
         let mut limits = self.state.limits.of_keys(needs.iter().filter_map(span_of));
         if !limits.is_empty() && self.state.access.is_on() && self.authorizer.check(context, needs).is_err() {
             limits.clear();

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::sinew::v1::{ReportRequest, ReportResponse};
-use base::{ClusterVersion, NodeId};
+use base::{ClusterVersion, HistoryId, NodeId};
 use mvcc::{Command, JournalAppend, JournalEntry, MemberStep, OutcomeResult, TopologyChange};
 use placement::admin::Cluster;
 use placement::{Report, Topology};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, reaches_version};
+use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, history_id, reaches_version};
 use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
@@ -152,7 +152,29 @@ impl TopologyEditor {
     pub async fn change<T, E: From<Error>>(
         &self,
         context: &Context,
+        reports: Reports,
+        decide: impl Fn(&Cluster) -> Result<Proposal<T>, E>,
+    ) -> Result<(Cluster, Proposal<T>), E> {
+        self.replace(context, reports, None, decide).await
+    }
+
+    /// Like [`Self::change`], for a change that may lose acknowledged writes. The same log entry replaces the history
+    /// ID, so that nobody sees the loss under the old one.
+    pub async fn recover<T>(
+        &self,
+        context: &Context,
+        reports: Reports,
+        decide: impl Fn(&Cluster) -> Result<Proposal<T>, Error>,
+    ) -> Result<(Cluster, Proposal<T>), Error> {
+        let history = history_id::settled(&self.state).await?.map(|_| history_id::random());
+        self.replace(context, reports, history, decide).await
+    }
+
+    async fn replace<T, E: From<Error>>(
+        &self,
+        context: &Context,
         mut reports: Reports,
+        new_history: Option<HistoryId>,
         decide: impl Fn(&Cluster) -> Result<Proposal<T>, E>,
     ) -> Result<(Cluster, Proposal<T>), E> {
         let deadline = Instant::now() + CONFLICT_TIMEOUT;
@@ -160,12 +182,16 @@ impl TopologyEditor {
         while Instant::now() < deadline {
             let cluster = self.cluster(reports);
             let proposal = decide(&cluster)?;
-            let command = Command::Topology(Box::new(TopologyChange {
+            let change = Box::new(TopologyChange {
                 version: proposal.topology.version,
                 topology: proposal.topology.encode(),
                 founders: self.state.member_list.records(),
                 step: proposal.step.clone(),
-            }));
+            });
+            let command = match new_history {
+                Some(history) => Command::Recovery(change, history),
+                None => Command::Topology(change),
+            };
             match self.writer.write(context, &command).await?.1 {
                 OutcomeResult::Topology(true) => return Ok((cluster, proposal)),
                 OutcomeResult::Topology(false) => reports = cluster.reports,

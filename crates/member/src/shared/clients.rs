@@ -54,7 +54,8 @@ impl Connection {
         }
         let Some(user) = identify() else { return self.anonymous() };
         let account = self.accounts.lock().open(self.address.ip(), user.map(Arc::from), Instant::now());
-        let session = Session { connection: self.id, account, deliveries: Arc::clone(&self.deliveries) };
+        let session =
+            Session { connection: self.id, account, deliveries: Arc::clone(&self.deliveries), is_exempt: false };
         self.last.lock().insert((credentials, Requester::Client(Arc::new(session)))).1.clone()
     }
 }

@@ -54,6 +54,8 @@ struct Members {
     /// The members that peers reported and that the applied log does not mention yet.
     reported: BTreeSet<NodeId>,
     advertised: BTreeMap<NodeId, Advertised>,
+    /// The highest cluster version that each member supports, according to its last announcement.
+    supported: BTreeMap<NodeId, ClusterVersion>,
 }
 
 /// The members of the cluster, and what was learned of their client URLs.
@@ -118,8 +120,13 @@ impl MemberList {
     ) -> Self {
         let mine = Advertised { name: me.name.clone(), client_urls: config.advertise_client_urls.clone() };
         let reported = if is_founder { BTreeSet::new() } else { members.keys().copied().collect() };
-        let known =
-            Members { members, removed: BTreeSet::new(), reported, advertised: BTreeMap::from([(me.id, mine)]) };
+        let known = Members {
+            members,
+            removed: BTreeSet::new(),
+            reported,
+            advertised: BTreeMap::from([(me.id, mine)]),
+            ..Members::default()
+        };
         Self {
             cluster,
             me,
@@ -178,6 +185,16 @@ impl MemberList {
     /// The current cluster version.
     pub fn cluster_version(&self) -> ClusterVersion {
         ClusterVersion(self.cluster_version.load(Ordering::Acquire))
+    }
+
+    /// Records that a member has announced its support for a cluster version.
+    pub(crate) fn record_support(&self, id: NodeId, supported: ClusterVersion) {
+        self.known.lock().supported.insert(id, supported);
+    }
+
+    /// The highest cluster version that another member supports, if it has announced one since this member started.
+    pub(crate) fn supported_by(&self, id: NodeId) -> Option<ClusterVersion> {
+        self.known.lock().supported.get(&id).copied()
     }
 
     /// Refuses a node that supports only the cluster versions up to `supported`, if the cluster has a later one or

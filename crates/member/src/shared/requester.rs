@@ -40,11 +40,13 @@ pub enum Requester {
 }
 
 /// One user, or none, on one connection.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Session {
     pub(super) connection: ConnectionId,
     pub(crate) account: Arc<Account>,
     pub(super) deliveries: Arc<Semaphore>,
+    /// Only set in a copy that belongs to one call.
+    pub(super) is_exempt: bool,
 }
 
 impl Requester {
@@ -56,6 +58,19 @@ impl Requester {
     /// Runs `work` on behalf of this requester.
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         REQUESTER.scope(self, work)
+    }
+
+    /// The same client, for a call to which no rate limit or quota applies. It still takes turns with other clients.
+    pub(crate) fn exempt(self) -> Self {
+        match self.session() {
+            Some(session) => Self::Client(Arc::new(Session { is_exempt: true, ..session.clone() })),
+            None => self,
+        }
+    }
+
+    /// Whether the call was exempt from rate limits and quotas when it began.
+    pub(crate) fn is_exempt(&self) -> bool {
+        self.session().is_some_and(|session| session.is_exempt)
     }
 
     /// Who the client is, and its statistics.

@@ -17,7 +17,7 @@ are ignored or refused. For everything else, see [commands](commands.md).
 - A flag overrides its [variable](variables.md). `serve` also reads each variable with `ETCD_` in place of `SINEW_`.
 - With `--config-file`, all other flags and variables are ignored.
 - A switch also takes a value, as in `--enable-log-rotation=false`.
-- A duration has a unit, as in `500ms` or `1m30s`.
+- A [duration](../times.md#durations) has a unit, as in `500ms`, `1m30s` or `30d`.
 - A URL is `http://HOST:PORT`, `https://HOST:PORT`, `unix://PATH`, or `unixs://PATH` for TLS on a Unix socket.
 ";
 
@@ -25,6 +25,7 @@ const COMMANDS: &str = "# Commands
 
 `sinew COMMAND --help` adds examples and exit codes to this page. `serve` and `edge` have [their own page](flags.md).
 Through a link named `etcdctl` or `etcdutl` the binary runs `sinew ctl`, and through one named `etcd`, `sinew serve`.
+See also the syntax of [times and durations](../times.md).
 ";
 
 /// A command that shares this many flags with an earlier one refers to it instead of repeating them.

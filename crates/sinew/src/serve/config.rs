@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base::limits;
-use connect::flags::go_duration;
+use connect::flags::duration;
 use connect::rlimit;
 use member::access::{AccessConfig, TokenKind};
 use member::config::INSTANCE_ID_BYTES_MAX;
@@ -169,8 +169,7 @@ fn check_placement(flags: &ServeFlags) -> Result<(), String> {
 
 /// The authentication settings.
 fn access(flags: &ServeFlags) -> Result<AccessConfig, String> {
-    let token =
-        TokenKind::parse(&flags.auth_token, &go_duration).map_err(|problem| format!("--auth-token: {problem}"))?;
+    let token = TokenKind::parse(&flags.auth_token, &duration).map_err(|problem| format!("--auth-token: {problem}"))?;
     let defaults = AccessConfig::default();
     let bcrypt_cost = if BCRYPT_COSTS.contains(&flags.bcrypt_cost) {
         flags.bcrypt_cost
@@ -218,7 +217,7 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<Auto
         ("revision", Some(kept)) => Ok(Some(AutoCompaction::Revisions(i64::from(kept)))),
         ("revision", None) => Err(format!("--{FLAG}: '{retention}' is not a number of revisions, for example 10000")),
         ("periodic", Some(hours)) => Ok(Some(AutoCompaction::Periodic(Duration::from_secs(3600 * u64::from(hours))))),
-        ("periodic", None) => match go_duration(retention).map_err(|advice| format!("--{FLAG}: {advice}"))? {
+        ("periodic", None) => match duration(retention).map_err(|advice| format!("--{FLAG}: {advice}"))? {
             Duration::ZERO => Ok(None),
             shortest if shortest < AUTO_COMPACTION_MIN => {
                 Err(format!("--{FLAG}: {retention} is too short for watches and snapshots; use at least 1s"))

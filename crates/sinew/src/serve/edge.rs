@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::limits;
 use clap::{Args, Command};
-use connect::flags::{go_duration, go_style};
+use connect::flags::{duration, go_style};
 use connect::identity::Identity;
 use connect::security::{Security, Target};
 use connect::{Failure, Globals, Settings, private_files, rlimit};
@@ -77,7 +77,7 @@ pub(crate) struct EdgeFlags {
     #[arg(long, value_name = "FILE", requires = "forward_cert", help_heading = "Upstream")]
     forward_key: Option<PathBuf>,
     /// Time after which an upstream that does not respond is replaced by the next
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, default_value = "3s", help_heading = "Upstream")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "3s", help_heading = "Upstream")]
     upstream_timeout: Duration,
     /// Let every client read the copy, even while the cluster has authentication enabled
     #[arg(long)]
@@ -95,7 +95,7 @@ pub(crate) struct EdgeFlags {
     #[arg(value_parser = connect::flags::size::<u64>)]
     cache_bytes: u64,
     /// Interval between progress notifications, for watches that request them [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Limits")]
     watch_progress_notify_interval: Option<Duration>,
     /// Number of threads that serve clients; 0 selects one thread per two CPU cores
     #[arg(long, value_name = "COUNT", default_value_t = 0, help_heading = "Limits")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base::limits;
 use clap::Args;
-use connect::flags::go_duration;
+use connect::flags::duration;
 use ctl::PartitionFlags;
 use kernel::Protocol;
 use member::access::AccessConfig;
@@ -172,26 +172,26 @@ pub(crate) struct ServeFlags {
     pub(crate) cache_bytes: u64,
     /// Interval between corruption checks. The leader compares the data of the members, and raises the CORRUPT alarm if
     /// they disagree. The checks are disabled if this is 0 or unset
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Limits")]
     pub(crate) corrupt_check_time: Option<Duration>,
     /// Name of --corrupt-check-time before etcd 3.6
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, hide = true)]
+    #[arg(long, value_name = "DURATION", value_parser = duration, hide = true)]
     pub(crate) experimental_corrupt_check_time: Option<Duration>,
     /// Interval between progress notifications, for watches that request them [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Limits")]
     pub(crate) watch_progress_notify_interval: Option<Duration>,
     /// Name of --watch-progress-notify-interval before etcd 3.6
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, hide = true)]
+    #[arg(long, value_name = "DURATION", value_parser = duration, hide = true)]
     pub(crate) experimental_watch_progress_notify_interval: Option<Duration>,
     /// Number of threads that serve clients; 0 selects one thread per two CPU cores
     #[arg(long, value_name = "COUNT", default_value_t = 0, help_heading = "Limits")]
     pub(crate) client_threads: usize,
     /// Interval between keepalive pings to a client, from 1s to 1m. A client that does not respond is disconnected
     /// [default: 1m]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Limits")]
     pub(crate) grpc_keepalive_interval: Option<Duration>,
     /// Time to wait for a client to respond to a keepalive ping [default: 20s]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Limits")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Limits")]
     pub(crate) grpc_keepalive_timeout: Option<Duration>,
     /// Disable fsync. A crash may lose acknowledged writes, so use this only for testing
     #[arg(long, help_heading = "Limits")]
@@ -236,10 +236,10 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "JSON", default_value = ROTATION, help_heading = "Logging")]
     pub(crate) log_rotation_config_json: String,
     /// Log a timing breakdown of each request that takes longer than this [default: 500ms]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, help_heading = "Logging")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Logging")]
     pub(crate) warning_unary_request_duration: Option<Duration>,
     /// Name of --warning-unary-request-duration before etcd 3.6
-    #[arg(long, value_name = "DURATION", value_parser = go_duration, hide = true)]
+    #[arg(long, value_name = "DURATION", value_parser = duration, hide = true)]
     pub(crate) experimental_warning_unary_request_duration: Option<Duration>,
     /// etcd's name for `--log-level debug` before 3.5
     #[arg(long, hide = true)]

@@ -137,11 +137,17 @@ function copies(overview) {
     null,
     table(overview.copies, (copy) => copy.archive ?? "", [
       ["Copy", (copy) => h("strong", {}, copy.archive ?? "This cluster, as a standby")],
-      ["State", (copy) => (copy.lagging ? badge("warning", "Behind") : badge("good", "Current"))],
+      ["State", copyBadge],
       ["Revision", (copy) => copy.revision ?? UNKNOWN, "number"],
       ["Lag", (copy) => (copy.revision ? duration(copy.lag_ms) : UNKNOWN), "number"],
     ]),
   );
+}
+
+/** @param {Overview["copies"][number]} copy */
+function copyBadge({ failing, lagging }) {
+  if (failing) return badge("warning", "Failing");
+  return lagging ? badge("warning", "Behind") : badge("good", "Current");
 }
 
 /** @param {Member} member */

@@ -1,0 +1,198 @@
+//! Derives the list of [`Finding`]s: everything in a cluster that needs an operator's attention.
+//!
+//! Invariant: the summary of `sinew status`, its full report and the console only present this list. It does not affect
+//! the availability, and therefore no exit code.
+
+use std::collections::BTreeMap;
+
+use api::etcdserverpb::StatusResponse;
+use api::sinew::v1::partition_placement::Health;
+use api::sinew::v1::{CopyProgress, LimitStatus, Node, PartitionGrowth, ReplicationStatusResponse};
+
+use super::alarms::{self, Alarm};
+use super::{Assessment, LAG_ENTRIES_MAX};
+use crate::client::AttemptError;
+use crate::server_error::ServerError;
+
+/// An [`Assessment`], and the observations that do not affect availability. An error says why something is unknown.
+pub struct Diagnosis<'a> {
+    /// The members and their replicas.
+    pub assessment: Assessment<'a>,
+    /// The names of the members.
+    pub names: BTreeMap<u64, &'a str>,
+    /// The error of each member that has no status.
+    pub failures: BTreeMap<u64, &'a AttemptError>,
+    /// Why the placement is unknown, if it is.
+    pub placement_failure: Option<&'a String>,
+    /// Whether the cluster is a standby.
+    pub is_standby: Result<bool, &'a String>,
+    /// The limits that the user may see.
+    pub limits: &'a [LimitStatus],
+    /// The backups, the progress of a standby, and the fence.
+    pub replication: Result<&'a ReplicationStatusResponse, &'a String>,
+}
+
+/// A condition that needs an operator's attention. No list is empty.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Finding<'a> {
+    /// These members do not respond.
+    Unreachable(Vec<u64>),
+    /// These members respond, but another member cannot connect to them.
+    CutOff(Vec<u64>),
+    /// These members reject the observer's user or certificate.
+    Rejecting(Vec<u64>),
+    /// These members know no leader of group 0.
+    NoLeader(Vec<u64>),
+    /// These members have this error in their status.
+    Reported(Vec<u64>, &'a str),
+    /// These partitions have no majority.
+    PartitionsLost(Vec<u32>),
+    /// These partitions have too few reachable replicas.
+    UnderReplicated(Vec<u32>),
+    /// An attempt at a split or merge has failed.
+    GrowthFailed(&'a PartitionGrowth),
+    /// A query has failed although reads succeed: what is therefore unknown, and the error.
+    Unknown(&'static str, &'a str),
+    /// An alarm is active.
+    Alarm(Alarm),
+    /// A limit refuses requests, or its quota is nearly used up.
+    Limit(&'a LimitStatus),
+    /// The cluster is fenced for a switch to the cluster with this ID.
+    Fenced(u64),
+    /// A duty of the process that maintains a backup or this standby keeps failing.
+    CopyFailing(&'a CopyProgress),
+    /// A backup or this standby is too far behind.
+    CopyBehind(&'a CopyProgress),
+    /// The disks of these members are nearly full, but have not raised an alarm.
+    DiskNearlyFull(Vec<u64>),
+    /// These members have used most of their storage quota, but have not raised an alarm.
+    QuotaNearlyUsed(Vec<u64>),
+    /// These members have a certificate that is due for renewal.
+    CertificateExpiring(Vec<u64>),
+    /// Pending moves or splits do not proceed, for this reason.
+    PlacementWaiting(&'a str),
+    /// This member is a learner, and this many entries behind.
+    Learner(u64, u64),
+    /// This member is catching up, and this many entries behind.
+    CatchingUp(u64, u64),
+    /// The cluster is a standby.
+    Standby,
+}
+
+impl Finding<'_> {
+    /// The alert in `deploy/prometheus/sinew.rules.yaml` that reports the same condition.
+    pub fn alert(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Unreachable(_) => "SinewMemberDown",
+            Self::NoLeader(_) => "SinewNoLeader",
+            Self::PartitionsLost(_) => "SinewPartitionUnavailable",
+            Self::UnderReplicated(_) => "SinewPartitionUnderReplicated",
+            Self::GrowthFailed(_) => "SinewGrowthStopped",
+            Self::Alarm(_) => "SinewAlarm",
+            Self::Limit(limit) if limit.refused_per_second > 0.0 => "SinewLimitRefusesRequests",
+            Self::Limit(_) => "SinewPrefixQuotaNearlyUsed",
+            Self::Fenced(_) => "SinewFenced",
+            Self::CopyFailing(copy) if copy.archive.is_empty() => "SinewStandbyFailing",
+            Self::CopyFailing(_) => "SinewBackupFailing",
+            Self::CopyBehind(copy) if copy.archive.is_empty() => "SinewStandbyBehind",
+            Self::CopyBehind(_) => "SinewBackupBehind",
+            Self::DiskNearlyFull(_) => "SinewDiskNearlyFull",
+            Self::QuotaNearlyUsed(_) => "SinewQuotaNearlyUsed",
+            Self::CertificateExpiring(_) => "SinewCertificateExpiring",
+            Self::PlacementWaiting(_) => "SinewMovesStalled",
+            // These depend on the observer or have no single metric, and those below are not faults.
+            Self::CutOff(_) | Self::Rejecting(_) | Self::Reported(..) | Self::Unknown(..) => return None,
+            Self::Learner(..) | Self::CatchingUp(..) | Self::Standby => return None,
+        })
+    }
+}
+
+impl<'a> Diagnosis<'a> {
+    /// All findings. Those about failed members precede their consequences, and the full report keeps this order.
+    pub fn findings(&self) -> Vec<Finding<'a>> {
+        let (managed, mut found) = (self.assessment.managed(), self.of_members());
+        let partitions = |health| {
+            let selected = managed?.partitions.iter().filter(|partition| partition.health() == health);
+            non_empty(selected.map(|partition| partition.number))
+        };
+        let unknown = |what, error: Option<&'a String>| {
+            error.filter(|_| self.assessment.read_failure.is_none()).map(|error| Finding::Unknown(what, error))
+        };
+        found.extend(partitions(Health::Unavailable).map(Finding::PartitionsLost));
+        found.extend(partitions(Health::UnderReplicated).map(Finding::UnderReplicated));
+        found.extend(managed.and_then(|it| it.growth.as_ref()).filter(|it| it.failures > 0).map(Finding::GrowthFailed));
+        let holders = "the holders of the partitions are unknown, so fewer members may be spare";
+        found.extend(unknown(holders, self.placement_failure));
+        found.extend(unknown("cannot determine whether the cluster is a standby", self.is_standby.err()));
+        found.extend(self.assessment.alarms().into_iter().map(Finding::Alarm));
+        found.extend(self.limits.iter().filter(|limit| !limit.problem.is_empty()).map(Finding::Limit));
+        found.extend(unknown("cannot determine the state of backups", self.replication.err()));
+        found.extend(self.replication.iter().filter(|it| it.fenced_for != 0).map(|it| Finding::Fenced(it.fenced_for)));
+        for copy in self.replication.into_iter().flat_map(|it| it.standby.iter().chain(&it.backups)) {
+            found.extend((!copy.failure.is_empty()).then_some(Finding::CopyFailing(copy)));
+            found.extend((!copy.problem.is_empty()).then_some(Finding::CopyBehind(copy)));
+        }
+        found.extend(self.of_resources().into_iter().flatten());
+        found.extend(managed.filter(|it| !it.waiting.is_empty()).map(|it| Finding::PlacementWaiting(&it.waiting)));
+        found.extend(self.assessment.members.iter().filter_map(|member| match self.assessment.lag(member.status?) {
+            lag if member.is_learner => Some(Finding::Learner(member.id, lag)),
+            lag => (lag > LAG_ENTRIES_MAX).then_some(Finding::CatchingUp(member.id, lag)),
+        }));
+        found.extend((self.is_standby == Ok(true)).then_some(Finding::Standby));
+        found
+    }
+
+    /// The status of a member, if it has responded.
+    pub fn status(&self, id: u64) -> Option<&'a StatusResponse> {
+        self.assessment.members.iter().find(|member| member.id == id)?.status
+    }
+
+    pub(super) fn node(&self, id: u64) -> Option<&'a Node> {
+        self.assessment.placement?.nodes.iter().find(|node| node.id == id)
+    }
+
+    fn of_members(&self) -> Vec<Finding<'a>> {
+        let mut reports = BTreeMap::<&str, Vec<u64>>::new();
+        for member in &self.assessment.members {
+            let (_, errors) = alarms::sort(member.status.into_iter().flat_map(|status| &status.errors));
+            errors.into_iter().for_each(|error| reports.entry(error).or_default().push(member.id));
+        }
+        reports.retain(|error, _| ServerError::parse(error) != Some(ServerError::NoLeader));
+        let failed = [
+            self.select(|id| Some(!self.failures.get(&id)?.is_rejection())).map(Finding::Unreachable),
+            self.select(|id| Some(self.status(id).is_some() && !self.node(id)?.reachable)).map(Finding::CutOff),
+            self.select(|id| Some(self.failures.get(&id)?.is_rejection())).map(Finding::Rejecting),
+            self.select(|id| Some(self.status(id)?.leader == 0)).map(Finding::NoLeader),
+        ];
+        let reported = reports.into_iter().map(|(error, ids)| Finding::Reported(ids, error));
+        failed.into_iter().flatten().chain(reported).collect()
+    }
+
+    /// A quota or a disk that has raised the alarm is left to the finding about that alarm.
+    fn of_resources(&self) -> [Option<Finding<'a>>; 3] {
+        let active = self.assessment.alarms();
+        let has_alarm = |id| active.contains(&Alarm::NoSpace(id));
+        let is_near_quota = |id| self.status(id).is_some_and(alarms::is_near_quota);
+        let is_filling = |id| Some(is_nearly_full(self.node(id)?) && (is_near_quota(id) || !has_alarm(id)));
+        [
+            self.select(is_filling).map(Finding::DiskNearlyFull),
+            self.select(|id| Some(is_near_quota(id) && !has_alarm(id))).map(Finding::QuotaNearlyUsed),
+            self.select(|id| Some(self.node(id)?.certificate_expires_soon)).map(Finding::CertificateExpiring),
+        ]
+    }
+
+    /// The members for which a condition is known to hold, if there are any.
+    fn select(&self, holds: impl Fn(u64) -> Option<bool>) -> Option<Vec<u64>> {
+        non_empty(self.assessment.members.iter().map(|member| member.id).filter(|id| holds(*id) == Some(true)))
+    }
+}
+
+/// Less than a tenth is free, as in the alert. A small disk would refuse writes by then, so it is reported earlier.
+fn is_nearly_full(node: &Node) -> bool {
+    const FREE_BYTES_MIN: u64 = 1 << 30;
+    node.disk_free_bytes < FREE_BYTES_MIN.clamp(node.disk_bytes / 10, node.disk_bytes / 4)
+}
+
+fn non_empty<T>(items: impl Iterator<Item = T>) -> Option<Vec<T>> {
+    Some(items.collect::<Vec<_>>()).filter(|items| !items.is_empty())
+}

@@ -1,0 +1,115 @@
+//! Which duties of a long-running command keep failing. `backup run` and `migrate` report those to their cluster.
+//!
+//! Invariant: a duty that has failed persistently counts as failing until it succeeds, whatever the others do.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// A duty keeps failing after this many consecutive failures, over at least this time.
+const FAILURES_MIN: u32 = 3;
+const FAILING_TIME_MIN: Duration = Duration::from_secs(5);
+
+/// Something that a command does repeatedly, in the order of importance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Duty {
+    StoreChanges,
+    StoreSnapshot,
+    ApplyRetention,
+    ReadUsers,
+    ReadLeases,
+    ReadSettings,
+    ReadRevision,
+    FollowCluster,
+    Report,
+    CopyChanges,
+    CopyLeases,
+    CopyUsers,
+    CopySettings,
+}
+
+impl Duty {
+    /// The words that follow "cannot".
+    pub(crate) const fn action(self) -> &'static str {
+        match self {
+            Self::StoreChanges => "store changes",
+            Self::StoreSnapshot => "store a snapshot",
+            Self::ApplyRetention => "apply the retention",
+            Self::ReadUsers => "read the users",
+            Self::ReadLeases => "read the leases",
+            Self::ReadSettings => "read the limits and settings",
+            Self::ReadRevision => "read the revision",
+            Self::FollowCluster => "follow the cluster",
+            Self::Report => "report the progress to the cluster",
+            Self::CopyChanges => "copy the changes",
+            Self::CopyLeases => "copy the leases",
+            Self::CopyUsers => "copy the users and roles",
+            Self::CopySettings => "copy the settings",
+        }
+    }
+
+    /// The clause that describes a failure.
+    pub(crate) fn failure(self, reason: &str) -> String {
+        format!("cannot {}: {reason}", self.action())
+    }
+
+    /// These fail while the cluster is unavailable, so a report would arrive only once it is outdated. The cluster
+    /// shows them as a growing lag.
+    const fn shows_as_lag(self) -> bool {
+        matches!(self, Self::ReadRevision | Self::FollowCluster | Self::Report)
+    }
+}
+
+/// The duties whose last attempt has failed.
+#[derive(Default)]
+pub(crate) struct Duties {
+    /// The time of the first of the consecutive failures, and their number.
+    failures: BTreeMap<Duty, (Instant, u32)>,
+    /// The last reason of each duty that keeps failing.
+    failing: BTreeMap<Duty, String>,
+}
+
+impl Duties {
+    pub(crate) fn on_success(&mut self, duty: Duty) {
+        self.failures.remove(&duty);
+        self.failing.remove(&duty);
+    }
+
+    /// Records a failure that may be temporary.
+    pub(crate) fn on_failure(&mut self, duty: Duty, reason: String, now: Instant) {
+        let (since, count) = self.failures.entry(duty).or_insert((now, 0));
+        *count = count.saturating_add(1);
+        if *count >= FAILURES_MIN && now - *since >= FAILING_TIME_MIN {
+            self.on_lasting_failure(duty, reason);
+        }
+    }
+
+    /// Records a failure that a retry does not fix.
+    pub(crate) fn on_lasting_failure(&mut self, duty: Duty, reason: String) {
+        if !duty.shows_as_lag() {
+            self.failing.insert(duty, reason);
+        }
+    }
+
+    /// A clause for each duty that keeps failing.
+    pub(crate) fn failing(&self) -> impl Iterator<Item = String> {
+        self.failing.iter().map(|(duty, reason)| duty.failure(reason))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duty_is_failing_after_several_failures_over_some_time_and_until_it_succeeds() {
+        let (mut duties, start) = (Duties::default(), Instant::now());
+        let mut check = |duty, seconds| {
+            duties.on_failure(duty, "full".to_owned(), start + Duration::from_secs(seconds));
+            duties.failing().count()
+        };
+        assert_eq!([0, 1, 2, 5].map(|seconds| check(Duty::ReadUsers, seconds)), [0, 0, 0, 1]);
+        assert_eq!([10, 20, 30].map(|seconds| check(Duty::StoreSnapshot, seconds)), [1, 1, 2]);
+        duties.on_success(Duty::ReadUsers);
+        assert_eq!(Vec::from_iter(duties.failing()), ["cannot store a snapshot: full"]);
+    }
+}
