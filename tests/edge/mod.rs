@@ -1,5 +1,6 @@
 //! Edges, which serve a copy of the keys.
 
 mod authentication;
+mod histories;
 mod lost_calls;
 mod serving;

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use base::Fault;
+use base::{Fault, HistoryId};
 use serde::{Deserialize, Serialize};
 use storage::disk::{SyncMode, create_directories, io_fault, read_file, replace_file};
 use storage::{DataDir, Disk as _, OsDisk};
@@ -27,6 +27,9 @@ struct Record {
     prefix: String,
     authentication: bool,
     copy: Option<CopyName>,
+    /// The history ID of the copy. Release 0.4 ignores and removes it, so it never describes a copy of that release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<u64>,
 }
 
 /// Identifies a copy.
@@ -59,7 +62,9 @@ impl Directory {
         let prefix = prefix.escape_ascii().to_string();
         let record = match disk.exists(FILE)? {
             true => read(&disk)?,
-            false => Record { format: FORMAT, prefix: prefix.clone(), authentication: false, copy: None },
+            false => {
+                Record { format: FORMAT, prefix: prefix.clone(), authentication: false, copy: None, history: None }
+            }
         };
         if record.prefix != prefix {
             return Err(Fault::Refused(format!(
@@ -98,8 +103,18 @@ impl Directory {
     }
 
     /// Durably makes a copy the current one.
-    pub(crate) fn set_current(&mut self, copy: CopyName) -> Result<(), Fault> {
-        self.store(Record { copy: Some(copy), ..self.record.clone() })
+    pub(crate) fn set_current(&mut self, copy: CopyName, history: Option<HistoryId>) -> Result<(), Fault> {
+        self.store(Record { copy: Some(copy), history: history.map(HistoryId::get), ..self.record.clone() })
+    }
+
+    /// The history of the current copy, if it is known.
+    pub(crate) fn history(&self) -> Option<HistoryId> {
+        self.record.history.and_then(HistoryId::new)
+    }
+
+    /// Durably records the history that the current copy follows from now on.
+    pub(crate) fn set_history(&mut self, history: Option<HistoryId>) -> Result<(), Fault> {
+        self.store(Record { history: history.map(HistoryId::get), ..self.record.clone() })
     }
 
     /// The directory of a copy.
@@ -159,7 +174,7 @@ mod tests {
         let mut directory = Directory::open(folder.path(), b"a\xff").expect("created");
         let (first, second) = (directory.next_name(7), directory.next_name(8));
         [first, second].into_iter().for_each(|copy| std::fs::create_dir(directory.path_of(copy)).expect("created"));
-        directory.set_current(first).expect("stored");
+        directory.set_current(first, None).expect("stored");
         directory.set_auth(true).expect("stored");
         drop(directory);
         let notes = folder.path().join("copy-of-notes");
@@ -167,9 +182,13 @@ mod tests {
         let golden = r#"{"format":1,"prefix":"a\\xff","authentication":true,"copy":{"number":1,"cluster":7}}"#;
         assert_eq!(std::fs::read_to_string(folder.path().join(FILE)).expect("read").trim_end(), golden);
 
-        let directory = Directory::open(folder.path(), b"a\xff").expect("opened");
+        let mut directory = Directory::open(folder.path(), b"a\xff").expect("opened");
         assert_eq!((directory.current(), directory.has_auth()), (Some(first), true));
         assert_eq!([first, second].map(|copy| directory.path_of(copy).exists()), [true, false]);
         assert!(notes.exists());
+
+        directory.set_history(HistoryId::new(9)).expect("stored");
+        let golden = golden.replace("}}", r#"},"history":9}"#);
+        assert_eq!(std::fs::read_to_string(folder.path().join(FILE)).expect("read").trim_end(), golden);
     }
 }

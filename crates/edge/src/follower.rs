@@ -1,7 +1,8 @@
 //! Keeps the copy current: lists the prefix at one revision, follows one watch from there, and confirms the cursor.
 //!
 //! Each link begins with a linearizable read. So an upstream that lags, or is cut off itself, is never copied, and a
-//! revision below the cursor means that the cluster has another history.
+//! revision below the cursor means that the cluster has another history. The history ID is read before and after a list
+//! or a watch is opened, so the changes of one history are never applied to the copy of another.
 //!
 //! Invariant: authentication is recorded before any change that followed its enabling is applied, and the record is
 //! cleared only after an anonymous watch has been accepted.
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb as pb;
-use base::{Fault, Instant, Revision};
+use base::{Fault, HistoryId, Instant, Revision};
 use connect::Client;
 use connect::server_error::ServerError;
 use futures_util::FutureExt as _;
@@ -35,6 +36,8 @@ const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The initial and the maximum backoff between two links.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The reason to reload after a restore, a recovery or a reinstallation.
+const ANOTHER_HISTORY: &str = "the cluster has another history";
 
 /// Decides which upstream is next, and when. Pure.
 #[derive(Debug, PartialEq, Eq)]
@@ -136,16 +139,19 @@ impl Follower {
             self.set_auth(true)?;
             link.identify().await?;
         }
+        let history = link.history().await?;
         let confirmation = link.confirm().await?;
         if let (Some(copy), None) = (edge.copy(), &self.outdated) {
-            self.outdated = divergence(edge, &link, &copy, confirmation).await?.map(str::to_owned);
+            self.outdated = divergence(edge, &link, &copy, confirmation, history).await?.map(str::to_owned);
         }
         let copy = match edge.copy().filter(|_| self.outdated.is_none()) {
             Some(copy) => copy,
-            None => self.load(&link, upstream, confirmation).await?,
+            None => self.load(&link, upstream, confirmation, history).await?,
         };
         let mut feed = link.watch(copy.store.cursor().revision).await?;
         link.in_time(feed.next().map(Ok)).await??;
+        link.check_history(history).await?;
+        self.set_history(history)?;
         self.set_auth(has_auth)?;
         self.set_link(LinkState::Following);
         self.following_since = Some(clock::now());
@@ -163,6 +169,7 @@ impl Follower {
         link: &Link<'_>,
         upstream: &str,
         at: Confirmation,
+        history: Option<HistoryId>,
     ) -> Result<Arc<LocalCopy>, Interruption> {
         if self.outdated.is_some() {
             self.set_link(LinkState::Down);
@@ -174,16 +181,17 @@ impl Follower {
         let (config, name) = (&self.edge.config, self.directory.next_name(at.cluster));
         let store = Store::create(self.directory.path_of(name), at.revision, config.cache_bytes)?;
         fill(&store, chunks, at.revision).await?;
+        link.check_history(history).await?;
         store.record_confirmation(unix_ms_of(at.sent))?;
         store.finish_loading()?;
         // Kept first: the record may name the copy even if writing it fails.
         store.set_kept(true);
-        self.directory.set_current(name)?;
+        self.directory.set_current(name, history)?;
         let keys = store.state().keys;
         let copy = LocalCopy::new(store, at.cluster, self.edge.threads, config.watch_progress_interval);
         let old = self.edge.copy();
         self.edge.status.send_modify(|status| {
-            (status.copy, status.raft_term) = (Some(Arc::clone(&copy)), at.raft_term);
+            (status.copy, status.history, status.raft_term) = (Some(Arc::clone(&copy)), history, at.raft_term);
             (status.standing.cursor, status.standing.confirmed) = (Some(at.revision), Some(at.sent));
             status.standing.link = LinkState::Connecting;
         });
@@ -196,6 +204,14 @@ impl Follower {
         self.edge.readiness.send_replace(Readiness::Ready);
         info!(keys, revision = %at.revision, "loaded a new copy");
         Ok(copy)
+    }
+
+    fn set_history(&mut self, history: Option<HistoryId>) -> Result<(), Fault> {
+        if self.directory.history() != history {
+            self.directory.set_history(history)?;
+            self.edge.status.send_modify(|status| status.history = history);
+        }
+        Ok(())
     }
 
     fn set_auth(&mut self, has_auth: bool) -> Result<(), Fault> {
@@ -227,18 +243,21 @@ impl Follower {
     }
 }
 
-/// Why the upstream cannot continue the copy, if it cannot. A cluster that was restored from a snapshot may have the
-/// same id and a higher revision, so the number of keys and the last change are compared too, and no key may have
-/// been written between that change and the cursor.
+/// Why the upstream cannot continue the copy, if it cannot.
 async fn divergence(
     edge: &EdgeState,
     link: &Link<'_>,
     copy: &LocalCopy,
     upstream: Confirmation,
+    history: Option<HistoryId>,
 ) -> Result<Option<&'static str>, Interruption> {
-    let (view, cursor) = (copy.store.engine.view(), copy.store.state().revision);
+    let cursor = copy.store.state().revision;
     if upstream.cluster != copy.cluster {
         return Ok(Some("the upstream belongs to another cluster"));
+    }
+    let own_history = edge.status.borrow().history;
+    if own_history.zip(history).is_some_and(|(ours, theirs)| ours != theirs) {
+        return Ok(Some(ANOTHER_HISTORY));
     }
     if upstream.revision < cursor {
         return Ok(Some("the cluster has gone back to an earlier revision"));
@@ -247,6 +266,39 @@ async fn divergence(
     if copy.store.cursor().events > 0 {
         return Ok(Some("the link was lost within a large revision"));
     }
+    // If only one side has an ID, the cluster may have been upgraded or restored. A reload would cancel all watches.
+    let compared = match own_history == history {
+        true => has_same_sample(edge, link, copy).await,
+        false => has_same_pairs(link, copy).await,
+    };
+    match compared {
+        Err(Interruption::Upstream(status)) if ServerError::of(&status) == Some(ServerError::Compacted) => {
+            Ok(Some(COMPACTED))
+        }
+        is_same => Ok((!is_same?).then_some(ANOTHER_HISTORY)),
+    }
+}
+
+/// Whether the upstream has exactly the pairs of the copy at its cursor.
+async fn has_same_pairs(link: &Link<'_>, copy: &LocalCopy) -> Result<bool, Interruption> {
+    let (view, state) = (copy.store.engine.view(), copy.store.state());
+    let (mut chunks, mut count) = (link.list(state.revision).await?, 0);
+    while let Some(chunk) = within(STALL_TIMEOUT, chunks.message()).await? {
+        for theirs in chunk.range_response.unwrap_or_default().kvs {
+            let ours = mvcc::range(&*view, &mvcc::RangeRequest { key: theirs.key.clone(), ..Default::default() })?;
+            if convert::range_response(None, ours.result).kvs != [theirs] {
+                return Ok(false);
+            }
+            count += 1;
+        }
+    }
+    Ok(count == state.keys)
+}
+
+/// Whether the upstream has the copy's number of keys and its last change, and no key that was written between that
+/// change and the cursor. This detects most restores of a cluster without history IDs, and of the disks of its members.
+async fn has_same_sample(edge: &EdgeState, link: &Link<'_>, copy: &LocalCopy) -> Result<bool, Interruption> {
+    let (view, cursor) = (copy.store.engine.view(), copy.store.state().revision);
     let (key, range_end) = edge.prefix.range();
     let all = pb::RangeRequest { key, range_end, revision: cursor.0, ..Default::default() };
     let last = last_change(&*view, cursor)?;
@@ -257,14 +309,12 @@ async fn divergence(
     let later = pb::RangeRequest { min_mod_revision: last_revision.0 + 1, keys_only: true, limit: 1, ..all };
     for request in [Some(count), changed, (last_revision < cursor).then_some(later)].into_iter().flatten() {
         let ours = mvcc::range(&*view, &convert::range_request(request.clone()))?.result;
-        match link.call_within(STALL_TIMEOUT, request).await {
-            Ok(theirs) if theirs == convert::range_response(theirs.header, ours) => {}
-            Ok(_) => return Ok(Some("the cluster has another history")),
-            Err(status) if ServerError::of(&status) == Some(ServerError::Compacted) => return Ok(Some(COMPACTED)),
-            Err(status) => return Err(status.into()),
+        let theirs = link.call_within(STALL_TIMEOUT, request).await?.into_inner();
+        if theirs != convert::range_response(theirs.header, ours) {
+            return Ok(false);
         }
     }
-    Ok(None)
+    Ok(true)
 }
 
 /// A pair of the last change in the history of `view`.

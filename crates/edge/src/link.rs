@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::kv_client::KvClient;
-use base::{Instant, Revision};
+use api::sinew::v1::ReplicationStatusRequest;
+use base::{HistoryId, Instant, Revision};
 use connect::client::{UnaryRequest, unary};
 use connect::follow::{Follow, Position};
 use connect::server_error::ServerError;
 use connect::{Client, Session};
 use http::HeaderValue;
 use tokio::time::timeout;
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
-use crate::metadata::{FOLLOWER, PROXIED, VIA};
+use crate::metadata::{FOLLOWER, HISTORY, PROXIED, STALENESS, VIA};
 use crate::state::EdgeState;
 
 /// An upstream that owes data, and sends none for this long, is replaced.
@@ -54,7 +55,7 @@ impl<'a> Link<'a> {
 
     /// Whether the cluster has authentication enabled, by a linearizable read.
     pub(crate) async fn has_auth(&self) -> Result<bool, Status> {
-        Ok(self.call(pb::AuthStatusRequest {}).await?.enabled)
+        Ok(self.call(pb::AuthStatusRequest {}).await?.into_inner().enabled)
     }
 
     /// Uses the edge's password or certificate from now on.
@@ -66,15 +67,40 @@ impl<'a> Link<'a> {
     /// Reads the current revision of the cluster.
     pub(crate) async fn confirm(&self) -> Result<Confirmation, Status> {
         let sent = self.edge.begin_confirmation();
-        // Whichever key is read, the header has the revision of the whole store.
-        let read = pb::RangeRequest { key: self.edge.prefix.range().0, count_only: true, ..Default::default() };
-        let header = self.call(read).await?.header.filter(|header| header.revision > 0);
+        let header = self.probe().await?.into_inner().header.filter(|header| header.revision > 0);
         let header = header.ok_or_else(|| Status::internal("the response has no revision"))?;
         let (revision, cluster, raft_term) = (Revision(header.revision), header.cluster_id, header.raft_term);
         Ok(Confirmation { sent, revision, cluster, raft_term })
     }
 
-    async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<M::Response, Status> {
+    /// The history that the upstream serves, by a linearizable read; `None` if it reports none.
+    pub(crate) async fn history(&self) -> Result<Option<HistoryId>, Status> {
+        let headers = self.probe().await?.into_parts().0.into_headers();
+        // An edge would forward the status request, although its copy may have another history than the cluster.
+        if headers.contains_key(&STALENESS) {
+            let history = headers.get(&HISTORY).map(|text| String::from_utf8_lossy(text.as_bytes()).parse());
+            return history.transpose().map_err(|_| Status::internal("the response has a malformed history ID"));
+        }
+        match self.call(ReplicationStatusRequest { linearizable: true }).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            response => Ok(HistoryId::new(response?.into_inner().history_id)),
+        }
+    }
+
+    /// Fails unless the upstream still has this history. Each call may reconnect, and so reach a restored cluster.
+    pub(crate) async fn check_history(&self, expected: Option<HistoryId>) -> Result<(), Status> {
+        match self.history().await? == expected {
+            true => Ok(()),
+            false => Err(Status::unavailable("the history ID of the upstream has changed")),
+        }
+    }
+
+    /// A linearizable read. Whichever key is read, the header has the revision of the whole store.
+    async fn probe(&self) -> Result<Response<pb::RangeResponse>, Status> {
+        self.call(pb::RangeRequest { key: self.edge.prefix.range().0, count_only: true, ..Default::default() }).await
+    }
+
+    async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<Response<M::Response>, Status> {
         self.call_within(self.edge.config.following.command_timeout, message).await
     }
 
@@ -83,19 +109,18 @@ impl<'a> Link<'a> {
         &self,
         limit: Duration,
         message: M,
-    ) -> Result<M::Response, Status> {
+    ) -> Result<Response<M::Response>, Status> {
         let send = async |message| {
             let (channel, request) = self.session.prepare(message);
             within(limit, unary(channel, request, MESSAGE_BYTES_MAX)).await
         };
-        let response = match send(message.clone()).await {
+        match send(message.clone()).await {
             Err(status) if self.session.client.can_reauthenticate(&status) => {
                 self.in_time(self.session.authenticate()).await?;
                 send(message).await
             }
             response => response,
-        };
-        response.map(Response::into_inner)
+        }
     }
 
     /// Lists the prefix at a revision.

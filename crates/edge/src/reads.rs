@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::{ErrorCode, etcdserverpb as pb};
 use base::limits::TXN_OPS_MAX;
-use base::{Consistency, Instant, Revision};
+use base::{Consistency, HistoryId, Instant, Revision};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use http::HeaderValue;
 use member::clock;
@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use crate::copy::LocalCopy;
-use crate::metadata::STALENESS;
+use crate::metadata::{HISTORY, STALENESS};
 use crate::standing::{Caller, Plan};
 use crate::state::{self, EdgeState};
 
@@ -47,6 +47,8 @@ pub(crate) struct Opened {
     copy: Arc<LocalCopy>,
     pub(crate) header: pb::ResponseHeader,
     staleness_ms: Option<u64>,
+    /// The history of the copy, if the caller is a following edge.
+    history: Option<HistoryId>,
 }
 
 impl Opened {
@@ -58,6 +60,10 @@ impl Opened {
         let mut response = Response::new(message);
         let staleness = self.staleness_ms.map_or(HeaderValue::from_static("unknown"), HeaderValue::from);
         response.metadata_mut().as_mut().insert(&STALENESS, staleness);
+        if let Some(history) = self.history {
+            let text = HeaderValue::try_from(history.to_string()).expect("digits are valid in a header");
+            response.metadata_mut().as_mut().insert(&HISTORY, text);
+        }
         response
     }
 }
@@ -94,6 +100,7 @@ fn try_open(
                 copy: Arc::clone(copy),
                 header: edge.header(status),
                 staleness_ms: status.standing.staleness_ms(begun, clock::unix_ms),
+                history: status.history.filter(|_| caller.is_follower),
             })))
         }
         Plan::Forward => Ok(Ok(None)),

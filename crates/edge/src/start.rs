@@ -161,7 +161,8 @@ fn open(config: &EdgeConfig, threads: usize) -> Result<(Directory, Status), Faul
         (standing.cursor, standing.saved_unix_ms) = (Some(store.state().revision), store.confirmed_unix_ms());
         copy = Some(LocalCopy::new(store, name.cluster, threads, config.watch_progress_interval));
     }
-    Ok((directory, Status { standing, copy, ..Status::default() }))
+    let history = directory.history();
+    Ok((directory, Status { standing, copy, history, ..Status::default() }))
 }
 
 /// Adds what to do about damaged files, which differs from a member.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use api::etcdserverpb as pb;
-use base::{Instant, Revision};
+use base::{HistoryId, Instant, Revision};
 use http::HeaderValue;
 use member::clock;
 use member::metrics::{Counter, Metrics};
@@ -24,6 +24,8 @@ use crate::standing::Standing;
 pub(crate) struct Status {
     pub(crate) standing: Standing,
     pub(crate) copy: Option<Arc<LocalCopy>>,
+    /// The history of the copy, if its upstream has reported one.
+    pub(crate) history: Option<HistoryId>,
     /// The upstream's, at the last confirmation.
     pub(crate) raft_term: u64,
     /// The upstream that is followed, or else the next one to try.

@@ -48,6 +48,12 @@ const REQUESTS: &[Key] = &[
          revision TOKEN. Can be repeated, and all must hold",
     ],
     ["sinew-fence-bin", "`KEY=TOKEN`, in base64 on the wire", "The same for a key that is not printable ASCII"],
+    [
+        "sinew-exempt",
+        "`true`",
+        "[Exempts](../quotas.md#exempt-commands) the call from rate limits and the quotas of prefixes, if its user has \
+         the role `root` or authentication is disabled. It is ignored for other users, and with any other value",
+    ],
     ["token", "a token from `Authenticate`", "Identifies the [user](../users.md)"],
     ["authorization", "`TOKEN` or `Bearer TOKEN`", "The same, if `token` is absent"],
     ["hasleader", "`true`", "Fails the call, or ends the stream, with `Unavailable` if the member has no leader"],
@@ -91,6 +97,7 @@ const INTERNAL: &[Key] = &[
     ],
     ["sinew-via", "the ID of an edge", "Added by each edge that a request passes through, to detect loops"],
     ["sinew-follower", "`true`", "Marks the requests with which an edge updates its copy"],
+    ["sinew-history", "a history ID", "In the response of an edge to such a request: the history of its own copy"],
 ];
 
 /// Literals that only resemble keys: the names of a thread and of a role.
