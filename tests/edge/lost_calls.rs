@@ -31,7 +31,7 @@ const READS: [(&str, &[&str]); 15] = [
     ("Auth", &["Authenticate", "AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"]),
     ("Election", &["Leader", "Observe"]),
     ("Events", &["List"]),
-    ("Import", &["Status"]),
+    ("Import", &["Status", "ExportUsers"]),
     ("Insight", &["Top"]),
     ("Jobs", &["Work", "Progress", "List", "Results", "Time"]),
     ("Limits", &["List"]),
