@@ -5,12 +5,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
+use api::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest, SnapshotRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::cli::Cli;
-use crate::support::client::{get_request, revision};
+use crate::support::client::{get_request, put, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
 use crate::support::scenario::{eventually, run, skip};
@@ -217,5 +217,33 @@ fn cert_syncs_each_file_before_its_rename_and_the_directory_afterwards() {
             };
             assert!(calls.windows(3).any(is_published), "{file} is not durable: {trace}");
         }
+    });
+}
+
+#[test]
+fn a_download_keeps_only_the_tables_that_existed_at_its_start() {
+    const VALUES: u64 = 200;
+    const VALUE_BYTES: u64 = 100_000;
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        for number in 0..VALUES {
+            put(&client, &format!("directory{number}/key"), vec![7; VALUE_BYTES as usize]).await;
+        }
+        let rewrite = async || client.maintenance().defragment(DefragmentRequest {}).await.expect("a rewrite");
+        rewrite().await;
+        // The store is larger than the buffers on the way, so the download stays unfinished.
+        let mut download = cluster.client(0).maintenance().snapshot(SnapshotRequest {}).await.expect("a download");
+        let mut received = download.get_mut().message().await.expect("a chunk").expect("a chunk").blob.len();
+        for _ in 0..4 {
+            rewrite().await;
+        }
+        let files = everything(&cluster.nodes[0].data_dir.join("engine"));
+        let stored: u64 = files.iter().filter_map(|path| Some(path.metadata().ok()?.len())).sum();
+        assert!(stored < 4 * VALUES * VALUE_BYTES, "{stored} bytes in the tables");
+        while let Some(chunk) = download.get_mut().message().await.expect("the download continues") {
+            received += chunk.blob.len();
+        }
+        assert!(received as u64 > VALUES * VALUE_BYTES, "{received} bytes");
     });
 }

@@ -248,6 +248,7 @@ impl Backup {
         founded: &Partitioning,
         window: u64,
     ) -> Result<Self, Fault> {
+        cluster.pin();
         let cluster = mvcc::without_import(cluster)?;
         let (origin, store): (_, Box<dyn View>) = match partitions {
             None => {

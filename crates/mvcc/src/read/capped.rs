@@ -38,4 +38,8 @@ impl View for Capped {
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
         self.store.scan(from, to)
     }
+
+    fn pin(&self) {
+        self.store.pin();
+    }
 }

@@ -32,6 +32,7 @@ pub struct StateHash {
 
 /// Hashes the store at `revision`; 0 or less means the latest.
 pub fn hash(view: &dyn View, revision: Revision) -> Result<StateHash, ReadError> {
+    view.pin();
     let state = state(view)?;
     let at = resolve(view, &state, revision)?;
     let revision = at.map_or(state.revision, Revision);
@@ -45,6 +46,7 @@ pub fn hash(view: &dyn View, revision: Revision) -> Result<StateHash, ReadError>
 /// Hashes the history from `floor` through `at`, at any cluster version. The caller must ensure that the store is
 /// complete up to `at`, and that its own floor is not above `floor`.
 pub fn hash_versions(view: &dyn View, floor: Revision, at: Revision) -> Result<u32, Fault> {
+    view.pin();
     // Seeded, so that the hash of an empty store is not 0, which would look like no hash.
     let mut hash = crc32c::crc32c(b"sinew");
     visit_versions(view, floor.0, at.0, &mut |version, row| {

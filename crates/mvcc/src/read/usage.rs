@@ -34,6 +34,7 @@ impl Usage {
     /// # Errors
     /// [`Fault`] of the engine.
     pub fn scan(view: &dyn View, prefix: &[u8], from: &Bytes, bytes_max: i64) -> Result<(Self, Option<Bytes>), Fault> {
+        view.pin();
         let (mut usage, mut next) = (Self::default(), None);
         scan::visit(view, &Span::new(from, &end_of_prefix(prefix)), None, &mut |key, row| {
             if usage.bytes + usage.keys * ROW_BYTES > bytes_max {

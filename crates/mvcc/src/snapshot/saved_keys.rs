@@ -35,6 +35,7 @@ impl SavedKeys {
     /// # Errors
     /// The store is corrupt.
     pub fn new(partitions: Joined) -> Result<Self, Fault> {
+        partitions.pin();
         let changed = match latest(&partitions) {
             Some(at) => changed_since(&partitions, at)?,
             None => BTreeMap::new(),

@@ -42,6 +42,14 @@ pub trait View: Send + Sync {
         true
     }
 
+    /// Declares that the view stays open for a time that grows with the store. An engine then keeps only what this view
+    /// shows, instead of everything that is written meanwhile. Point reads may become slower.
+    ///
+    /// A view that wraps another must pass the call on, unless it is only created from views that are pinned already.
+    fn pin(&self) {
+        self.stores().iter().for_each(|store| store.pin());
+    }
+
     /// The stores that the view joins (see [`Joined`](crate::Joined)); none if it shows one store.
     fn stores(&self) -> &[Box<dyn View>] {
         &[]

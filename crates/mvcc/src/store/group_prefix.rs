@@ -211,6 +211,10 @@ impl<V: Deref<Target = dyn View> + Send + Sync> View for GroupView<V> {
         }
     }
 
+    fn pin(&self) {
+        self.shared.pin();
+    }
+
     fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
         // The rows of other groups are stored between those of two kinds.
         first.first() != last.first()

@@ -7,58 +7,80 @@ use base::Fault;
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, Tree};
 use mvcc::{Scan, View, bounds_cross};
+use parking_lot::RwLock;
 
-use super::blobs::{Blobs, below_index, is_index_key};
+use super::blobs::{below_index, is_index_key};
 use super::buffer::Cursor;
 use super::layers::Layers;
 use super::merge::{Rows, copy, merge};
 use super::store::{ROW_KEY_BYTES_MAX, Store};
 
 type Versions = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
+/// Scans one version of the tree, and keeps its files.
+type PinnedVersion = Box<dyn Fn(Bound<Bytes>, Bound<Bytes>) -> Versions + Send + Sync>;
 
-/// A view by number: the tree keeps the versions of itself that it needs.
-struct NumberedView {
+/// The batches below a sequence number.
+struct StoreView {
     store: Arc<Store>,
     seqno: SeqNo,
     layers: Arc<Layers>,
+    /// Until this is set, the tree finds the version by the number, and keeps that and all later ones. Readers hold the
+    /// lock until the tree has found it.
+    pinned: RwLock<Option<PinnedVersion>>,
 }
 
 impl Store {
     /// A snapshot of everything published.
     pub(super) fn view(self: Arc<Self>) -> impl View {
         let (seqno, layers) = self.open_snapshot();
-        NumberedView { store: self, seqno, layers }
+        StoreView { store: self, seqno, layers, pinned: RwLock::default() }
     }
 
-    /// A snapshot that holds on to the files themselves instead of a number.
+    /// A snapshot that is [pinned](View::pin) from the start.
     pub(super) fn pinned_view(self: Arc<Self>) -> impl View {
-        let (seqno, layers) = self.open_snapshot();
-        let version = self.tree().get_version_history_lock().get_version_for_snapshot(seqno);
-        self.pin_snapshot(seqno);
-        let range = move |from: Bound<Bytes>, to: Bound<Bytes>| -> Versions {
-            Box::new(Tree::create_internal_range(version.clone(), &(from, to), seqno, None))
+        let view = self.view();
+        view.pin();
+        view
+    }
+}
+
+impl StoreView {
+    fn get_in_tree(&self, key: &[u8]) -> lsm_tree::Result<Option<Bytes>> {
+        let row = match &*self.pinned.read() {
+            None => self.store.tree().get(key, self.seqno)?,
+            Some(scan) => {
+                let bound = Bound::Included(Bytes::copy_from_slice(key));
+                scan(bound.clone(), bound).next().transpose()?.map(|row| row.value)
+            }
         };
-        PinnedView { store: self, seqno, layers, range: Box::new(range) }
+        Ok(row.map(|value| copy(&value)))
+    }
+
+    fn scan_tree(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Rows<'_> {
+        let fault = |error| self.store.fault("read", &error);
+        Rows::Tree(match &*self.pinned.read() {
+            None => {
+                self.store.count_scan();
+                let rows = self.store.tree().range((from, to), self.seqno, None);
+                Box::new(rows.map(move |row| row.into_inner().map_err(fault)))
+            }
+            Some(scan) => {
+                Box::new(scan(from, to).map(move |row| row.map(|row| (row.key.user_key, row.value)).map_err(fault)))
+            }
+        })
     }
 }
 
-impl Drop for NumberedView {
+impl Drop for StoreView {
     fn drop(&mut self) {
-        self.store.close_snapshot(self.seqno);
+        match self.pinned.get_mut() {
+            None => self.store.close_snapshot(self.seqno),
+            Some(_) => self.store.unpin_snapshot(self.seqno),
+        }
     }
 }
 
-/// The rows of the snapshot `seqno` in the buffers, over those below.
-fn scan<'a>(
-    (layers, seqno): (&'a Layers, SeqNo),
-    (from, to): (Bound<Bytes>, Bound<Bytes>),
-    below: Rows<'a>,
-    blobs: &'a Blobs,
-) -> Scan<'a> {
-    merge(layers.newest_first().map(|buffer| Cursor::new(buffer, seqno, from.clone(), to.clone())), below, blobs)
-}
-
-impl View for NumberedView {
+impl View for StoreView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         if key.is_empty() || key.len() > ROW_KEY_BYTES_MAX || is_index_key(key) {
             return Ok(None);
@@ -69,10 +91,7 @@ impl View for NumberedView {
         let row = match (self.layers.get(key, self.seqno), self.layers.resident.with(key)) {
             (Some(row), _) => row,
             (None, Some(resident)) => resident.get(key).map(Bytes::copy_from_slice),
-            (None, None) => {
-                let row = self.store.tree().get(key, self.seqno).map_err(|error| self.store.fault("read", &error))?;
-                row.map(|value| copy(&value))
-            }
+            (None, None) => self.get_in_tree(key).map_err(|error| self.store.fault("read", &error))?,
         };
         let row = row.map(|stored| self.store.blobs.resolve(key, stored)).transpose()?;
         self.store.row_cache.found(key, self.seqno, row.as_ref());
@@ -94,46 +113,19 @@ impl View for NumberedView {
             Some(resident) => {
                 Rows::Resident(resident.rows((from.as_ref().map(|key| &key[..]), to.as_ref().map(|key| &key[..]))))
             }
-            None => {
-                self.store.count_scan();
-                let rows = self.store.tree().range((from.clone(), to.clone()), self.seqno, None);
-                Rows::Tree(Box::new(rows.map(|row| row.into_inner().map_err(|error| self.store.fault("read", &error)))))
-            }
+            None => self.scan_tree(from.clone(), to.clone()),
         };
-        scan((&self.layers, self.seqno), (from, to), below, &self.store.blobs)
-    }
-}
-
-struct PinnedView {
-    store: Arc<Store>,
-    seqno: SeqNo,
-    layers: Arc<Layers>,
-    range: Box<dyn Fn(Bound<Bytes>, Bound<Bytes>) -> Versions + Send + Sync>,
-}
-
-impl Drop for PinnedView {
-    fn drop(&mut self) {
-        self.store.unpin_snapshot(self.seqno);
-    }
-}
-
-impl View for PinnedView {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        let key = Bytes::copy_from_slice(key);
-        let mut rows = self.scan(Bound::Included(key.clone()), Bound::Included(key));
-        rows.next().transpose().map(|row| row.map(|(_, value)| value))
+        let buffers =
+            self.layers.newest_first().map(|buffer| Cursor::new(buffer, self.seqno, from.clone(), to.clone()));
+        merge(buffers, below, &self.store.blobs)
     }
 
-    fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
-        let to = below_index(to);
-        if bounds_cross(&from, &to) {
-            return Box::new(std::iter::empty());
-        }
-        let bounds = (from, to);
-        let rows = (self.range)(bounds.0.clone(), bounds.1.clone()).map(|row| match row {
-            Ok(row) => Ok((row.key.user_key, row.value)),
-            Err(error) => Err(self.store.fault("read", &error)),
+    fn pin(&self) {
+        self.pinned.write().get_or_insert_with(|| {
+            let seqno = self.seqno;
+            let version = self.store.tree().get_version_history_lock().get_version_for_snapshot(seqno);
+            self.store.pin_snapshot(seqno);
+            Box::new(move |from, to| Box::new(Tree::create_internal_range(version.clone(), &(from, to), seqno, None)))
         });
-        scan((&self.layers, self.seqno), bounds, Rows::Tree(Box::new(rows)), &self.store.blobs)
     }
 }
