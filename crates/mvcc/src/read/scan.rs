@@ -4,9 +4,10 @@
 //!
 //! A range at a past revision walks the current rows, and seeks in history only for keys that have changed since. Keys
 //! that were deleted since are taken from the events after the revision, which the sweep never touches. If those are
-//! too many, they are taken from the history of the range, at a bounded cost for each key.
+//! too many, they are taken from the history of the range, at a bounded cost for each key. A scan steps over
+//! swept rows until it finds a live one, so the history is scanned only as far as the current rows have been read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, ControlFlow};
 
 use base::{Fault, Threshold};
@@ -18,6 +19,11 @@ use crate::read::multi_partition::{has_changed_since, may_have_rows};
 use crate::store::engine::{Scan, View};
 use crate::store::keys::{self, HistoryKey, Rank};
 use crate::store::rows;
+
+/// The bounds of the current rows that are read ahead, and so of the keys that one scan of the history covers. The
+/// number doubles from one, so that a short page reads little that it does not return.
+const AHEAD_ROWS_MAX: usize = 256;
+const AHEAD_BYTES_MAX: usize = 256 << 10;
 
 /// The version row of `key` visible at revision `at`, or in the latest state.
 pub(crate) fn point(view: &dyn View, key: &[u8], at: Option<i64>) -> Result<Option<Bytes>, Fault> {
@@ -114,32 +120,54 @@ fn visit_past(
 struct Past<'a> {
     store: &'a dyn View,
     at: i64,
-    current: Scan<'a>,
-    next_current: Option<(Bytes, Bytes)>,
+    /// The current rows that have not been read; `None` after the last one.
+    current: Option<Scan<'a>>,
+    /// Those that have been read ahead, and how many to read next.
+    ahead: VecDeque<(Bytes, Bytes)>,
+    ahead_rows: usize,
     deleted: Deleted<'a>,
     next_deleted: Option<(Bytes, bool)>,
 }
 
 impl<'a> Past<'a> {
     fn open(store: &'a dyn View, span: &Span, at: i64, mut deleted: Deleted<'a>) -> Result<Self, Fault> {
-        let (from, to) = keys::current_bounds(span);
-        let mut current = store.scan(from, to);
-        let (next_current, next_deleted) = (take_current(&mut current)?, deleted.next_key()?);
-        Ok(Self { store, at, current, next_current, deleted, next_deleted })
+        let ((from, to), next_deleted) = (keys::current_bounds(span), deleted.next_key()?);
+        let current = Some(store.scan(from, to));
+        Ok(Self { store, at, current, ahead: VecDeque::new(), ahead_rows: 1, deleted, next_deleted })
+    }
+
+    /// Reads the next current rows, and makes `deleted` cover all keys up to the last of them.
+    fn read_ahead(&mut self) -> Result<(), Fault> {
+        let Some(current) = &mut self.current else { return Ok(()) };
+        let mut bytes = 0;
+        while self.ahead.len() < self.ahead_rows && bytes < AHEAD_BYTES_MAX {
+            let Some((row_key, row)) = current.next().transpose()? else {
+                self.current = None;
+                break;
+            };
+            bytes += row.len();
+            self.ahead.push_back((keys::user_key(&row_key), row));
+        }
+        if let Deleted::FromHistory(history) = &mut self.deleted {
+            history.continue_through(self.ahead.back().filter(|_| self.current.is_some()).map(|(key, _)| key))?;
+            (self.next_deleted, self.ahead_rows) = (history.next_key()?, AHEAD_ROWS_MAX.min(2 * self.ahead_rows));
+        }
+        Ok(())
     }
 
     fn next_pair(&mut self) -> Result<Option<(Bytes, Bytes)>, Fault> {
         loop {
-            let heads =
-                [self.next_current.as_ref().map(|next| &next.0), self.next_deleted.as_ref().map(|next| &next.0)];
+            if self.ahead.is_empty() {
+                self.read_ahead()?;
+            }
+            let heads = [self.ahead.front().map(|next| &next.0), self.next_deleted.as_ref().map(|next| &next.0)];
             let Some(key) = heads.into_iter().flatten().min().cloned() else { return Ok(None) };
             let mut may_be_in_history = false;
             if let Some((_, may_be_deleted)) = self.next_deleted.take_if(|next| next.0 == key) {
                 self.next_deleted = self.deleted.next_key()?;
                 may_be_in_history = may_be_deleted;
             }
-            if let Some((_, row)) = self.next_current.take_if(|next| next.0 == key) {
-                self.next_current = take_current(&mut self.current)?;
+            if let Some((_, row)) = self.ahead.pop_front_if(|next| next.0 == key) {
                 let header = rows::read_header(&row)?;
                 if header.modified <= self.at {
                     return Ok(Some((key, row)));
@@ -151,10 +179,6 @@ impl<'a> Past<'a> {
             }
         }
     }
-}
-
-fn take_current(current: &mut Scan<'_>) -> Result<Option<(Bytes, Bytes)>, Fault> {
-    Ok(current.next().transpose()?.map(|(row_key, row)| (keys::user_key(&row_key), row)))
 }
 
 /// Keys of a span in order, among them all that were deleted after a revision.
@@ -177,10 +201,8 @@ impl<'a> Deleted<'a> {
         if !Threshold::PastEvents.record(events.next().transpose()?.is_some()) {
             return Ok(Self::FromEvents(deleted));
         }
-        let (from, end) = keys::history_bounds(span);
-        let mut rows = store.scan(from, end.clone());
-        let next = take_history(&mut rows)?;
-        Ok(Self::FromHistory(HistoryKeys { store, at, end, rows, next }))
+        let ((start, span_end), rows) = (keys::history_bounds(span), Box::new(std::iter::empty()));
+        Ok(Self::FromHistory(HistoryKeys { store, at, start, end: span_end.clone(), span_end, rows, next: None }))
     }
 
     /// The next key, and whether it may have been deleted after the revision.
@@ -196,13 +218,27 @@ impl<'a> Deleted<'a> {
 struct HistoryKeys<'a> {
     store: &'a dyn View,
     at: i64,
+    /// The start of the next scan, and the ends of the present one and of the span.
+    start: Bound<Bytes>,
     end: Bound<Bytes>,
+    span_end: Bound<Bytes>,
     rows: Scan<'a>,
     /// The first row of the next key.
     next: Option<HistoryKey>,
 }
 
 impl HistoryKeys<'_> {
+    /// Begins the next scan, which ends with the history of the key `last`, or else with the span.
+    fn continue_through(&mut self, last: Option<&Bytes>) -> Result<(), Fault> {
+        assert!(self.next.is_none(), "the previous scan of the history has not ended");
+        let last_row = last.map(|key| Bytes::from(keys::history(key, i64::MAX, Rank::Version)));
+        self.end = last_row.clone().map_or_else(|| self.span_end.clone(), Bound::Included);
+        let from = std::mem::replace(&mut self.start, last_row.map_or(Bound::Unbounded, Bound::Excluded));
+        self.rows = self.store.scan(from, self.end.clone());
+        self.next = take_history(&mut self.rows)?;
+        Ok(())
+    }
+
     /// Implements [`Deleted::next_key`]. A seek costs as much as several steps, so a short history is stepped over.
     fn next_key(&mut self) -> Result<Option<(Bytes, bool)>, Fault> {
         let Some(key) = self.next.as_ref().map(|first| first.key.clone()) else { return Ok(None) };
