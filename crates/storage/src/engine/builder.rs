@@ -9,6 +9,7 @@ use kernel::Mark;
 use mvcc::{Batch, Space};
 
 use super::MARK_KEY;
+use super::config::Caches;
 use super::store::Store;
 
 /// Rows written at a time.
@@ -32,9 +33,8 @@ pub struct Built {
 
 impl Built {
     /// From here on the files stay, whatever happens: the pointer may name them.
-    pub(super) fn into_store(self) -> Store {
-        self.store.spare();
-        *self.store
+    pub(super) fn into_store(self, caches: &Caches) -> Result<Store, Fault> {
+        self.store.reopen(caches)
     }
 
     /// The rows, to be copied. The files are removed with the last view.

@@ -61,6 +61,15 @@ impl EngineOptions {
     }
 }
 
+/// Where the tables of a flush are going to stay.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flushes {
+    /// In level 0, until a compaction rewrites them.
+    Rewritten,
+    /// In the last level: the rows arrive in order, so the tables are moved down as they are.
+    Moved,
+}
+
 /// What the trees of an engine share, so that a second one for a snapshot takes no more memory and open files.
 #[derive(Clone)]
 pub(super) struct Caches {
@@ -84,6 +93,7 @@ pub(super) fn open_tree(
     options: EngineOptions,
     caches: &Caches,
     seqno: &SequenceNumberCounter,
+    flushes: Flushes,
 ) -> Result<Tree, Fault> {
     let compression = if options.compression {
         CompressionPolicy::new([CompressionType::None, CompressionType::Lz4])
@@ -91,6 +101,7 @@ pub(super) fn open_tree(
         CompressionPolicy::all(CompressionType::None)
     };
     let filter = BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_ROW);
+    let is_whole = flushes == Flushes::Rewritten;
     // The tree's own notion of visibility is not used: it moves whenever a version is installed, even in the middle of
     // a batch. The store publishes its own.
     let config = Config::new(path, seqno.clone(), SequenceNumberCounter::default())
@@ -99,10 +110,10 @@ pub(super) fn open_tree(
         .with_compaction_filter_factory(Some(Arc::new(CompactionWriteback(path.to_owned()))))
         .data_block_compression_policy(compression)
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(filter)))
-        .index_block_partitioning_policy(PartitioningPolicy::new([false, true]))
-        .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
-        .index_block_pinning_policy(PinningPolicy::new([true, false]))
-        .filter_block_pinning_policy(PinningPolicy::new([true, false]));
+        .index_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))
+        .filter_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))
+        .index_block_pinning_policy(PinningPolicy::new([is_whole, false]))
+        .filter_block_pinning_policy(PinningPolicy::new([is_whole, false]));
     match config.open() {
         Ok(AnyTree::Standard(tree)) => Ok(tree),
         Ok(AnyTree::Blob(_)) => {

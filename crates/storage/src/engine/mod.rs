@@ -65,7 +65,7 @@ use mvcc::{Batch, Engine, Space, View};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::disk::{OsDisk, SyncMode, is_full};
-use config::Caches;
+use config::{Caches, Flushes};
 use store::Store;
 
 pub use backpressure::Pressure;
@@ -134,7 +134,7 @@ impl LsmEngine {
             Some(number) => Store::open(&root, number, options, &caches)?,
             None => {
                 pointer::write(&disk, 0)?;
-                let store = Store::create(&root, 1, options, &caches)?;
+                let store = Store::create(&root, 1, options, &caches, Flushes::Rewritten)?;
                 pointer::write(&disk, 1)?;
                 store
             }
@@ -271,9 +271,7 @@ impl LsmEngine {
         row.map(|row| decode_mark(&row, &store.place())).transpose()
     }
 
-    /// A snapshot of one group's store for streaming: it holds no older row versions back from compaction, at the price
-    /// of slow point reads.
-    /// For the sender of a snapshot; everything else uses [`Engine::view`].
+    /// A [pinned](View::pin) snapshot of one group's store.
     #[must_use]
     pub fn stream_view(&self, space: Space) -> Box<dyn View> {
         space.view(Box::new(self.store().pinned_view()))
@@ -290,7 +288,7 @@ impl LsmEngine {
         while pointer::tree_path(&self.root, number).exists() {
             number += 1;
         }
-        let store = Store::create(&self.root, number, self.options, &self.caches)?;
+        let store = Store::create(&self.root, number, self.options, &self.caches, Flushes::Moved)?;
         store.blobs.enable_like(&self.store().blobs);
         Ok(EngineBuilder::new(space, store))
     }
@@ -310,7 +308,7 @@ impl LsmEngine {
     pub fn install(&self, built: Built) -> Result<(), Fault> {
         let writer = self.lock_writer();
         if built.space.is_first() && !holds_others(&self.store())? {
-            return self.switch_to(built.into_store());
+            return self.switch_to(built.into_store(&self.caches)?);
         }
         let space = built.space;
         self.replace(writer, space, Some(&built.into_source()))

@@ -25,7 +25,7 @@ use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
 use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
 use super::compaction_strategy::{TABLE_BYTES, frugal_strategy, strategy};
-use super::config::{Caches, active_version, fault, open_tree, verify_version};
+use super::config::{Caches, Flushes, active_version, fault, open_tree, verify_version};
 use super::disk_full::{DiskFullState, Work, free_beyond};
 use super::foreign;
 use super::group_sizes::GroupSizes;
@@ -111,12 +111,18 @@ type Marks = BTreeMap<Space, Bytes>;
 
 impl Store {
     /// Creates an empty tree. A leftover of the same number is removed.
-    pub(super) fn create(root: &Path, number: u64, options: EngineOptions, caches: &Caches) -> Result<Self, Fault> {
+    pub(super) fn create(
+        root: &Path,
+        number: u64,
+        options: EngineOptions,
+        caches: &Caches,
+        flushes: Flushes,
+    ) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         if path.exists() {
             std::fs::remove_dir_all(&path).map_err(|error| io_fault("remove", &path, &error))?;
         }
-        Self::new(root, number, options, caches)
+        Self::new(root, number, options, caches, flushes)
     }
 
     /// Opens a tree that must exist.
@@ -124,13 +130,13 @@ impl Store {
         let path = tree_path(root, number);
         verify_version(&path)?;
         foreign::put_aside(root, &path)?;
-        Self::new(root, number, options, caches)
+        Self::new(root, number, options, caches, Flushes::Rewritten)
     }
 
-    fn new(root: &Path, number: u64, options: EngineOptions, caches: &Caches) -> Result<Self, Fault> {
+    fn new(root: &Path, number: u64, options: EngineOptions, caches: &Caches, flushes: Flushes) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         let seqno = SequenceNumberCounter::new(1);
-        let tree = open_tree(&path, options, caches, &seqno)?;
+        let tree = open_tree(&path, options, caches, &seqno, flushes)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
         let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max)?;
         let published = seqno.get();
@@ -174,6 +180,14 @@ impl Store {
         })
     }
 
+    /// Opens the flushed tree of a builder again, so that later flushes write the tables of level 0. If that succeeds,
+    /// its files are kept.
+    pub(super) fn reopen(self, caches: &Caches) -> Result<Self, Fault> {
+        let reopened = Self::open(&self.root, self.number, self.options, caches)?;
+        self.doomed.store(false, Ordering::Release);
+        Ok(reopened)
+    }
+
     pub(super) const fn number(&self) -> u64 {
         self.number
     }
@@ -198,11 +212,6 @@ impl Store {
     /// The files are not needed any more once the last view is gone.
     pub(super) fn doom(&self) {
         self.doomed.store(true, Ordering::Release);
-    }
-
-    /// The files are needed after all.
-    pub(super) fn spare(&self) {
-        self.doomed.store(false, Ordering::Release);
     }
 
     /// Writes a batch and publishes it. Small rows are copied: their bytes may be slices of much larger buffers.

@@ -15,7 +15,7 @@ fn store(root: &Path) -> Arc<Store> {
 fn store_with(root: &Path, cache_bytes: u64) -> Arc<Store> {
     let options = EngineOptions { memtable_bytes: 1 << 20, cache_bytes, ..EngineOptions::default() };
     let caches = Caches::new(1 << 20);
-    Arc::new(Store::create(root, 1, options, &caches).expect("create"))
+    Arc::new(Store::create(root, 1, options, &caches, Flushes::Rewritten).expect("create"))
 }
 
 /// Of rows that are held in memory.

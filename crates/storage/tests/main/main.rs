@@ -2,6 +2,8 @@
 
 mod engine_basic;
 mod engine_blobs;
+#[cfg(target_os = "linux")]
+mod engine_cost;
 mod engine_damage;
 mod engine_full;
 mod engine_groups;
