@@ -106,5 +106,7 @@ pub use store::keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
     HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS,
 };
+pub use store::quota;
+pub use store::retired::is_discarded as is_key_row;
 pub use store::state::{State, mark, state};
 pub use store::sweep::{Sweep, sweep};

@@ -11,7 +11,7 @@
 //!
 //! Only group 0 has rows for members, alarms, users and roles.
 
-use std::ops::{Bound, Deref};
+use std::ops::{Bound, Deref, Range};
 use std::sync::Arc;
 
 use base::{Fault, GroupId};
@@ -166,6 +166,14 @@ impl Space {
     #[must_use]
     pub fn part_of(self, shared: &Arc<dyn View>) -> Box<dyn View> {
         Box::new(GroupView { shared: Arc::clone(shared), space: self })
+    }
+
+    /// Where the shared engine has each kind of row that every group has, in order. Above group 0 those are all rows.
+    pub fn ranges(self) -> impl Iterator<Item = Range<Bytes>> {
+        KINDS.into_iter().map(move |kind| match self.is_first() {
+            true => vec![kind].into()..vec![kind + 1].into(),
+            false => self.placed(&[kind])..self.end(kind),
+        })
     }
 
     /// Where the shared engine has the rows of one kind that lie between two bounds of the group's store, if there can

@@ -109,7 +109,7 @@ const IMPORT_HELD: &[u8] = b"mimport/held";
 const TERMINATOR: [u8; 2] = [0, 1];
 const ESCAPE: u8 = 0xff;
 /// Bytes of a history key after the escaped key: terminator, revision, rank.
-const HISTORY_TAIL: usize = 2 + 8 + 1;
+pub(crate) const HISTORY_TAIL: usize = 2 + 8 + 1;
 /// Bytes in front of the key of an attachment: tag and lease.
 const LEASE_BYTES: usize = 1 + 8;
 

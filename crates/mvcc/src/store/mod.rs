@@ -7,6 +7,7 @@ pub mod cluster_version;
 pub mod engine;
 pub mod group_prefix;
 pub(crate) mod keys;
+pub mod quota;
 pub(crate) mod retired;
 pub(crate) mod rows;
 pub(crate) mod staged;

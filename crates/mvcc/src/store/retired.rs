@@ -9,14 +9,15 @@ use base::Fault;
 use bytes::Bytes;
 
 use crate::store::engine::{Scan, View};
-use crate::store::{by_kind, keys};
+use crate::store::{by_kind, group_prefix, keys};
 
 /// The kinds of the discarded rows, in order.
 const KINDS: [u8; 5] = [keys::CURRENT, keys::HISTORY, keys::ATTACHMENT, keys::EVENT, keys::BUCKET];
 
-/// Whether a retired store discards this row.
-pub(crate) fn is_discarded(row_key: &[u8]) -> bool {
-    row_key.first().is_some_and(|kind| KINDS.contains(kind))
+/// Whether this row, of a store or of a shared engine, is about keys, so that a retired store discards it.
+#[must_use]
+pub fn is_discarded(row_key: &[u8]) -> bool {
+    row_key.first().is_some_and(|first| KINDS.contains(&group_prefix::kind(*first)))
 }
 
 /// The discarded rows that still exist, from this row key on.

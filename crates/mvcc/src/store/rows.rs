@@ -106,6 +106,10 @@ pub(crate) fn write_event(out: &mut Vec<u8>, kind: EventKind, replaced: i64, key
     out.extend_from_slice(key);
 }
 
+pub(crate) fn is_put_event(row: &[u8]) -> bool {
+    row.first() == Some(&0)
+}
+
 pub(crate) fn read_event(row: &Bytes) -> Result<EventRow, Fault> {
     let parse = || {
         let (&kind, mut rest) = row.split_first()?;
