@@ -15,6 +15,7 @@ use crate::clock::{self, random};
 use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{self, Applier, ApplyDispatcher};
 use crate::host::apply_thread::ApplyThread;
+use crate::host::compaction;
 use crate::host::disk_thread::DiskThread;
 use crate::host::install_thread::InstallThread;
 use crate::host::io_thread::IoThread;
@@ -123,7 +124,6 @@ impl HostThreads<'_> {
         let usage = UsageMeter::new(
             Arc::clone(&stores),
             Arc::clone(&self.state.quota),
-            Arc::clone(maintenance),
             Arc::clone(&self.state.hot_prefixes),
             Arc::clone(&received),
             node_sender.clone(),
@@ -169,7 +169,7 @@ impl HostThreads<'_> {
         })?);
 
         let (maintenance, compacted) = (Arc::clone(&self.state.maintenance), Arc::clone(stores.engine()));
-        threads.push(self.spawn("compaction", move || maintenance::compact(&maintenance, &compacted))?);
+        threads.push(self.spawn("compaction", move || compaction::run(&maintenance, &compacted))?);
 
         let maintenance = Arc::clone(&self.state.maintenance);
         let disks = (Arc::clone(metrics), DiskPaths::of(&config.data_dir));

@@ -34,7 +34,7 @@ pub mod wal_dir;
 
 pub use dir_watch::DirWatch;
 pub use disk::{Disk, File, FreeSpace, MemDisk, OsDisk};
-pub use engine::{Built, EngineBuilder, EngineOptions, LsmEngine, Pressure, pace_compactions};
+pub use engine::{Built, Effort, EngineBuilder, EngineOptions, LsmEngine, Pressure, Reclamation, pace_compactions};
 pub use first_members::FirstMembers;
 pub use free_space::ReserveFile;
 pub use layout::{DataDir, Identity};

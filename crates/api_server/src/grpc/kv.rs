@@ -160,7 +160,7 @@ impl pb::kv_server::Kv for KvService {
         if request.physical {
             let maintenance = &self.state.maintenance;
             maintenance.swept(Revision(request.revision)).await;
-            // The sweep only writes tombstones. The rows occupy disk space until the engine has compacted them.
+            // The sweep only writes tombstones. The rows occupy disk space until the engine has rewritten their tables.
             maintenance.space_reclaimed(maintenance.reclaim_space()).await;
         }
         Ok(Response::new(pb::CompactionResponse { header: self.state.header(revision) }))

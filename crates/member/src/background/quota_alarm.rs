@@ -2,7 +2,7 @@
 //! available again.
 //!
 //! ```text
-//! 80 %   a warning, and a full compaction of the engine, which frees the space of deleted data
+//! 80 %   a warning; from here on, compacted history stops counting at once
 //! 100 %  the alarm
 //! 90 %   on the way down: the alarm is cleared
 //! ```
@@ -26,12 +26,13 @@ use crate::state::MemberState;
 
 /// How often usage is checked while no write exceeds the quota.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const WARNING_PERCENT: u64 = 80;
 
 /// The action that a check of quota and disk calls for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AlarmAction {
     Nothing,
-    /// Warn that space is running low, and try to reclaim some.
+    /// Warn that space is running low.
     Warn,
     Raise,
     Clear,
@@ -42,8 +43,8 @@ enum AlarmAction {
 struct CheckState {
     /// A warning about low space was logged.
     warned: bool,
-    /// The compaction floor when space was last reclaimed. Nothing was freed since unless it has moved.
-    reclaimed_at: Option<Revision>,
+    /// The compaction floor and the state of the disk when space was last reclaimed.
+    reclaimed_at: Option<(Revision, SpaceLevel)>,
     /// The first measurement that counts after the start, once everything in the log is applied again.
     known_from: Option<u64>,
 }
@@ -75,15 +76,18 @@ fn step(disk: SpaceLevel, taken: Option<u64>, quota: Option<u64>, is_raised: boo
 }
 
 fn step_of_quota(taken: u64, quota: u64, is_raised: bool, warned: bool) -> AlarmAction {
-    // Not `taken * 10`: quotas are arbitrary numbers.
-    let percent = |percent: u64| quota / 100 * percent + quota % 100 * percent / 100;
     if is_raised {
-        return if taken <= percent(90) { AlarmAction::Clear } else { AlarmAction::Nothing };
+        return if taken <= percent(quota, 90) { AlarmAction::Clear } else { AlarmAction::Nothing };
     }
     if taken >= quota {
         return AlarmAction::Raise;
     }
-    if taken > percent(80) && !warned { AlarmAction::Warn } else { AlarmAction::Nothing }
+    if taken > percent(quota, WARNING_PERCENT) && !warned { AlarmAction::Warn } else { AlarmAction::Nothing }
+}
+
+/// It does not overflow: quotas are arbitrary numbers.
+const fn percent(quota: u64, percent: u64) -> u64 {
+    quota / 100 * percent + quota % 100 * percent / 100
 }
 
 /// The task that maintains this member's `NOSPACE` alarm.
@@ -124,7 +128,6 @@ impl QuotaAlarm {
                         quota, "quota nearly used up: compact history and delete keys, or raise --quota-backend-bytes"
                     );
                     state.warned = true;
-                    maintenance.reclaim_space();
                 }
                 AlarmAction::Raise => self.change(own_alarm, true, disk).await,
                 AlarmAction::Clear => {
@@ -132,8 +135,8 @@ impl QuotaAlarm {
                     self.change(own_alarm, false, disk).await;
                 }
             }
-            maintenance.set_short_of_space(state.warned || is_raised || disk > SpaceLevel::Ample);
-            maybe_reclaim_space(maintenance, is_raised, &mut state);
+            let is_nearly_full = quota.is_some_and(|quota| storage.sizes.taken() > percent(quota, WARNING_PERCENT));
+            maybe_reclaim_space(maintenance, is_nearly_full || is_raised, disk, &mut state);
             self.clear_for_removed_members().await;
         }
     }
@@ -170,15 +173,18 @@ impl QuotaAlarm {
     }
 }
 
-/// While the alarm is raised, frees the space of compacted history at once.
-fn maybe_reclaim_space(maintenance: &Maintenance, is_raised: bool, state: &mut CheckState) {
-    let swept = maintenance.swept_to();
-    if is_raised && state.reclaimed_at != Some(swept) {
-        state.reclaimed_at = Some(swept);
-        maintenance.reclaim_space();
+/// While space is short, removes compacted history at once. For the quota it is enough to flush its deletions.
+fn maybe_reclaim_space(maintenance: &Maintenance, is_quota_short: bool, disk: SpaceLevel, state: &mut CheckState) {
+    let is_short = is_quota_short || disk > SpaceLevel::Ample;
+    maintenance.set_short_of_space(is_short);
+    let now = is_short.then(|| (maintenance.swept_to(), disk));
+    if std::mem::replace(&mut state.reclaimed_at, now) == now || !is_short {
+        return;
     }
-    if !is_raised {
-        state.reclaimed_at = None;
+    if disk > SpaceLevel::Ample {
+        maintenance.reclaim_space();
+    } else {
+        maintenance.flush();
     }
 }
 

@@ -12,9 +12,9 @@
 pub(crate) mod applied_events;
 pub(crate) mod applier;
 pub(crate) mod apply_thread;
+pub(crate) mod compaction;
 pub(crate) mod disk_thread;
 pub mod filling;
-mod garbage;
 pub(crate) mod install_thread;
 pub(crate) mod io_thread;
 pub(crate) mod log;

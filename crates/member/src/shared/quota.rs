@@ -28,19 +28,15 @@ pub fn quota_bytes(flag: i64) -> Option<u64> {
 #[derive(Debug, Default)]
 pub struct Sizes {
     state_bytes: AtomicU64,
-    buffered_bytes: AtomicU64,
     /// What writes accepted since the last measurement may add.
     coming_bytes: AtomicU64,
     measurements: AtomicU64,
 }
 
 impl Sizes {
-    /// Bytes that the state takes, in files and in write buffers.
+    /// Bytes that count against the quota.
     pub fn taken(&self) -> u64 {
-        [&self.state_bytes, &self.buffered_bytes, &self.coming_bytes]
-            .map(|bytes| bytes.load(Ordering::Relaxed))
-            .iter()
-            .sum()
+        self.state_bytes.load(Ordering::Relaxed) + self.coming_bytes.load(Ordering::Relaxed)
     }
 
     /// Measurements since the start.
@@ -53,11 +49,10 @@ impl Sizes {
         self.coming_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// The engine's files and write buffers were measured.
-    pub(crate) fn measured(&self, state_bytes: u64, buffered_bytes: u64) {
+    /// Records a measurement of the state.
+    pub(crate) fn measured(&self, state_bytes: u64) {
         self.coming_bytes.store(0, Ordering::Relaxed);
         self.state_bytes.store(state_bytes, Ordering::Relaxed);
-        self.buffered_bytes.store(buffered_bytes, Ordering::Relaxed);
         self.measurements.fetch_add(1, Ordering::Release);
     }
 }

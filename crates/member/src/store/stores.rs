@@ -294,10 +294,16 @@ impl Stores {
         self.replicas.read().import_cursor.is_some()
     }
 
-    /// The size of the state in bytes, on disk and in write buffers.
+    /// What counts against the quota. That is only one copy of the keys that are split or merged: neither the targets
+    /// before their switch, nor the sources after it.
     pub fn stored_bytes(&self) -> u64 {
-        let stats = self.engine.stats();
-        stats.disk_bytes + stats.memtable_bytes
+        let topology = self.topology();
+        let counted = self.engine.group_sizes().into_iter().map(|(space, size)| match topology.role(space.group()) {
+            Role::Live => size.bytes(),
+            Role::Retired => size.other_bytes,
+            Role::Target => 0,
+        });
+        counted.sum()
     }
 
     /// The store of each replica, readable or not, that of group 0 first.

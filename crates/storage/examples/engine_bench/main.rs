@@ -1,6 +1,6 @@
 //! Benchmark of the engine with rows like those of the state machine: speed and memory.
 //!
-//! `cargo run --release -p storage --example engine_bench [keys] [directory] [lz4|none] [cache MiB]`: a fill and reads.
+//! `cargo run --release -p storage --example engine_bench [keys] [directory] [cache MiB]`: a fill and reads.
 //! `cargo run --release -p storage --example engine_bench apply [puts] [directory] [buffer MiB]`: the load of a
 //! node.
 
@@ -30,11 +30,10 @@ fn main() -> Result<(), Fault> {
     }
     let keys: u64 = arguments.next().and_then(|text| text.parse().ok()).unwrap_or(1_000_000);
     let directory = arguments.next().unwrap_or_else(|| "engine_bench.tmp".to_owned());
-    let compression = arguments.next().is_none_or(|text| text == "lz4");
     let cache: u64 = arguments.next().and_then(|text| text.parse().ok()).unwrap_or(64);
     let _ = std::fs::remove_dir_all(&directory);
-    let options = EngineOptions { compression, cache_bytes: cache << 20, ..EngineOptions::default() };
-    println!("{keys} keys of 32 B, values of 256 B, batches of {BATCH}, lz4 {compression}, cache {cache} MiB");
+    let options = EngineOptions { cache_bytes: cache << 20, ..EngineOptions::default() };
+    println!("{keys} keys of 32 B, values of 256 B, batches of {BATCH}, cache {cache} MiB");
     let engine = LsmEngine::open(&directory, options)?;
     println!("empty: rss {} MiB", memory("VmRSS"));
     let settled = load(&engine, keys, &directory)?;

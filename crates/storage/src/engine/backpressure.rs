@@ -20,7 +20,7 @@ const LEVEL0_RUNS_FULL: usize = 144;
 /// The runs up to which level 0 grows while compactions have no disk space. Further rows stay in memory and in the log.
 pub(super) const LEVEL0_RUNS_MAX: usize = 216;
 /// The tree stores the number of runs in one byte, and cannot be opened if there are more. Those beyond
-/// [`LEVEL0_RUNS_MAX`] are for the deletions that make a full compaction fit.
+/// [`LEVEL0_RUNS_MAX`] are for the deletions that make a reclamation fit.
 pub(super) const LEVEL0_RUNS_STORABLE: usize = u8::MAX as usize;
 /// The total delay of the writes that fill one buffer, at [`LEVEL0_RUNS_HIGH`].
 const BUFFER_DELAY: Duration = Duration::from_millis(50);

@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use lsm_tree::compaction::Leveled;
 
-/// Size of a table on disk.
-pub(super) const TABLE_BYTES: u64 = 32 << 20;
-/// Size of a table when disk space is low.
-const FRUGAL_TABLE_BYTES: u64 = 8 << 20;
+/// When disk space is low, the size of tables is divided by this.
+const FRUGAL_TABLE_DIVISOR: u64 = 4;
 /// Runs in level 0 that start a compaction. A read has to look at all of them.
 const LEVEL0_RUNS: u8 = 8;
 /// Runs in level 0 that start a compaction when current rows and leases are resident, so that only historical reads
@@ -20,7 +18,7 @@ const BYTES_PER_SEEK: u64 = 2 << 10;
 
 /// The compaction strategy for a tree whose current rows and leases are in memory, or are not. Scans have made
 /// `extra_seeks` that a compaction of level 0 would have saved, and the tables take `disk_bytes`.
-pub(super) fn strategy(resident: bool, extra_seeks: u64, disk_bytes: u64) -> Arc<Leveled> {
+pub(super) fn strategy(resident: bool, extra_seeks: u64, disk_bytes: u64, table_bytes: u64) -> Arc<Leveled> {
     let runs = if extra_seeks > disk_bytes / BYTES_PER_SEEK {
         LEVEL0_RUNS_SCANNED
     } else if resident {
@@ -28,11 +26,13 @@ pub(super) fn strategy(resident: bool, extra_seeks: u64, disk_bytes: u64) -> Arc
     } else {
         LEVEL0_RUNS
     };
-    Arc::new(Leveled::default().with_l0_threshold(runs).with_table_target_size(TABLE_BYTES))
+    Arc::new(Leveled::default().with_l0_threshold(runs).with_table_target_size(table_bytes))
 }
 
 /// The strategy when the disk has no space for another copy of the tree: more work in all, but no piece needs more than
 /// about a hundred megabytes of space.
-pub(super) fn frugal_strategy() -> Arc<Leveled> {
-    Arc::new(Leveled::default().with_l0_threshold(LEVEL0_RUNS).with_table_target_size(FRUGAL_TABLE_BYTES))
+pub(super) fn frugal_strategy(table_bytes: u64) -> Arc<Leveled> {
+    Arc::new(
+        Leveled::default().with_l0_threshold(LEVEL0_RUNS).with_table_target_size(table_bytes / FRUGAL_TABLE_DIVISOR),
+    )
 }

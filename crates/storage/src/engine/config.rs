@@ -2,6 +2,7 @@
 //!
 //! Memory must not grow with the data: only the small top level of each table's index and filter stays in memory, the
 //! rest is read through the block cache. The exception is level 0, which is small and searched by every read.
+//! Its tables are rewritten soon, so only those of the other levels are compressed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::early_writeback::CompactionWriteback;
 /// Open table files kept, of all trees of an engine.
 const DESCRIPTORS_MAX: usize = 256;
 /// Bits per row in bloom filters: about one false positive in a hundred.
-const FILTER_BITS_PER_ROW: f32 = 10.0;
+pub(super) const FILTER_BITS_PER_ROW: f32 = 10.0;
 
 /// Memory limits and options of an engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,8 +30,8 @@ pub struct EngineOptions {
     pub memtable_bytes: u64,
     /// Sealed buffers above which writers should wait, see [`super::LsmEngine::write_stall`].
     pub sealed_max: usize,
-    /// Whether blocks are compressed (LZ4) below level 0.
-    pub compression: bool,
+    /// The size of a table below level 0. The sizes of levels and of the steps that free disk space follow from it.
+    pub table_bytes: u64,
     /// Current and history rows with larger values get files of their own, see [`super::LsmEngine::raise_format`].
     pub inline_bytes_max: usize,
 }
@@ -41,7 +42,7 @@ impl Default for EngineOptions {
             cache_bytes: 64 << 20,
             memtable_bytes: 6 << 20,
             sealed_max: 2,
-            compression: false,
+            table_bytes: 32 << 20,
             inline_bytes_max: 128 << 10,
         }
     }
@@ -90,25 +91,20 @@ impl Caches {
 /// Opens or creates the tree in `path`.
 pub(super) fn open_tree(
     path: &Path,
-    options: EngineOptions,
     caches: &Caches,
     seqno: &SequenceNumberCounter,
     flushes: Flushes,
 ) -> Result<Tree, Fault> {
-    let compression = if options.compression {
-        CompressionPolicy::new([CompressionType::None, CompressionType::Lz4])
-    } else {
-        CompressionPolicy::all(CompressionType::None)
-    };
     let filter = BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_ROW);
     let is_whole = flushes == Flushes::Rewritten;
+    let flushed = if is_whole { CompressionType::None } else { CompressionType::Lz4 };
     // The tree's own notion of visibility is not used: it moves whenever a version is installed, even in the middle of
     // a batch. The store publishes its own.
     let config = Config::new(path, seqno.clone(), SequenceNumberCounter::default())
         .use_cache(Arc::clone(&caches.blocks))
         .use_descriptor_table(Some(Arc::clone(&caches.tables)))
         .with_compaction_filter_factory(Some(Arc::new(CompactionWriteback(path.to_owned()))))
-        .data_block_compression_policy(compression)
+        .data_block_compression_policy(CompressionPolicy::new([flushed, CompressionType::Lz4]))
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(filter)))
         .index_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))
         .filter_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))

@@ -39,7 +39,7 @@ mod tests {
     use mvcc::{Batch, Engine as _};
 
     use super::*;
-    use crate::{EngineOptions, LsmEngine};
+    use crate::{Effort, EngineOptions, LsmEngine};
 
     fn put(engine: &LsmEngine, value: &'static str) {
         let row = (Bytes::from_static(b"key"), Some(Bytes::from_static(value.as_bytes())));
@@ -60,7 +60,7 @@ mod tests {
         copy_engine(&old, &new).expect("copied");
         let copy = LsmEngine::open(&new, EngineOptions::default()).expect("sound");
         put(&copy, "after");
-        copy.compact_fully().expect("compacted");
+        copy.reclaim_all(Effort::Thorough).expect("compacted");
         drop(copy);
         assert_eq!((value(&old), value(&new)), (Some("before".into()), Some("after".into())));
     }

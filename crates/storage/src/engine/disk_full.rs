@@ -35,8 +35,8 @@ const KNOWN_TABLES_MAX: usize = 4096;
 pub(super) enum Work {
     Flush,
     Compaction,
-    /// Runs on request; the caller retries.
-    FullCompaction,
+    /// Frees the space of garbage; the caller retries.
+    Reclamation,
     /// Replaces the rows of a group; the caller retries.
     Replacement,
 }

@@ -65,6 +65,18 @@ impl EarlyWriteback {
         }
     }
 
+    /// As [`Self::written`], for a row of a compaction, which is [paced](pace_compactions). One that does not fit ends
+    /// before it has filled the disk: it can wait, the log cannot.
+    pub(super) fn compacted(&mut self, bytes: usize) -> std::io::Result<()> {
+        if self.written(bytes) {
+            if free_beyond(&self.tables) == Some(0) {
+                return Err(std::io::ErrorKind::StorageFull.into());
+            }
+            PACER.with_borrow(|pacer| pacer.iter().for_each(|pace| pace(PIECE_BYTES as u64)));
+        }
+        Ok(())
+    }
+
     /// Opens new tables and closes complete ones: a compaction may write thousands.
     fn find(&mut self) {
         self.before = self.growing.last_key_value().map_or(self.before, |(last, _)| *last);
@@ -126,13 +138,7 @@ impl Factory for CompactionWriteback {
 
 impl CompactionFilter for EarlyWriteback {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        if self.written(item.key().len() + item.value()?.len()) {
-            // A compaction that does not fit ends before it has filled the disk: it can wait, the log cannot.
-            if free_beyond(&self.tables) == Some(0) {
-                return Err(std::io::Error::from(std::io::ErrorKind::StorageFull).into());
-            }
-            PACER.with_borrow(|pacer| pacer.iter().for_each(|pace| pace(PIECE_BYTES as u64)));
-        }
+        self.compacted(item.key().len() + item.value()?.len())?;
         Ok(Verdict::Keep)
     }
 }

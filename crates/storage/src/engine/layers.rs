@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
+use lsm_tree::SeqNo;
 use parking_lot::RwLockReadGuard;
 
 use super::buffer::{Buffer, Rows};
@@ -71,12 +71,4 @@ pub(super) fn newest_rows<'a>(
         }
         runs[from].next()
     })
-}
-
-/// Converts a row to the tree's type.
-pub(super) fn tree_row((key, seqno, value): (&[u8], SeqNo, Option<&[u8]>)) -> InternalValue {
-    match value {
-        Some(value) => InternalValue::from_components(Slice::new(key), Slice::new(value), seqno, ValueType::Value),
-        None => InternalValue::new_tombstone(Slice::new(key), seqno),
-    }
 }

@@ -28,7 +28,9 @@
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
 //! - `builder`: a second tree, for a snapshot from another node. `replacement`: replaces the rows of one group.
-//! - `foreign`: files in the directory that are not ours. `group_sizes`: the share of each group in the tables.
+//! - `survey`: the garbage and the size of each group. `slices`: where garbage is worth freeing. `reclaim`: frees it.
+//! - `internals`: what needs undocumented interfaces of `lsm-tree`.
+//! - `foreign`: files in the directory that are not ours.
 
 mod arena;
 mod backpressure;
@@ -41,22 +43,26 @@ mod copy;
 mod disk_full;
 mod early_writeback;
 mod foreign;
-mod group_sizes;
+mod internals;
 mod layers;
 mod merge;
 mod new_tables;
 mod pointer;
+mod reclaim;
 mod replacement;
 mod resident;
 mod row_cache;
+mod slices;
 mod sorted_keys;
 mod sorted_runs;
 mod store;
+mod survey;
 mod view;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{ClusterVersion, Fault};
 use bytes::Bytes;
@@ -66,6 +72,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::disk::{OsDisk, SyncMode, is_full};
 use config::{Caches, Flushes};
+use internals::KeyRange;
 use store::Store;
 
 pub use backpressure::Pressure;
@@ -73,7 +80,9 @@ pub use builder::{Built, EngineBuilder};
 pub use config::EngineOptions;
 pub use copy::copy_engine;
 pub use early_writeback::pace_compactions;
-pub use group_sizes::GroupBytes;
+pub use reclaim::Reclamation;
+pub use slices::Effort;
+pub use survey::{GroupSize, GroupSizes};
 
 /// The row that holds the state machine's [`Mark`]; written by the state machine in every batch. Each group has one,
 /// see [`Space::placed`].
@@ -113,8 +122,12 @@ pub struct LsmEngine {
     replaced: Condvar,
     /// One builder is made at a time.
     building: Mutex<()>,
+    /// Held while rows of a group are replaced or removed. It is taken before `compacting`.
+    replacing: Mutex<()>,
     /// One compaction at a time.
     compacting: Mutex<()>,
+    /// A removal of rows waits for `compacting`.
+    is_compaction_awaited: AtomicBool,
 }
 
 impl LsmEngine {
@@ -147,7 +160,9 @@ impl LsmEngine {
             writer: Mutex::new(None),
             replaced: Condvar::new(),
             building: Mutex::new(()),
+            replacing: Mutex::new(()),
             compacting: Mutex::new(()),
+            is_compaction_awaited: AtomicBool::new(false),
         })
     }
 
@@ -193,16 +208,32 @@ impl LsmEngine {
         self.store().compact()
     }
 
-    /// Reclaims disk space: flushes everything and rewrites all tables without deleted or replaced rows. Reads, writes
-    /// and flushes continue meanwhile.
+    /// Begins to free the disk space of the rows that are deleted or replaced by now. It may flush.
     ///
     /// # Errors
     /// [`Fault::Io`], permanently unless the disk is full.
-    pub fn compact_fully(&self) -> Result<(), Fault> {
+    pub fn begin_reclamation(&self, effort: Effort) -> Result<Reclamation, Fault> {
+        self.store().begin_reclamation(effort)
+    }
+
+    /// Performs one step of a reclamation, which rewrites a few tables. Returns whether there may be more to do. Reads,
+    /// writes and flushes continue meanwhile; call [`Self::compact`] between the steps.
+    ///
+    /// # Errors
+    /// [`Fault::Io`], permanently unless the disk is full.
+    pub fn reclaim(&self, reclamation: &mut Reclamation) -> Result<bool, Fault> {
         let _one = self.compacting.lock();
-        let store = self.store();
-        store.flush_for_full_compaction()?;
-        store.compact_fully()
+        self.store().reclaim(reclamation)
+    }
+
+    /// Runs a whole reclamation, for callers that can wait.
+    ///
+    /// # Errors
+    /// [`Fault::Io`], permanently unless the disk is full.
+    pub fn reclaim_all(&self, effort: Effort) -> Result<(), Fault> {
+        let mut reclamation = self.begin_reclamation(effort)?;
+        while self.reclaim(&mut reclamation)? {}
+        Ok(())
     }
 
     /// Makes everything written so far durable, and with it the mark.
@@ -221,10 +252,10 @@ impl LsmEngine {
         self.store().pressure()
     }
 
-    /// Whether a slower compaction would soon delay reads or writes.
+    /// Whether a slower compaction would soon delay reads, writes or the move of a replica.
     #[must_use]
     pub fn is_compaction_behind(&self) -> bool {
-        self.store().is_compaction_behind()
+        self.store().is_compaction_behind() || self.is_compaction_awaited.load(Ordering::Relaxed)
     }
 
     /// How long a writer should wait before it writes this many bytes, so that compaction can keep up.
@@ -326,6 +357,38 @@ impl LsmEngine {
         self.replace(self.lock_writer(), space, None)
     }
 
+    /// Removes the [rows about keys](mvcc::is_key_row) of a retired group, unless deleting each is cheaper or the disk
+    /// is too full. Returns `false` if it must be called again, because other rows are being replaced.
+    ///
+    /// # Errors
+    /// [`Fault::Io`].
+    pub fn discard_keys(&self, space: Space) -> Result<bool, Fault> {
+        let Some(_one) = self.replacing.try_lock() else { return Ok(false) };
+        let store = self.store();
+        // The replica may have been replaced by one that has not reached the retirement yet.
+        if mvcc::state(&*space.view(Box::new(Arc::clone(&store).view())))?.is_retired() {
+            let ranges: Vec<_> = space.ranges().filter(|range| mvcc::is_key_row(&range.start)).collect();
+            self.remove_ranges(&store, space, &ranges)?;
+        }
+        Ok(true)
+    }
+
+    /// Removes many rows of a group without deleting each. Returns whether it did. The caller holds `replacing`.
+    fn remove_ranges(&self, store: &Store, space: Space, ranges: &[KeyRange]) -> Result<bool, Fault> {
+        // This also makes durable whatever has made the rows obsolete.
+        store.seal();
+        let removed = store.flush().and_then(|_| {
+            if !store.is_worth_removing(ranges) {
+                return Ok(false);
+            }
+            self.is_compaction_awaited.store(true, Ordering::Relaxed);
+            let _one = self.compacting.lock();
+            self.is_compaction_awaited.store(false, Ordering::Relaxed);
+            store.remove_ranges(space, ranges).map(|()| true)
+        });
+        removed.or_else(|fault| if is_full(&fault) { store.check_usable().map(|()| false) } else { Err(fault) })
+    }
+
     /// Waits until no rows are being replaced.
     fn lock_writer(&self) -> MutexGuard<'_, Option<Space>> {
         let mut writer = self.writer.lock();
@@ -342,16 +405,20 @@ impl LsmEngine {
     ) -> Result<(), Fault> {
         *writer = Some(space);
         drop(writer);
-        let done = self.limit_level0().and_then(|()| self.store().replace(space, new));
+        let done = self.replace_rows(space, new);
         *self.writer.lock() = None;
         self.replaced.notify_all();
         done
     }
 
-    /// Each replacement adds a run to level 0, and many may follow each other during one long compaction.
-    fn limit_level0(&self) -> Result<(), Fault> {
+    fn replace_rows(&self, space: Space, new: Option<&Arc<Store>>) -> Result<(), Fault> {
+        let _one = self.replacing.lock();
+        if new.is_none() && self.remove_ranges(&self.store(), space, &space.ranges().collect::<Vec<_>>())? {
+            return Ok(());
+        }
+        // Each replacement adds a run to level 0, and many may follow each other during one long compaction.
         while self.store().is_level0_full() && self.compact()? {}
-        Ok(())
+        self.store().replace(space, new)
     }
 
     /// Replaces the current tree. The caller holds the writer lock.
@@ -372,18 +439,16 @@ impl LsmEngine {
         self.store().stats()
     }
 
-    /// Estimates the disk space that each group takes, including rows that are deleted but not yet compacted. It
-    /// reads the indexes of the tables that are new since the last call.
-    ///
-    /// # Errors
-    /// [`Fault::Corrupt`] if an index is damaged; [`Fault::Io`].
-    pub fn group_bytes(&self) -> Result<GroupBytes, Fault> {
-        let store = self.store();
-        let mut sizes = store.group_sizes.measure(store.tree()).map_err(|error| store.fault("read", &error))?;
-        for (space, bytes) in store.blobs.group_bytes() {
-            *sizes.entry(space).or_default() += bytes;
-        }
-        Ok(sizes)
+    /// Samples some of the tables that are new since the last call. Returns whether none is left.
+    pub fn survey(&self) -> bool {
+        self.store().update_survey()
+    }
+
+    /// Estimates what each group counts towards the quota. That grows with every write, and shrinks when deletions are
+    /// flushed and a [survey](Self::survey) is complete. Before the first one, it is the size of the files.
+    #[must_use]
+    pub fn group_sizes(&self) -> GroupSizes {
+        self.store().ledger.lock().sizes()
     }
 
     /// The directory.

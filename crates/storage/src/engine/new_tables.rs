@@ -3,16 +3,17 @@
 //! Invariant: the output is durable, but neither views nor a restart see it until the store registers it.
 
 use base::Fault;
-use lsm_tree::{AbstractTree, SeqNo, Table};
+use lsm_tree::SeqNo;
 
 use super::backpressure::Pressure;
 use super::blobs::Update;
 use super::early_writeback::EarlyWriteback;
+use super::internals::{TableFile, row_bytes, write_tables};
 use super::store::Store;
 
 /// Tables that are not part of the tree yet.
 pub(super) struct NewTables<'a> {
-    pub(super) tables: Vec<Table>,
+    pub(super) tables: Vec<TableFile>,
     pub(super) blobs: Update<'a>,
 }
 
@@ -35,13 +36,12 @@ impl<'a> NewTables<'a> {
         });
         let mut writeback = EarlyWriteback::new(&store.path);
         let stored = stored.inspect(|row| {
-            let bytes = row.key.user_key.len() + row.value.len();
-            writeback.written_gently(bytes, || store.pressure() > Pressure::None);
+            writeback.written_gently(row_bytes(row), || store.pressure() > Pressure::None);
         });
-        let written = store.tree().flush_to_tables(stored.map(Ok));
+        let written = write_tables(store.tree(), stored);
         complete?;
-        let written = written.map_err(|error| store.fault(operation, &error))?;
+        let tables = written.map_err(|error| store.fault(operation, &error))?;
         blobs.sync()?;
-        Ok(Self { tables: written.map(|(tables, _)| tables).unwrap_or_default(), blobs })
+        Ok(Self { tables, blobs })
     }
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use base::Fault;
 use bytes::Bytes;
-use lsm_tree::{AbstractTree, Guard, SeqNo, SequenceNumberCounter, Table, Tree};
+use lsm_tree::{AbstractTree, Guard, SeqNo, SequenceNumberCounter, Tree};
 use mvcc::{Batch, Scan, Space, View};
 use parking_lot::Mutex;
 
@@ -24,11 +24,11 @@ use super::arena::SpareChunks;
 use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
 use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
-use super::compaction_strategy::{TABLE_BYTES, frugal_strategy, strategy};
+use super::compaction_strategy::{frugal_strategy, strategy};
 use super::config::{Caches, Flushes, active_version, fault, open_tree, verify_version};
-use super::disk_full::{DiskFullState, Work, free_beyond};
+use super::disk_full::{DiskFullState, Work};
 use super::foreign;
-use super::group_sizes::GroupSizes;
+use super::internals::{Levels, TableFile, add_tables, release_versions, version_number};
 use super::layers::{Layers, newest_first, newest_rows};
 use super::merge::copy;
 use super::new_tables::NewTables;
@@ -36,6 +36,7 @@ use super::pointer::tree_path;
 use super::replacement::Changes;
 use super::resident::{GROUPS, ResidentGroup, ResidentRows};
 use super::row_cache::RowCache;
+use super::survey::{Ledger, Survey};
 use super::{EngineOptions, EngineStats, MARK_KEY};
 use crate::disk::{io_fault, is_full};
 
@@ -46,8 +47,8 @@ const SLOW_DELETION_BYTES: u64 = 256 << 20;
 const OLDER_VIEWS_TIMEOUT: Duration = Duration::from_secs(1);
 const OLDER_VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// More than a table needs for a row besides its key and value: lengths, sequence number, index and filter.
-const ROW_OVERHEAD_BYTES: u64 = 24;
+/// Rows are not loaded into memory from more tables than this. They may be mostly garbage, and flushes would wait.
+const RESIDENT_SCAN_BYTES_MAX: u64 = 512 << 20;
 
 /// Longest row key: the tree stores the length in 16 bits.
 pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
@@ -64,6 +65,8 @@ struct Snapshots {
     /// Views are taken here: batches below it are complete.
     published: SeqNo,
     layers: Arc<Layers>,
+    /// The buffers that were sealed so far, which is the number of the active one.
+    sealed_buffers: u64,
     open: BTreeMap<SeqNo, usize>,
     /// Views that hold their tables themselves, and only need their blobs to be kept.
     pinned: BTreeMap<SeqNo, usize>,
@@ -77,13 +80,13 @@ pub(super) struct Store {
     number: u64,
     pub(super) path: PathBuf,
     pub(super) options: EngineOptions,
-    seqno: SequenceNumberCounter,
+    pub(super) seqno: SequenceNumberCounter,
     snapshots: Mutex<Snapshots>,
     pub(super) row_cache: RowCache,
     /// Held while a batch is written, and while buffers are sealed or leave.
     writer: Mutex<()>,
     /// One flush at a time.
-    flusher: Mutex<()>,
+    pub(super) flusher: Mutex<()>,
     /// The rows of each group were too many to hold when the tables took twice this.
     resident_below: [AtomicU64; GROUPS.len()],
     /// The marks in the tree, one for each replicated group.
@@ -103,7 +106,8 @@ pub(super) struct Store {
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
     pub(super) disk_full: DiskFullState,
-    pub(super) group_sizes: GroupSizes,
+    pub(super) survey: Mutex<Survey>,
+    pub(super) ledger: Mutex<Ledger>,
 }
 
 /// Encoded marks of replicated groups.
@@ -136,7 +140,7 @@ impl Store {
     fn new(root: &Path, number: u64, options: EngineOptions, caches: &Caches, flushes: Flushes) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         let seqno = SequenceNumberCounter::new(1);
-        let tree = open_tree(&path, options, caches, &seqno, flushes)?;
+        let tree = open_tree(&path, caches, &seqno, flushes)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
         let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max)?;
         let published = seqno.get();
@@ -147,9 +151,10 @@ impl Store {
         let nothing = |tags| (tree.table_count() == 0).then(|| Arc::new(ResidentGroup::empty(tags, &spare)));
         let resident = ResidentRows(GROUPS.map(nothing));
         let level0_runs = AtomicUsize::new(tree.l0_run_count());
-        let disk_full = DiskFullState::new(&path, tree.current_version().iter_tables().map(Table::id).collect());
+        let disk_full = DiskFullState::new(&path, Levels::of(&tree).table_numbers().collect());
         let active = Arc::new(Buffer::new(&spare, &buffered_bytes));
         let layers = Layers { active, sealed: Vec::new(), resident };
+        let ledger = Mutex::new(Ledger::new(tree.disk_space() + blobs.bytes()));
         Ok(Self {
             tree,
             blobs,
@@ -162,6 +167,7 @@ impl Store {
             snapshots: Mutex::new(Snapshots {
                 published,
                 layers: Arc::new(layers),
+                sealed_buffers: 0,
                 open: BTreeMap::new(),
                 pinned: BTreeMap::new(),
             }),
@@ -176,7 +182,8 @@ impl Store {
             extra_seeks: AtomicU64::new(0),
             failed: OnceLock::new(),
             disk_full,
-            group_sizes: GroupSizes::default(),
+            survey: Mutex::default(),
+            ledger,
         })
     }
 
@@ -228,12 +235,15 @@ impl Store {
             )));
         }
         let _writer = self.writer.lock();
-        let active = Arc::clone(&self.layers().active);
+        let snapshots = self.snapshots.lock();
+        let (active, buffer) = (Arc::clone(&snapshots.layers.active), snapshots.sealed_buffers);
+        drop(snapshots);
         let seqno = self.seqno.next();
         for (key, value) in &batch.rows {
             self.row_cache.written(key, seqno, value.as_ref());
         }
         active.write(&batch.rows, seqno);
+        self.ledger.lock().written(buffer, &batch);
         let mut snapshots = self.snapshots.lock();
         if active.bytes() >= self.options.memtable_bytes {
             self.seal_locked(&mut snapshots);
@@ -242,8 +252,19 @@ impl Store {
         Ok(())
     }
 
-    fn layers(&self) -> Arc<Layers> {
+    pub(super) fn layers(&self) -> Arc<Layers> {
         Arc::clone(&self.snapshots.lock().layers)
+    }
+
+    /// The batches below this number are complete.
+    pub(super) fn published(&self) -> SeqNo {
+        self.snapshots.lock().published
+    }
+
+    /// The buffers below this number are in the tree.
+    pub(super) fn flushed_buffers(&self) -> u64 {
+        let snapshots = self.snapshots.lock();
+        snapshots.sealed_buffers - snapshots.layers.sealed.len() as u64
     }
 
     /// Seals the active buffer, between batches.
@@ -255,6 +276,7 @@ impl Store {
     fn seal_locked(&self, snapshots: &mut Snapshots) {
         if !snapshots.layers.active.is_empty() {
             snapshots.layers = Arc::new(snapshots.layers.seal(Buffer::new(&self.spare, &self.buffered_bytes)));
+            snapshots.sealed_buffers += 1;
         }
     }
 
@@ -263,10 +285,8 @@ impl Store {
     /// active. Its next list would overwrite the active file.
     ///
     /// Running out of space is not fatal as long as the tree knows which list is active: the step can be retried.
-    fn run_maintenance<T>(&self, work: Work, piece: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
-        if let Some(fault) = self.failed.get() {
-            return Err(fault.clone());
-        }
+    pub(super) fn run_maintenance<T>(&self, work: Work, piece: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+        self.check_usable()?;
         let writing = self.disk_full.enter(work)?;
         match piece() {
             Ok(done) => {
@@ -275,7 +295,7 @@ impl Store {
             }
             Err(fault) if is_full(&fault) && self.knows_its_version() => {
                 // A compaction can fail after it has activated its tables.
-                self.disk_full.learn(self.tree.current_version().iter_tables().map(Table::id));
+                self.disk_full.learn(Levels::of(&self.tree).table_numbers());
                 drop(writing);
                 self.disk_full.failed(work, &fault);
                 Err(fault)
@@ -288,6 +308,11 @@ impl Store {
         }
     }
 
+    /// Fails if a maintenance step has failed for good.
+    pub(super) fn check_usable(&self) -> Result<(), Fault> {
+        self.failed.get().map_or(Ok(()), |fault| Err(fault.clone()))
+    }
+
     /// Whether the active list of tables on disk is the one that the tree assumes.
     fn knows_its_version(&self) -> bool {
         // Another maintenance step may have updated only one of the two so far.
@@ -295,7 +320,7 @@ impl Store {
             if look > 0 {
                 std::thread::sleep(VERSION_CHECK_INTERVAL);
             }
-            active_version(&self.path) == Some(self.tree.current_version().id())
+            active_version(&self.path) == Some(version_number(&self.tree))
         })
     }
 
@@ -305,37 +330,7 @@ impl Store {
         self.run_maintenance(Work::Flush, || self.flush_once(LEVEL0_RUNS_MAX))
     }
 
-    /// Flushes all buffers, so that a full compaction drops the rows that they delete. Attempts that fail for lack of
-    /// disk space must not use up the runs of level 0, so a full level only gets another if the remaining rows fit.
-    pub(super) fn flush_for_full_compaction(self: &Arc<Self>) -> Result<(), Fault> {
-        if !self.is_level0_full() {
-            self.seal();
-            return self.flush().map(drop);
-        }
-        if self.has_space_for_remaining_rows()? {
-            self.seal();
-            let _one = self.flusher.lock();
-            self.run_maintenance(Work::FullCompaction, || self.flush_once(LEVEL0_RUNS_STORABLE))?;
-        }
-        Ok(())
-    }
-
-    /// Reads at most as much as the disk could hold. A compaction does not copy blobs, and deletes the obsolete ones
-    /// first, so their space counts as free.
-    fn has_space_for_remaining_rows(self: &Arc<Self>) -> Result<bool, Fault> {
-        let Some(free) = free_beyond(&self.path) else { return Ok(true) };
-        let mut left = free + self.blobs.bytes();
-        for row in all_rows(&Arc::clone(self).pinned_view()) {
-            let (key, value) = row?;
-            let Some(rest) = left.checked_sub((key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES) else {
-                return Ok(false);
-            };
-            left = rest;
-        }
-        Ok(true)
-    }
-
-    fn flush_once(&self, runs_max: usize) -> Result<bool, Fault> {
+    pub(super) fn flush_once(&self, runs_max: usize) -> Result<bool, Fault> {
         let sealed = self.layers().sealed.clone();
         if sealed.is_empty() {
             // A view that was open when a compaction ended has kept the replaced tables on disk. A store that refuses
@@ -374,9 +369,9 @@ impl Store {
         let runs = self.tree.l0_run_count();
         assert!(runs < LEVEL0_RUNS_STORABLE, "level 0 has {runs} runs, and cannot store another");
         // Before the tree has them: a compaction may replace them at once, and views still read them.
-        self.disk_full.learn(tables.iter().map(Table::id));
-        if let Err(error) = self.tree.register_tables(&tables, None, None, &[], self.watermark()) {
-            self.disk_full.forget(tables.iter().map(Table::id));
+        self.disk_full.learn(tables.iter().map(TableFile::number));
+        if let Err(error) = add_tables(&self.tree, &tables, self.watermark()) {
+            self.disk_full.forget(tables.iter().map(TableFile::number));
             let fault = self.fault(operation, &error);
             if !(is_full(&fault) && self.knows_its_version()) {
                 blobs.keep_files();
@@ -417,9 +412,16 @@ impl Store {
         let flusher = self.flusher.lock();
         // Removing a group frees disk space, so it may use the last runs.
         self.check_level0("install", if is_removal { LEVEL0_RUNS_STORABLE } else { LEVEL0_RUNS_MAX })?;
+        self.change_rows(space, || self.register("install", tables))?;
+        drop(flusher);
+        self.remove_versions()
+    }
+
+    /// Lets `change` alter the rows that a group has in the tree, and views see that. The caller is the flusher.
+    pub(super) fn change_rows(&self, space: Space, change: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
-        let writer = self.writer.lock();
-        self.register("install", tables)?;
+        let _writer = self.writer.lock();
+        change()?;
         let mark = self.tree.get(space.placed(MARK_KEY), SeqNo::MAX).map_err(|error| self.fault("read", &error))?;
         match mark {
             Some(mark) => self.persisted.lock().insert(space, copy(&mark)),
@@ -432,8 +434,7 @@ impl Store {
         drop(snapshots);
         // The next flush reads them again, if they are few.
         self.resident_below.iter().for_each(|below| below.store(u64::MAX, Ordering::Relaxed));
-        drop((writer, flusher));
-        self.remove_versions()
+        Ok(())
     }
 
     /// The resident rows after a flush of these buffers.
@@ -460,7 +461,12 @@ impl Store {
             if residents.0[group].is_some() || too_large {
                 continue;
             }
-            let rows = self.tree.range([*tags.start()]..[*tags.end() + 1], SeqNo::MAX, None).map(Guard::into_inner);
+            let range = Bytes::from(vec![*tags.start()])..Bytes::from(vec![*tags.end() + 1]);
+            let scanned = Levels::of(&self.tree).tables().filter(|it| it.overlaps(&range)).map(TableFile::bytes).sum();
+            if RESIDENT_SCAN_BYTES_MAX < scanned {
+                continue;
+            }
+            let rows = self.tree.range(range, SeqNo::MAX, None).map(Guard::into_inner);
             let read = ResidentGroup::empty(tags, &self.spare).load(rows, self.options.resident_bytes());
             residents.0[group] = read.map_err(|error| self.fault("read", &error))?.map(Arc::new);
             self.note_resident(group, residents.0[group].is_some());
@@ -499,10 +505,10 @@ impl Store {
 
     /// Lets new views see the version of the tree that a compaction has made, and deletes the tables that it replaced.
     ///
-    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. The handles in the version
+    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. The handles in
     /// `before` outlive those of the tree, which drops its own under a lock that every read needs.
-    fn settle_versions<Version>(&self, before: Version) -> Result<(), Fault> {
-        self.disk_full.learn(self.tree.current_version().iter_tables().map(Table::id));
+    pub(super) fn settle_versions(&self, before: Levels) -> Result<(), Fault> {
+        self.disk_full.learn(Levels::of(&self.tree).table_numbers());
         let writer = self.writer.lock();
         let published = self.seqno.get();
         self.snapshots.lock().published = published;
@@ -523,8 +529,7 @@ impl Store {
     fn remove_versions(&self) -> Result<(), Fault> {
         let watermark = self.watermark();
         self.level0_runs.store(self.tree.l0_run_count(), Ordering::Relaxed);
-        let mut versions = self.tree.get_version_history_lock();
-        match versions.maintenance(&self.path, watermark).map_err(|error| self.fault("remove old versions", &error)) {
+        match release_versions(&self.tree, watermark).map_err(|error| self.fault("remove old versions", &error)) {
             Err(fault) if is_full(&fault) => {
                 tracing::debug!(%fault, "cannot remove obsolete files yet");
                 Ok(())
@@ -534,7 +539,7 @@ impl Store {
     }
 
     /// Deletes the blobs that no view can read. This needs no disk space, but may take too long for the flusher.
-    fn remove_blobs(&self) {
+    pub(super) fn remove_blobs(&self) {
         self.blobs.remove_obsolete(|readers| {
             let Snapshots { published, open, pinned, .. } = &*self.snapshots.lock();
             *published < readers.end || [open, pinned].iter().any(|views| views.range(readers.clone()).next().is_some())
@@ -549,7 +554,7 @@ impl Store {
 
     /// Only a compaction of level 0 changes this, or the first flush after one.
     fn oldest_level0_table(&self) -> Option<u64> {
-        self.tree.current_version().l0().list_ids().into_iter().min()
+        Levels::of(&self.tree).level0().map(TableFile::number).min()
     }
 
     /// Performs one compaction if one is due. Returns whether it did.
@@ -561,13 +566,14 @@ impl Store {
     fn compact_once(&self) -> Result<bool, Fault> {
         let disk_bytes = self.tree.disk_space();
         let strategy = if self.disk_full.has_space_for_a_copy(disk_bytes) {
-            strategy(self.layers().resident.all(), self.extra_seeks.load(Ordering::Relaxed), disk_bytes)
+            let extra_seeks = self.extra_seeks.load(Ordering::Relaxed);
+            strategy(self.layers().resident.all(), extra_seeks, disk_bytes, self.options.table_bytes)
         } else {
-            frugal_strategy()
+            frugal_strategy(self.options.table_bytes)
         };
-        let (before, oldest) = (self.tree.current_version(), self.oldest_level0_table());
+        let (before, number, oldest) = (Levels::of(&self.tree), version_number(&self.tree), self.oldest_level0_table());
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-        let worked = self.tree.current_version().id() != before.id();
+        let worked = version_number(&self.tree) != number;
         if worked {
             self.settle_versions(before)?;
             // Deeper levels may be compacted first, which saves scans nothing.
@@ -576,22 +582,6 @@ impl Store {
             }
         }
         Ok(worked)
-    }
-
-    /// Rewrites all tables without deleted or replaced rows. Takes time proportional to the data, and as much disk
-    /// space as the remaining rows.
-    pub(super) fn compact_fully(&self) -> Result<(), Fault> {
-        self.remove_blobs();
-        self.run_maintenance(Work::FullCompaction, || {
-            if self.tree.table_count() == 0 {
-                return Ok(());
-            }
-            let before = self.tree.current_version();
-            self.tree.major_compact(TABLE_BYTES, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-            self.settle_versions(before)?;
-            self.extra_seeks.store(0, Ordering::Relaxed);
-            Ok(())
-        })
     }
 
     /// Row versions that no view at or above this number needs may be dropped.

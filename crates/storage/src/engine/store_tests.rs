@@ -18,6 +18,11 @@ fn store_with(root: &Path, cache_bytes: u64) -> Arc<Store> {
     Arc::new(Store::create(root, 1, options, &caches, Flushes::Rewritten).expect("create"))
 }
 
+fn reclaim(store: &Arc<Store>) {
+    let mut reclamation = store.begin_reclamation(crate::Effort::Thorough).expect("a flush");
+    while store.reclaim(&mut reclamation).expect("a step") {}
+}
+
 /// Of rows that are held in memory.
 const TAGS: [char; 3] = ['c', 'k', 'l'];
 
@@ -117,7 +122,7 @@ fn views_stay_the_same(cache_bytes: u64) {
         }
     }
     drop(views);
-    store.settle_versions(()).expect("settle");
+    store.settle_versions(Levels::of(&store.tree)).expect("settle");
     assert!(store.stats().memtable_bytes < 10_000, "buffers stay: {:?}", store.stats());
 }
 
@@ -184,7 +189,7 @@ fn resident_rows_are_evicted_when_they_grow_and_reloaded_when_they_shrink() {
     assert!(!store.flush().expect("nothing to flush"));
     assert_eq!(store.stats().resident_bytes, None);
     assert_eq!(put(10..1000, None), None, "the tables are as large as before");
-    store.compact_fully().expect("compact");
+    reclaim(&store);
     assert!(!store.flush().expect("nothing to flush"));
     let rows: Vec<_> =
         Arc::clone(&store).view().scan(Bound::Included("c".into()), Bound::Excluded("d".into())).collect();
@@ -248,7 +253,7 @@ fn resident_rows_that_outlive_a_replacement_are_noticed() {
     assert!(store.flush().expect("flush"));
     let tables = store.tables_with_changes(Space::FIRST, None).expect("tables");
     store.register("install", tables).expect("registered");
-    store.settle_versions(()).expect("published");
+    store.settle_versions(Levels::of(&store.tree)).expect("published");
     view(&store, &MemEngine::new(), &mut views);
     assert_eq!(check(&views), Some(0));
 }
@@ -276,7 +281,7 @@ fn a_blob_outlives_the_flush_that_replaces_it_until_that_is_published() {
     store.write_tables(&store.layers().sealed).expect("write tables");
     store.remove_blobs();
     assert_eq!(blob_count(&store), 2);
-    store.settle_versions(()).expect("published");
+    store.settle_versions(Levels::of(&store.tree)).expect("published");
     store.remove_blobs();
     assert_eq!(blob_count(&store), 1);
     // The resident rows still have the old reference, but the buffer hides it.
@@ -372,7 +377,7 @@ fn tables_that_a_view_kept_through_a_compaction_are_removed_without_another_writ
         store.flush().expect("flush");
     }
     let view = Arc::clone(&store).view();
-    store.compact_fully().expect("compact");
+    reclaim(&store);
     assert!(files() > store.tree.table_count(), "the view needs the old tables");
     drop(view);
     assert_eq!(store.flush(), Ok(false));

@@ -5,19 +5,16 @@ use std::sync::Arc;
 
 use base::Fault;
 use bytes::Bytes;
-use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, Tree};
+use lsm_tree::{AbstractTree, Guard, SeqNo};
 use mvcc::{Scan, View, bounds_cross};
 use parking_lot::RwLock;
 
 use super::blobs::{below_index, is_index_key};
 use super::buffer::Cursor;
+use super::internals::{PinnedVersion, pin_version};
 use super::layers::Layers;
 use super::merge::{Rows, copy, merge};
 use super::store::{ROW_KEY_BYTES_MAX, Store};
-
-type Versions = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<InternalValue>>>;
-/// Scans one version of the tree, and keeps its files.
-type PinnedVersion = Box<dyn Fn(Bound<Bytes>, Bound<Bytes>) -> Versions + Send + Sync>;
 
 /// The batches below a sequence number.
 struct StoreView {
@@ -50,7 +47,7 @@ impl StoreView {
             None => self.store.tree().get(key, self.seqno)?,
             Some(scan) => {
                 let bound = Bound::Included(Bytes::copy_from_slice(key));
-                scan(bound.clone(), bound).next().transpose()?.map(|row| row.value)
+                scan(bound.clone(), bound).next().transpose()?.map(|(_, value)| value)
             }
         };
         Ok(row.map(|value| copy(&value)))
@@ -64,9 +61,7 @@ impl StoreView {
                 let rows = self.store.tree().range((from, to), self.seqno, None);
                 Box::new(rows.map(move |row| row.into_inner().map_err(fault)))
             }
-            Some(scan) => {
-                Box::new(scan(from, to).map(move |row| row.map(|row| (row.key.user_key, row.value)).map_err(fault)))
-            }
+            Some(scan) => Box::new(scan(from, to).map(move |row| row.map_err(fault))),
         })
     }
 }
@@ -122,10 +117,9 @@ impl View for StoreView {
 
     fn pin(&self) {
         self.pinned.write().get_or_insert_with(|| {
-            let seqno = self.seqno;
-            let version = self.store.tree().get_version_history_lock().get_version_for_snapshot(seqno);
-            self.store.pin_snapshot(seqno);
-            Box::new(move |from, to| Box::new(Tree::create_internal_range(version.clone(), &(from, to), seqno, None)))
+            let version = pin_version(self.store.tree(), self.seqno);
+            self.store.pin_snapshot(self.seqno);
+            version
         });
     }
 }

@@ -16,7 +16,7 @@ pub(crate) const TINY: EngineOptions = EngineOptions {
     cache_bytes: 1 << 20,
     memtable_bytes: 8 << 10,
     sealed_max: 2,
-    compression: true,
+    table_bytes: 32 << 20,
     inline_bytes_max: 280,
 };
 

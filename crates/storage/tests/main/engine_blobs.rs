@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use base::{ClusterVersion, Fault, GroupId};
 use bytes::Bytes;
 use mvcc::{Batch, Engine, Space};
+use storage::Effort;
 use storage::engine::{EngineOptions, LsmEngine, copy_engine};
 use tempfile::TempDir;
 
@@ -63,7 +64,7 @@ fn a_version_is_written_once_through_overwrites_compactions_and_restarts() {
         let replaced = engine.view().get(b"ckey").expect("read");
         flush(&engine, &[("ckey", large(version)), (&format!("hkey{version}"), replaced)]);
         ever_written.extend(files(&engine));
-        engine.compact_fully().expect("compact");
+        engine.reclaim_all(Effort::Thorough).expect("compact");
         engine = restart(engine).expect("restart");
     }
     assert_eq!(files(&engine), ever_written);
@@ -188,8 +189,9 @@ fn files_follow_the_snapshots_of_their_group() {
     install(&engine, group, &[("ca", 3), ("ha", 1)]);
     check(&engine, 3, 3);
     assert_eq!(files(&engine).difference(&before).count(), 1);
-    let sizes = engine.group_bytes().expect("sizes");
-    assert_eq!([Space::FIRST, group].map(|space| sizes[&space] / VALUE_BYTES), [1, 2]);
+    assert!(engine.survey());
+    let sizes = engine.group_sizes();
+    assert_eq!([Space::FIRST, group].map(|space| sizes[&space].bytes() / VALUE_BYTES), [1, 2]);
     engine.forget(group).expect("forget");
     check(&engine, 1, 1);
 }

@@ -1,30 +1,39 @@
-//! The bytes that a request reads from the tables do not grow with the store. Each test compares two stores, ten times
+//! The bytes that an operation reads and writes do not grow with the store. Each test compares two stores, ten times
 //! apart, whose caches are much smaller than their data.
 
-use base::Revision;
-use bytes::Bytes;
-use mvcc::{Command, Compact, Engine as _, Machine, Put, RangeRequest, Space};
-use storage::{EngineOptions, LsmEngine};
+use std::ops::{Bound, Range};
 
+use base::{GroupId, Prng, Revision};
+use bytes::Bytes;
+use mvcc::{Batch, Command, Compact, Engine as _, Machine, Put, RangeRequest, Space};
+use storage::{Effort, EngineOptions, LsmEngine};
+
+use crate::engine_reclaim::memory_directory;
 use crate::wal_basic::mark;
 
 const OPTIONS: EngineOptions = EngineOptions {
     cache_bytes: 16 << 10,
     memtable_bytes: 6 << 20,
     sealed_max: 2,
-    compression: false,
+    table_bytes: 32 << 20,
     inline_bytes_max: 128 << 10,
 };
 
-/// The bytes that this thread reads from files during `work`.
-fn bytes_read(work: impl FnOnce()) -> u64 {
-    let total = || -> u64 {
+/// The bytes that this thread reads from files during `work`, and those that it writes.
+fn bytes_moved(work: impl FnOnce()) -> [u64; 2] {
+    let totals = || {
         let counters = std::fs::read_to_string("/proc/thread-self/io").expect("the counters of this thread");
-        counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("the bytes read")
+        let total = |name| counters.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+        ["rchar: ", "wchar: "].map(|name| total(name).expect("a counter"))
     };
-    let before = total();
+    let before = totals();
     work();
-    total() - before
+    let after = totals();
+    [after[0] - before[0], after[1] - before[1]]
+}
+
+fn bytes_read(work: impl FnOnce()) -> u64 {
+    bytes_moved(work)[0]
 }
 
 fn key(number: u64) -> Bytes {
@@ -85,4 +94,159 @@ fn a_page_of_an_earlier_revision_does_not_read_the_swept_history_of_later_keys()
     };
     let [small, large] = [1_000, 10_000].map(bytes_per_page);
     assert!(large < 2 * small, "{small} and {large} bytes");
+}
+
+/// The default sizes, divided by 256.
+const SCALED: EngineOptions = EngineOptions { memtable_bytes: 24 << 10, table_bytes: 128 << 10, ..OPTIONS };
+const TABLE_BYTES: u64 = SCALED.table_bytes;
+const VALUE_BYTES: u64 = 1000;
+/// The rows of two stores, which stand for 0.5 and 5 GB.
+const ROWS: [u64; 2] = [2_000, 20_000];
+
+/// A store with scaled tables. Half of the bytes of each value are random.
+struct Scaled {
+    engine: LsmEngine,
+    prng: Prng,
+    directory: tempfile::TempDir,
+}
+
+impl Scaled {
+    fn restored(rows: u64) -> Self {
+        let directory = memory_directory();
+        let engine = LsmEngine::open(directory.path(), SCALED).expect("an engine");
+        let mut store = Self { engine, prng: Prng::new(rows), directory };
+        let mut builder = store.engine.builder(Space::FIRST).expect("a builder");
+        for number in 0..rows {
+            builder.ingest([(key(number), store.value())]).expect("a row");
+        }
+        store.engine.install(builder.finish(&mark(1, 1)).expect("a tree")).expect("an installation");
+        // A builder writes at least a megabyte at a time, which is not to scale.
+        store.write(Space::FIRST, 0..rows, true);
+        store.engine.reclaim_all(Effort::Thorough).expect("a reclamation");
+        store
+    }
+
+    fn value(&mut self) -> Bytes {
+        let mut value: Vec<u8> = (0..VALUE_BYTES / 2).map(|_| self.prng.next_u64() as u8).collect();
+        value.resize(VALUE_BYTES as usize, b' ');
+        value.into()
+    }
+
+    /// Puts or deletes rows, and compacts as a member does.
+    fn write(&mut self, space: Space, numbers: impl IntoIterator<Item = u64>, is_put: bool) {
+        for number in numbers {
+            let rows = vec![(space.placed(&key(number)), is_put.then(|| self.value()))];
+            self.engine.write(Batch { rows }).expect("a write");
+            while self.engine.wants_maintenance() && self.engine.maintain().expect("maintenance") {}
+        }
+    }
+
+    /// The bytes that each step of a reclamation reads and writes.
+    fn reclaim(&self, effort: Effort) -> Vec<[u64; 2]> {
+        while !self.engine.survey() {}
+        let (mut reclamation, mut has_more) = (self.engine.begin_reclamation(effort).expect("a flush"), true);
+        let mut steps = Vec::new();
+        while has_more {
+            steps.push(bytes_moved(|| has_more = self.engine.reclaim(&mut reclamation).expect("a step")));
+        }
+        steps
+    }
+
+    fn restart(self) -> Self {
+        self.engine.flush_all().expect("a flush");
+        drop(self.engine);
+        Self { engine: LsmEngine::open(self.directory.path(), SCALED).expect("a restart"), ..self }
+    }
+
+    fn counted_bytes(&self) -> u64 {
+        while !self.engine.survey() {}
+        self.engine.group_sizes().values().map(|size| size.bytes()).sum()
+    }
+}
+
+fn written(steps: &[[u64; 2]]) -> u64 {
+    steps.iter().map(|[_, written]| written).sum()
+}
+
+#[test]
+fn restored_tables_are_compressed_and_count_as_their_rows() {
+    let directory = memory_directory();
+    let (mut source, engine) = (Scaled::restored(0), LsmEngine::open(directory.path(), OPTIONS).expect("an engine"));
+    let mut builder = engine.builder(Space::FIRST).expect("a builder");
+    builder.ingest((0..2000).map(|number| (key(number), source.value()))).expect("rows");
+    engine.install(builder.finish(&mark(1, 1)).expect("a tree")).expect("an installation");
+    assert!(engine.survey());
+    let percent = [engine.stats().disk_bytes, engine.group_sizes()[&Space::FIRST].bytes()].map(|bytes| bytes / 20_000);
+    assert!(percent[0] < 65 && percent[1] == 100, "{percent:?}");
+}
+
+#[test]
+fn a_deleted_range_is_freed_at_a_cost_that_depends_only_on_itself() {
+    const DELETED: Range<u64> = 900..1000;
+    for rows in ROWS {
+        let mut store = Scaled::restored(rows);
+        store.write(Space::FIRST, DELETED, false);
+        // The garbage is found without any memory of the deletions.
+        let store = store.restart();
+        let (from, to) = (Bound::Included(key(DELETED.start)), Bound::Excluded(key(DELETED.end)));
+        let scan = || bytes_read(|| assert_eq!(store.engine.view().scan(from.clone(), to.clone()).count(), 0));
+        let (before, steps, after) = (scan(), store.reclaim(Effort::Routine), scan());
+        assert!(before > 50_000 && after < 20_000 && written(&steps) < 3 * TABLE_BYTES, "{before} {after} {steps:?}");
+    }
+}
+
+#[test]
+fn a_thorough_reclamation_without_garbage_rewrites_next_to_nothing() {
+    for rows in ROWS {
+        let mut store = Scaled::restored(rows);
+        store.write(Space::FIRST, [7], true);
+        let steps = store.reclaim(Effort::Thorough);
+        assert!(written(&steps) < 3 * TABLE_BYTES, "{steps:?}");
+    }
+}
+
+#[test]
+fn scattered_garbage_never_counts_and_is_freed_in_steps_of_a_bounded_size() {
+    for rows in ROWS {
+        let mut store = Scaled::restored(rows);
+        let stored_bytes = store.engine.stats().disk_bytes;
+        // A sample at regular intervals could see only the deleted rows, or none of them.
+        store.write(Space::FIRST, (0..rows).step_by(2), false);
+        store.engine.flush_all().expect("a flush");
+        let percent = store.counted_bytes() * 100 / (rows * VALUE_BYTES);
+        assert!((45..55).contains(&percent), "{percent} % count");
+        let steps = store.reclaim(Effort::Routine);
+        assert!(steps.iter().flatten().all(|bytes| *bytes < 12 * TABLE_BYTES), "{steps:?}");
+        let percent = [store.engine.stats().disk_bytes, written(&steps)].map(|bytes| bytes * 100 / stored_bytes);
+        assert!(percent[0] < 60 && percent[1] < 100, "{percent:?} % are stored and were written");
+    }
+}
+
+#[test]
+fn steady_overwrites_take_bounded_space_and_do_not_count() {
+    let rows = ROWS[1] / 2;
+    let mut store = Scaled::restored(rows);
+    let (stored_bytes, mut stored_bytes_max, mut prng) = (store.engine.stats().disk_bytes, 0, Prng::new(1));
+    for _ in 0..40 {
+        store.write(Space::FIRST, (0..rows / 25).map(|_| prng.below(rows)), true);
+        stored_bytes_max = store.engine.stats().disk_bytes.max(stored_bytes_max);
+        store.reclaim(Effort::Routine);
+        let percent = store.counted_bytes() * 100 / (rows * VALUE_BYTES);
+        assert!((95..105).contains(&percent), "{percent} % count");
+    }
+    assert!(stored_bytes_max * 100 / stored_bytes < 160, "{stored_bytes} bytes grew to {stored_bytes_max}");
+}
+
+#[test]
+fn a_group_is_removed_without_reading_or_deleting_its_rows() {
+    for rows in ROWS {
+        let (mut store, group) = (Scaled::restored(500), Space::of(GroupId(3)).expect("a group"));
+        let stored_bytes = store.engine.stats().disk_bytes;
+        store.write(group, 0..rows, true);
+        store.counted_bytes();
+        let moved = bytes_moved(|| store.engine.forget(group).expect("a removal"));
+        assert!(moved.iter().all(|bytes| *bytes < 2 * TABLE_BYTES), "{moved:?}");
+        assert!(store.engine.stats().disk_bytes < stored_bytes + 10_000, "{:?}", store.engine.stats());
+        assert_eq!(group.view(store.engine.view()).scan(Bound::Unbounded, Bound::Unbounded).count(), 0);
+    }
 }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use base::Fault;
 use bytes::Bytes;
 use mvcc::{Batch, Engine, Space};
+use storage::Effort;
 use storage::engine::LsmEngine;
 
 use crate::engine_basic::{TINY, mark_row, rows};
@@ -153,7 +154,7 @@ fn after_an_error_the_tree_is_left_alone_until_the_next_start() {
     assert_eq!(engine.flush_all(), Err(fault.clone()));
     assert_eq!(engine.maintain(), Err(fault.clone()));
     assert_eq!(engine.compact(), Err(fault.clone()));
-    assert_eq!(engine.compact_fully(), Err(fault));
+    assert_eq!(engine.reclaim_all(Effort::Thorough), Err(fault));
     assert_eq!(files(dir.path()), before, "something was tried again");
     assert_eq!(engine.view().get(b"cnew"), Ok(Some(Bytes::from("1"))), "it can still be read");
     drop(engine);

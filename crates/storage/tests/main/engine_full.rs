@@ -8,6 +8,7 @@ use std::time::Duration;
 use base::{ClusterVersion, Fault};
 use bytes::Bytes;
 use mvcc::{Batch, Engine};
+use storage::Effort;
 use storage::disk::is_full;
 use storage::engine::{EngineOptions, LsmEngine, MARK_KEY};
 use storage::{FreeSpace, ReserveFile};
@@ -19,7 +20,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     cache_bytes: 1 << 20,
     memtable_bytes: 512 << 10,
     sealed_max: 2,
-    compression: false,
+    table_bytes: 32 << 20,
     inline_bytes_max: 8 << 10,
 };
 const RESERVE_BYTES: u64 = 8 << 20;
@@ -88,14 +89,14 @@ fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_empt
     });
     assert!(refused.is_some_and(|fault| is_full(&fault)), "{:?}", engine.stats());
     let runs = engine.stats().level0_runs;
-    assert!(engine.compact_fully().is_err_and(|fault| is_full(&fault)));
+    assert!(engine.reclaim_all(Effort::Thorough).is_err_and(|fault| is_full(&fault)));
     assert_eq!(engine.stats().level0_runs, runs, "an attempt that cannot succeed adds a run");
     drop(engine);
 
     let engine = open();
     assert_eq!(rows(&*engine.view()).len(), 3001);
     write(&engine, 300, (100..3000).map(|number| (key(number), None)).collect());
-    engine.compact_fully().expect("the remaining rows fit");
+    engine.reclaim_all(Effort::Thorough).expect("the remaining rows fit");
     assert_eq!((engine.stats().level0_runs, rows(&*engine.view()).len()), (0, 101));
 }
 
@@ -142,7 +143,7 @@ fn fill_and_empty(version: ClusterVersion) {
     let deleted: Vec<_> =
         model.keys().filter(|key| *key != MARK_KEY).skip(300).map(|key| (key.clone(), None)).collect();
     write(&engine, &mut model, deleted);
-    retry_until_space(|| engine.compact_fully());
+    retry_until_space(|| engine.reclaim_all(Effort::Thorough));
     assert!(disk.free_bytes() > 40 << 20, "only {} bytes are free", disk.free_bytes());
     write(&engine, &mut model, (0..100).map(row).collect());
     retry_until_space(|| engine.flush_all());

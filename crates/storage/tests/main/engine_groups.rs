@@ -11,6 +11,7 @@ use base::{GroupId, Prng};
 use bytes::Bytes;
 use mvcc::{Batch, Engine, GroupEngine, Machine, MemEngine, Space, View};
 use proptest::prelude::*;
+use storage::Effort;
 use storage::engine::{LsmEngine, MARK_KEY, copy_engine};
 use storage::snapshot::{SnapshotReader, SnapshotWriter};
 
@@ -301,7 +302,7 @@ fn a_tree_of_release_0_1_takes_in_other_groups() {
     let machine = Machine::open(&*engine).expect("sound rows");
     assert!(machine.state().keys > 0 && kept > 0 && engine.groups() == [Space::FIRST]);
     install(&engine, 1, &state_at(3, 1, 40), 40);
-    engine.compact_fully().expect("compact");
+    engine.reclaim_all(Effort::Thorough).expect("compact");
     drop(engine);
     let engine = Arc::new(open_latest(&root, TINY).expect("reopen"));
     assert_eq!((persisted(&engine, 0), persisted(&engine, 1)), (kept, 40));
@@ -327,7 +328,7 @@ fn the_first_group_keeps_its_rows_byte_for_byte() {
 }
 
 #[test]
-fn the_size_of_each_group_is_estimated_until_its_rows_are_deleted_and_compacted() {
+fn the_size_of_each_group_is_estimated_until_its_rows_are_deleted() {
     const VALUE_BYTES: u64 = 1000;
     let root = tempfile::tempdir().expect("dir");
     let engine = Arc::new(LsmEngine::open(root.path(), storage::EngineOptions::default()).expect("open"));
@@ -338,20 +339,24 @@ fn the_size_of_each_group_is_estimated_until_its_rows_are_deleted_and_compacted(
         store(&engine, group).write(Batch { rows }).expect("write");
     }
     let check = |counts: &[(u64, u64)]| {
-        let sizes = engine.group_bytes().expect("sizes");
+        assert!(engine.survey());
+        let sizes = engine.group_sizes();
         assert!(sizes.keys().copied().eq(counts.iter().map(|(group, _)| space(*group))), "{sizes:?}");
         for (group, count) in counts {
-            assert!(sizes[&space(*group)].abs_diff(count * VALUE_BYTES) < count * VALUE_BYTES / 10, "{sizes:?}");
+            assert!(
+                sizes[&space(*group)].bytes().abs_diff(count * VALUE_BYTES) < count * VALUE_BYTES / 10,
+                "{sizes:?}"
+            );
         }
     };
     engine.flush_all().expect("flush");
     check(&counts);
     // Tables below level 0 have a partitioned index.
-    engine.compact_fully().expect("compact");
+    engine.reclaim_all(Effort::Thorough).expect("compact");
     check(&counts);
     engine.forget(space(1)).expect("forget");
-    check(&counts);
-    engine.compact_fully().expect("compact");
+    check(&[counts[0], counts[2]]);
+    engine.reclaim_all(Effort::Thorough).expect("compact");
     check(&[counts[0], counts[2]]);
     assert!(engine.stats().disk_bytes < 2000 * VALUE_BYTES);
 }

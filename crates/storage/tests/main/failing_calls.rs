@@ -1,4 +1,4 @@
-//! Makes one system call of a thread fail, whichever library issues it.
+//! Makes one system call of a thread fail, or observes them all, whichever library issues it.
 //!
 //! A seccomp filter suspends the thread at each file operation, and the test decides whether the call proceeds; see
 //! `seccomp_unotify(2)`. The filter ends with its thread.
@@ -47,27 +47,51 @@ pub(crate) fn fail_call<T: Send>(
     work: impl FnOnce() -> T + Send,
 ) -> io::Result<(T, Option<i32>)> {
     let calls = if errno == libc::ENOSPC { WRITES.to_vec() } else { [READS, WRITES].concat() };
+    let (mut count, mut failed) = (0, None);
+    let decide = |call: &libc::seccomp_data| {
+        count += 1;
+        (count == nth + 1).then(|| failed = Some(call.nr)).map(|()| errno)
+    };
+    let done = supervise(&calls, decide, work)?;
+    Ok((done.unwrap_or_else(|_| panic!("a panic after errno {errno} of call {nth}: {failed:?}")), failed))
+}
+
+/// Runs `work` on a new thread, and `observe` before each of its operations that may change a file. For a sync, that is
+/// given the descriptor.
+///
+/// # Errors
+/// The system does not allow such a filter.
+pub(crate) fn observe_writes(mut observe: impl FnMut(Option<u64>), work: impl FnOnce() + Send) -> io::Result<()> {
+    let decide = |call: &libc::seccomp_data| {
+        observe([libc::SYS_fsync, libc::SYS_fdatasync].contains(&call.nr.into()).then_some(call.args[0]));
+        None
+    };
+    supervise(WRITES, decide, work).map(|done| done.expect("the work does not panic"))
+}
+
+/// Runs `work` on a new thread. Each of its `calls` fails with the error number that `decide` returns, if any.
+fn supervise<T: Send>(
+    calls: &[c_long],
+    mut decide: impl FnMut(&libc::seccomp_data) -> Option<i32>,
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<std::thread::Result<T>> {
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|scope| {
         let worker = scope.spawn(move || {
-            let listener = intercept(&calls);
+            let listener = intercept(calls);
             let is_intercepted = listener.is_ok();
             sender.send(listener).expect("the test waits");
             is_intercepted.then(work)
         });
         let listener = receiver.recv().expect("the worker responds")?;
-        let (mut count, mut failed) = (0, None);
         while !worker.is_finished() {
             if let Some(call) = receive(&listener) {
-                respond(&listener, &call, (count == nth).then_some(errno));
-                failed = failed.or((count == nth).then_some(call.data.nr));
-                count += 1;
+                respond(&listener, &call, decide(&call.data));
             }
         }
         // From here on its calls fail instead of waiting.
         drop(listener);
-        let done = worker.join().unwrap_or_else(|_| panic!("a panic after errno {errno} of call {nth}: {failed:?}"));
-        Ok((done.expect("the work ran"), failed))
+        Ok(worker.join().map(|done| done.expect("the work ran")))
     })
 }
 

@@ -9,26 +9,30 @@ use base::{Fault, GroupId, Index};
 use bytes::Bytes;
 use kernel::Record;
 use mvcc::{Batch, Engine, Space};
+use storage::Effort;
 use storage::disk::{OsDisk, SyncMode, is_full};
-use storage::engine::{LsmEngine, MARK_KEY};
+use storage::engine::{LsmEngine, MARK_KEY, copy_engine};
 use storage::wal::{Wal, WalOptions};
 
 use crate::engine_basic::{TINY, mark_row, open_latest, rows};
+use crate::engine_reclaim::{Garbage, memory_directory};
 use crate::failing_calls::fail_call;
 use crate::wal_basic::{IDENTITY, SMALL, entry, mark};
 
 const GROUP: GroupId = GroupId(1);
 
 /// Runs `work` once for each of its file operations and each error. It records what is durable, which `check` verifies.
+/// No operation of `prepare` fails.
 #[expect(clippy::print_stderr, reason = "a skipped test must say so")]
 fn fail_each_call<Durable: Default + Send>(
+    prepare: impl Fn(&Path),
     work: fn(&Path, &mut Durable) -> Result<(), Fault>,
-    check: fn(&Path, &Durable) -> Result<(), String>,
+    check: impl Fn(&Path, &Durable) -> Result<(), String>,
 ) {
     for errno in [libc::ENOSPC, libc::EIO] {
         for nth in 0.. {
-            // Syncs cost nothing in memory.
-            let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory");
+            let folder = memory_directory();
+            prepare(folder.path());
             let mut durable = Durable::default();
             let (result, call) = match fail_call(nth, errno, || work(folder.path(), &mut durable)) {
                 Ok(outcome) => outcome,
@@ -109,12 +113,27 @@ fn check_engine(root: &Path, durable: &[u64; 2]) -> Result<(), String> {
             return Err(format!("{space:?} is at mark {at}, although {durable} was durable"));
         }
     }
-    engine.compact_fully().map_err(|fault| fault.to_string())
+    engine.reclaim_all(Effort::Thorough).map_err(|fault| fault.to_string())
 }
 
 #[test]
 fn the_engine_opens_after_the_failure_of_any_file_operation() {
-    fail_each_call(use_engine, check_engine);
+    fail_each_call(|_| (), use_engine, check_engine);
+}
+
+#[test]
+fn no_failure_of_a_file_operation_of_a_reclamation_loses_or_revives_a_row() {
+    let template = tempfile::tempdir().expect("a directory");
+    let expected = Garbage::write(template.path());
+    let work = |root: &Path, _: &mut ()| {
+        let engine = open_latest(root.join("engine"), Garbage::OPTIONS)?;
+        // After a full disk the engine is used further, which must not activate anything that has failed.
+        Garbage::free(&engine).or_else(|fault| if is_full(&fault) { Ok(()) } else { Err(fault) })?;
+        engine.write(Batch { rows: vec![("cabsent".into(), None)] })?;
+        engine.flush_all().or_else(|fault| if is_full(&fault) { Ok(()) } else { Err(fault) })
+    };
+    let prepare = |root: &Path| copy_engine(template.path(), &root.join("engine")).expect("a copy");
+    fail_each_call(prepare, work, |root, ()| expected.check(&root.join("engine")));
 }
 
 const ENTRY_BYTES: usize = 9000;
@@ -149,5 +168,5 @@ fn check_log(root: &Path, durable: &u64) -> Result<(), String> {
 
 #[test]
 fn the_log_opens_after_the_failure_of_any_file_operation() {
-    fail_each_call(use_log, check_log);
+    fail_each_call(|_| (), use_log, check_log);
 }

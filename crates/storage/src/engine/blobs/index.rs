@@ -10,16 +10,18 @@ use std::path::Path;
 
 use base::Fault;
 use bytes::Bytes;
-use lsm_tree::{AbstractTree, Guard, InternalValue, SeqNo, Tree};
+use lsm_tree::{AbstractTree, Guard, SeqNo, Tree};
 use mvcc::Space;
 
 use super::reference::Reference;
 use crate::engine::config::{damaged, fault};
-use crate::engine::group_sizes::GroupBytes;
-use crate::engine::layers::tree_row;
+use crate::engine::internals::{KeyRange, Row, tree_row};
 
 /// Index rows sort last, so a flush can append them after it has seen all other rows.
 const PREFIX: &[u8] = b"\xff";
+
+/// Bytes of blobs, by group.
+pub(super) type GroupBytes = BTreeMap<Space, u64>;
 
 /// A row key and its new reference; `None` if the row no longer has one.
 pub(super) type Change = (Vec<u8>, Option<Reference>);
@@ -37,8 +39,13 @@ pub(in crate::engine) fn below_index(to: Bound<Bytes>) -> Bound<Bytes> {
     }
 }
 
+/// Where the index rows for a range of rows are.
+pub(in crate::engine) fn index_range(rows: &KeyRange) -> KeyRange {
+    [PREFIX, &rows.start].concat().into()..[PREFIX, &rows.end].concat().into()
+}
+
 /// The index row that records a change.
-pub(super) fn index_row((key, reference): &Change, seqno: SeqNo) -> InternalValue {
+pub(super) fn index_row((key, reference): &Change, seqno: SeqNo) -> Row {
     tree_row((&[PREFIX, key].concat(), seqno, reference.map(Reference::encode).as_deref()))
 }
 
@@ -69,6 +76,10 @@ impl Index {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<Reference> {
         self.rows.get(key).copied()
+    }
+
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&[u8], Reference)> {
+        self.rows.iter().map(|(key, reference)| (&key[..], *reference))
     }
 
     /// A blob of the group with the checksum and length of `wanted`.

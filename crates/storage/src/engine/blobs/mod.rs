@@ -22,13 +22,12 @@ use bytes::Bytes;
 use lsm_tree::{SeqNo, SequenceNumberCounter, Tree};
 use parking_lot::{Mutex, RwLock};
 
-use super::group_sizes::GroupBytes;
 use files::Files;
-use index::Index;
+use index::{GroupBytes, Index};
 use reference::{Reference, is_version};
 
 pub(super) use files::DIRECTORY;
-pub(super) use index::{below_index, is_index_key};
+pub(super) use index::{below_index, index_range, is_index_key};
 pub(super) use update::Update;
 
 /// Rows with longer keys stay in the tree, because the index holds its keys in memory.
@@ -114,6 +113,11 @@ impl Blobs {
     /// The size of the referenced blobs of each group.
     pub(super) fn group_bytes(&self) -> GroupBytes {
         self.index.read().group_bytes().clone()
+    }
+
+    /// The size of the blobs of the rows whose keys match.
+    pub(super) fn bytes_of_rows(&self, matches: impl Fn(&[u8]) -> bool) -> u64 {
+        self.index.read().rows().filter(|(key, _)| matches(key)).map(|(_, reference)| reference.bytes).sum()
     }
 
     /// The size of all referenced blobs.

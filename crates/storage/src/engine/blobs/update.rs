@@ -7,13 +7,13 @@ use std::fs::File;
 use std::sync::atomic::Ordering;
 
 use base::Fault;
-use lsm_tree::{InternalValue, SeqNo};
+use lsm_tree::SeqNo;
 use mvcc::Space;
 
 use super::index::{Change, index_row};
 use super::reference::{Reference, is_version};
 use super::{Blobs, is_large};
-use crate::engine::layers::tree_row;
+use crate::engine::internals::{KeyRange, Row, tree_row};
 
 /// Blobs that are written before any of them is synced, so that they share one commit of the file system's journal.
 const UNSYNCED_FILES_MAX: usize = 8;
@@ -36,7 +36,7 @@ impl<'a> Update<'a> {
     }
 
     /// Converts a row to what the tree stores. Rows must come in key order.
-    pub(in crate::engine) fn row(&mut self, row: (&[u8], SeqNo, Option<&[u8]>)) -> Result<InternalValue, Fault> {
+    pub(in crate::engine) fn row(&mut self, row: (&[u8], SeqNo, Option<&[u8]>)) -> Result<Row, Fault> {
         let (key, seqno, value) = row;
         if let Some(value) = value
             && is_large(key, value, self.blobs.inline_bytes_max)
@@ -50,6 +50,13 @@ impl<'a> Update<'a> {
             self.changes.push((key.to_vec(), None));
         }
         Ok(tree_row(row))
+    }
+
+    /// Records that all rows of a range are removed, with their index rows.
+    pub(in crate::engine) fn release(&mut self, range: &KeyRange) {
+        let index = self.blobs.index.read();
+        let inside = index.rows().filter(|(key, _)| range.start <= *key && range.end > *key);
+        self.changes.extend(inside.map(|(key, _)| (key.to_vec(), None)));
     }
 
     fn find_or_create(&mut self, space: Space, value: &[u8]) -> Result<Reference, Fault> {
@@ -70,7 +77,7 @@ impl<'a> Update<'a> {
     }
 
     /// The rows that must follow all others in the same tables.
-    pub(in crate::engine) fn index_rows(&self) -> Vec<InternalValue> {
+    pub(in crate::engine) fn index_rows(&self) -> Vec<Row> {
         let seqno = self.blobs.seqno.next();
         self.changes.iter().map(|change| index_row(change, seqno)).collect()
     }

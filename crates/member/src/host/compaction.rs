@@ -1,0 +1,86 @@
+//! The compaction thread: it compacts the engine and frees disk space, in turns. Each step can take seconds, so flushes
+//! are left to the thread of [`maintenance`](super::maintenance).
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base::Fault;
+use mvcc::Space;
+use storage::{Effort, LsmEngine, Pressure, Reclamation};
+
+use crate::host::maintenance::{Maintenance, ignore_disk_full};
+use crate::host::throttle::Worker;
+
+/// Niceness of the thread.
+const NICENESS: i32 = 5;
+/// An idle thread checks for work this often; a check costs microseconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause between two routine searches for garbage.
+const RECLAMATION_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Runs until [`Maintenance::stop`].
+pub(crate) fn run(maintenance: &Arc<Maintenance>, engine: &Arc<LsmEngine>) -> Result<(), Fault> {
+    let (paced, compacted) = (Arc::clone(maintenance), Arc::clone(engine));
+    storage::pace_compactions(move |bytes| {
+        paced.throttle.pace(Worker::Compaction, bytes, || paced.is_urgent() || compacted.is_compaction_behind());
+    });
+    // Clients come first. If compaction falls behind, writers are slowed down, and leave the processor to it.
+    let lower = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
+    if let Err(error) = lower {
+        tracing::debug!(%error, "compaction runs at normal priority");
+    }
+    let mut reclaimer = Reclaimer { maintenance, engine, running: None, requested: 0, ended_at: Instant::now() };
+    while !maintenance.is_stopped() {
+        if let Some(group) = maintenance.next_discard()
+            && engine.discard_keys(Space::of(group)?)?
+        {
+            maintenance.discarded(group);
+        }
+        let has_compacted = ignore_disk_full(engine.compact())?;
+        // Writers wait for compactions, and for nothing else.
+        let is_behind = has_compacted && engine.write_stall() > Pressure::None;
+        let has_reclaimed = !is_behind && !maintenance.is_stopped() && reclaimer.step()?;
+        if !has_compacted && !has_reclaimed {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+    Ok(())
+}
+
+/// Runs one reclamation after the other.
+struct Reclaimer<'a> {
+    maintenance: &'a Maintenance,
+    engine: &'a LsmEngine,
+    running: Option<Reclamation>,
+    /// The number of the last request that a reclamation was begun for.
+    requested: u64,
+    ended_at: Instant,
+}
+
+impl Reclaimer<'_> {
+    /// Returns whether there may be more to do. A reclamation also ends if the disk is too full for it: nobody should
+    /// wait for that, and the next routine one tries again.
+    fn step(&mut self) -> Result<bool, Fault> {
+        let (requested, done) = self.maintenance.reclamations();
+        let effort = if requested > done && self.requested == done {
+            self.requested = requested;
+            Some(Effort::Thorough)
+        } else if self.running.is_some() {
+            None
+        } else if self.ended_at.elapsed() >= RECLAMATION_INTERVAL {
+            Some(Effort::Routine)
+        } else {
+            return Ok(false);
+        };
+        if let Some(effort) = effort {
+            self.running = ignore_disk_full(self.engine.begin_reclamation(effort).map(Some))?;
+        }
+        let has_more = self.running.as_mut().map(|running| ignore_disk_full(self.engine.reclaim(running)));
+        if has_more.transpose()? == Some(true) {
+            return Ok(true);
+        }
+        (self.running, self.ended_at) = (None, Instant::now());
+        self.maintenance.reclaimed(self.requested);
+        Ok(false)
+    }
+}

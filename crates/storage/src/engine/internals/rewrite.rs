@@ -1,0 +1,148 @@
+//! Writes the tables with which a tree has only the live rows of a key range, or no rows in some ranges.
+//!
+//! ```text
+//!            before                        after merging ▒
+//! level 0    [────────▒▒▒▒▒▒▒────]         [────────       ────]
+//! level 5    [──────▒▒][▒▒][▒▒▒──]         [──────]         [──]
+//! level 6    [────][──▒▒▒▒][▒▒▒▒─]         [────][─][▒▒▒▒▒▒▒][─]
+//! ```
+//! Invariant: every level loses all its rows in the ranges, so no deletion is removed without the rows that it hides.
+//! All other rows stay in their runs. The tree itself is not changed.
+
+use std::ops::Bound;
+
+use lsm_tree::config::BloomConstructionPolicy;
+use lsm_tree::merge::Merger;
+use lsm_tree::table::Writer;
+use lsm_tree::{CompressionType, Slice, Table, Tree};
+
+use super::{KeyRange, Levels, Row, Run, TableFile, row_bytes};
+use crate::engine::config::FILTER_BITS_PER_ROW;
+use crate::engine::early_writeback::{EarlyWriteback, TABLES};
+
+type Bounds = (Bound<Slice>, Bound<Slice>);
+
+/// What happens to the rows of some key ranges.
+#[derive(Clone, Copy)]
+pub(in crate::engine) enum Change<'a> {
+    /// The newest version of each moves to the last level, unless it is a deletion.
+    Merge(&'a KeyRange),
+    /// They are removed. The ranges are in order, and do not overlap.
+    Remove(&'a [KeyRange]),
+}
+
+/// The levels after a change. The new tables are durable, and have about `table_bytes` before compression.
+pub(in crate::engine) fn rewrite(
+    tree: &Tree,
+    before: &Levels,
+    change: Change<'_>,
+    table_bytes: u64,
+) -> lsm_tree::Result<Levels> {
+    let mut output = Output { tree, table_bytes, writeback: EarlyWriteback::new(&tree.config.path) };
+    let (ranges, merged) = match change {
+        Change::Merge(range) => (std::slice::from_ref(range), Some(output.write(live_rows(before, range))?)),
+        Change::Remove(ranges) => (ranges, None),
+    };
+    let mut runs = Vec::new();
+    for (number, level) in before.runs.iter().enumerate() {
+        let merged = merged.as_ref().filter(|_| number + 1 == before.runs.len());
+        let mut kept = Vec::from_iter(merged.cloned());
+        for run in level {
+            kept.push(output.without(run, ranges, merged.is_some())?);
+        }
+        kept.retain(|run| !run.is_empty());
+        runs.push(kept);
+    }
+    Ok(Levels { runs })
+}
+
+/// The newest version of each row in a range, without deletions. A view that needs an older one has older tables.
+fn live_rows<'a>(levels: &'a Levels, range: &'a KeyRange) -> impl Iterator<Item = lsm_tree::Result<Row>> + 'a {
+    let rows_of = |run: &'a Run| {
+        let tables = run.iter().filter(|table| table.overlaps(range));
+        tables.flat_map(|table| table.0.range(bounds(range)))
+    };
+    let mut previous = None;
+    Merger::new(levels.runs.iter().flatten().map(rows_of).collect()).filter(move |row| {
+        let Ok(row) = row else { return true };
+        previous.replace(row.key.user_key.clone()).as_ref() != Some(&row.key.user_key) && !row.is_tombstone()
+    })
+}
+
+fn bounds(range: &KeyRange) -> Bounds {
+    (Bound::Included(Slice::new(&range.start)), Bound::Excluded(Slice::new(&range.end)))
+}
+
+/// The parts of a table's key range that are outside the ranges, which all overlap it.
+fn gaps(table: &TableFile, ranges: &[&KeyRange]) -> Vec<Bounds> {
+    let (mut gaps, mut from) = (Vec::new(), table.first_key());
+    for range in ranges {
+        if range.start > from {
+            gaps.push((Bound::Included(Slice::new(from)), Bound::Excluded(Slice::new(&range.start))));
+        }
+        from = &range.end;
+    }
+    gaps.extend((from <= table.last_key()).then(|| (Bound::Included(Slice::new(from)), Bound::Unbounded)));
+    gaps
+}
+
+struct Output<'a> {
+    tree: &'a Tree,
+    table_bytes: u64,
+    writeback: EarlyWriteback,
+}
+
+impl Output<'_> {
+    /// A run without its rows in the ranges. With `must_clear`, none of its tables spans a range either.
+    fn without(&mut self, run: &Run, ranges: &[KeyRange], must_clear: bool) -> lsm_tree::Result<Run> {
+        let mut kept = Run::new();
+        for table in run {
+            let ranges: Vec<_> = ranges.iter().filter(|range| table.overlaps(range)).collect();
+            let mut inside = ranges.iter().flat_map(|range| table.0.range(bounds(range)));
+            let outside = gaps(table, &ranges).into_iter().map(|gap| table.0.range(gap));
+            if ranges.is_empty() || outside.len() > 0 && !must_clear && inside.next().transpose()?.is_none() {
+                kept.push(table.clone());
+            } else if must_clear {
+                for rows in outside {
+                    kept.extend(self.write(rows)?);
+                }
+            } else {
+                kept.extend(self.write(outside.flatten())?);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Writes rows, which come in order, in the format of the tables below level 0.
+    fn write(&mut self, rows: impl Iterator<Item = lsm_tree::Result<Row>>) -> lsm_tree::Result<Run> {
+        let (mut rows, mut run) = (rows.peekable(), Run::new());
+        let config = &self.tree.config;
+        while rows.peek().is_some() {
+            let number = self.tree.table_id_counter.next();
+            let path = config.path.join(TABLES).join(number.to_string());
+            let mut writer = Writer::new(path.clone(), number, config.level_count - 1)?
+                .use_partitioned_index()
+                .use_partitioned_filter()
+                .use_data_block_compression(CompressionType::Lz4)
+                .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_ROW));
+            let mut written = 0;
+            while let Some(row) = rows.next().transpose()? {
+                let bytes = row_bytes(&row);
+                written += bytes as u64;
+                // All versions of a row belong in one table.
+                let is_other = |next: &Row| next.key.user_key != row.key.user_key;
+                let is_last = written >= self.table_bytes && matches!(rows.peek(), Some(Ok(next)) if is_other(next));
+                writer.write(row)?;
+                self.writeback.compacted(bytes)?;
+                if is_last {
+                    break;
+                }
+            }
+            if let Some((_, checksum)) = writer.finish()? {
+                let (blocks, files) = (config.cache.clone(), config.descriptor_table.clone());
+                run.push(TableFile(Table::recover(path, checksum, 0, self.tree.id, blocks, files, false, false)?));
+            }
+        }
+        Ok(run)
+    }
+}

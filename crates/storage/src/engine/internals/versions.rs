@@ -1,0 +1,50 @@
+//! Adds tables to a tree, and reads or releases its earlier versions. A version is a list of tables.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use lsm_tree::{AbstractTree, KvPair, SeqNo, Tree};
+
+use super::{Row, TableFile};
+
+type Rows = Box<dyn DoubleEndedIterator<Item = lsm_tree::Result<KvPair>>>;
+/// Scans one version of a tree, and keeps its files.
+pub(in crate::engine) type PinnedVersion = Box<dyn Fn(Bound<Bytes>, Bound<Bytes>) -> Rows + Send + Sync>;
+
+/// The number of the latest version.
+pub(in crate::engine) fn version_number(tree: &Tree) -> u64 {
+    tree.current_version().id()
+}
+
+/// The rows below `seqno`, in the version that was the latest then.
+pub(in crate::engine) fn pin_version(tree: &Tree, seqno: SeqNo) -> PinnedVersion {
+    let version = tree.get_version_history_lock().get_version_for_snapshot(seqno);
+    Box::new(move |from, to| {
+        let rows = Tree::create_internal_range(version.clone(), &(from, to), seqno, None);
+        Box::new(rows.map(|row| row.map(|row| (row.key.user_key, row.value))))
+    })
+}
+
+/// Releases the versions that no view at or above `watermark` needs.
+pub(in crate::engine) fn release_versions(tree: &Tree, watermark: SeqNo) -> lsm_tree::Result<()> {
+    tree.get_version_history_lock().maintenance(&tree.config.path, watermark)
+}
+
+/// Writes durable tables in the format of level 0. The rows come in order.
+pub(in crate::engine) fn write_tables(
+    tree: &Tree,
+    rows: impl Iterator<Item = Row>,
+) -> lsm_tree::Result<Vec<TableFile>> {
+    let written = tree.flush_to_tables(rows.map(Ok))?;
+    Ok(written.into_iter().flat_map(|(tables, _)| tables).map(TableFile).collect())
+}
+
+/// Adds tables above those of level 0, in one durable step, and releases versions as [`release_versions`] does.
+pub(in crate::engine) fn add_tables<'a>(
+    tree: &impl AbstractTree,
+    tables: impl IntoIterator<Item = &'a TableFile>,
+    watermark: SeqNo,
+) -> lsm_tree::Result<()> {
+    let tables: Vec<_> = tables.into_iter().map(|table| table.0.clone()).collect();
+    tree.register_tables(&tables, None, None, &[], watermark)
+}
