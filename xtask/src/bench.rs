@@ -20,6 +20,7 @@ mod ranges;
 mod scale_out;
 mod scenario;
 mod side;
+mod size;
 mod tables;
 
 use std::fs;

@@ -1,7 +1,7 @@
 //! Starts and stops the members of Sinew or etcd, for the conformance clients and the benchmarks. Unlike the more
 //! capable harness of the black-box suite, it needs no async runtime and polls for readiness over plain HTTP.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
@@ -39,6 +39,8 @@ pub struct Cluster {
 
 struct Node {
     process: Process,
+    /// The program and its arguments.
+    command_line: Vec<OsString>,
     client_port: u16,
     peer_port: u16,
     /// The plain HTTP port for health checks and metrics.
@@ -58,6 +60,14 @@ impl Process {
     /// Its process id.
     pub fn id(&self) -> u32 {
         self.0.id()
+    }
+
+    /// Whether it has exited. Any status but 0 is an error.
+    pub fn has_exited(&mut self) -> Result<bool, String> {
+        match self.0.try_wait().map_err(|cause| cause.to_string())? {
+            Some(status) if !status.success() => Err(format!("failed ({status})")),
+            status => Ok(status.is_some()),
+        }
     }
 }
 
@@ -84,11 +94,17 @@ impl Cluster {
 
     /// Starts a standby of Sinew from a snapshot.
     pub fn start_standby(snapshot: &Path, binary: &Path, folder: &Path, size: usize) -> Result<Self, String> {
-        Self::start_from(Some(snapshot), binary, folder, size, &["serve"], false)
+        Self::start_from(Some((snapshot, &["--standby"])), binary, folder, size, &["serve"], false)
     }
 
+    /// Starts one member of Sinew from a snapshot.
+    pub fn restore(snapshot: &Path, binary: &Path, folder: &Path, arguments: &[&str]) -> Result<Self, String> {
+        Self::start_from(Some((snapshot, &[])), binary, folder, 1, arguments, false)
+    }
+
+    /// `snapshot` has the file and the flags for `snapshot restore`.
     fn start_from(
-        snapshot: Option<&Path>,
+        snapshot: Option<(&Path, &[&str])>,
         binary: &Path,
         folder: &Path,
         size: usize,
@@ -101,9 +117,9 @@ impl Cluster {
         let members: Vec<String> =
             peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", cluster.url(*port))).collect();
         for (at, port) in peers.into_iter().enumerate() {
-            if let Some(snapshot) = snapshot {
+            if let Some((snapshot, flags)) = snapshot {
                 let (mut restore, name) = (Command::new(binary), format!("node{at}"));
-                restore.args(["snapshot", "restore", "--standby", "--name", &name]).arg(snapshot);
+                restore.args(["snapshot", "restore", "--name", &name]).args(flags).arg(snapshot);
                 restore.args(["--initial-cluster", &members.join(","), "--initial-advertise-peer-urls"]);
                 crate::output_of(restore.arg(cluster.url(port)).arg("--data-dir").arg(folder.join(name)))?;
             }
@@ -125,6 +141,35 @@ impl Cluster {
     /// Kills the node at this position, which remains a member.
     pub fn kill(&mut self, at: usize) {
         self.nodes.remove(at);
+    }
+
+    /// Begins the graceful shutdown of the node at this position.
+    pub fn terminate(&self, at: usize) -> Result<(), String> {
+        let pid = Pid::from_child(&self.nodes[at].process.0);
+        kill_process(pid, Signal::TERM).map_err(|cause| format!("stopping node{at}: {cause}"))
+    }
+
+    /// Whether the node at this position has exited. Any status but 0 is an error.
+    pub fn has_stopped(&mut self, at: usize) -> Result<bool, String> {
+        self.nodes[at].process.has_exited().map_err(|cause| format!("node{at} {cause}\n{}", self.logs()))
+    }
+
+    /// Starts the stopped node at this position with its data and a new log. Does not wait until it is healthy.
+    pub fn restart(&mut self, at: usize) -> Result<(), String> {
+        let Node { process, command_line, log, .. } = &mut self.nodes[at];
+        *process = Process::spawn(Command::new(&command_line[0]).args(&command_line[1..]), log)?;
+        Ok(())
+    }
+
+    /// Whether a linearizable read succeeds at the starting node at this position. It is an error if it has exited.
+    pub fn is_healthy(&mut self, at: usize) -> Result<bool, String> {
+        if get(self.nodes[at].http_port, "/health").is_ok() {
+            return Ok(true);
+        }
+        match self.nodes[at].process.0.try_wait().map_err(|cause| cause.to_string())? {
+            Some(status) => Err(format!("node{at} exited during startup ({status})\n{}", self.logs())),
+            None => Ok(false),
+        }
     }
 
     /// `host:port` of each node, comma separated.
@@ -162,19 +207,14 @@ impl Cluster {
 
     /// Shuts the nodes down gracefully, and fails unless each exits with status 0.
     pub fn stop(mut self) -> Result<(), String> {
-        for node in &self.nodes {
-            kill_process(Pid::from_child(&node.process.0), Signal::TERM)
-                .map_err(|cause| format!("stopping a node: {cause}"))?;
-        }
+        (0..self.nodes.len()).try_for_each(|at| self.terminate(at))?;
         let deadline = Instant::now() + STOP_TIMEOUT;
         for at in 0..self.nodes.len() {
-            loop {
-                match self.nodes[at].process.0.try_wait().map_err(|cause| cause.to_string())? {
-                    Some(status) if status.success() => break,
-                    Some(status) => return Err(format!("node{at} failed ({status})\n{}", self.logs())),
-                    None if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
-                    None => return Err(format!("node{at} still runs after {STOP_TIMEOUT:?}\n{}", self.logs())),
+            while !self.has_stopped(at)? {
+                if Instant::now() > deadline {
+                    return Err(format!("node{at} still runs after {STOP_TIMEOUT:?}\n{}", self.logs()));
                 }
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
         Ok(())
@@ -196,19 +236,16 @@ impl Cluster {
             command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{http_port}"));
         }
         let log = self.folder.join(format!("{name}.log"));
-        self.nodes.push(Node { process: Process::spawn(command, &log)?, client_port, peer_port, http_port, log });
+        let command_line = [command.get_program()].into_iter().chain(command.get_args()).map(Into::into).collect();
+        let process = Process::spawn(command, &log)?;
+        self.nodes.push(Node { process, command_line, client_port, peer_port, http_port, log });
         Ok(())
     }
 
     fn wait_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + READY_TIMEOUT;
         for at in 0..self.nodes.len() {
-            // A node is healthy only if a linearizable read succeeds.
-            while get(self.nodes[at].http_port, "/health").is_err() {
-                let exited = self.nodes[at].process.0.try_wait().map_err(|cause| cause.to_string())?;
-                if let Some(status) = exited {
-                    return Err(format!("node{at} exited during startup ({status})\n{}", self.logs()));
-                }
+            while !self.is_healthy(at)? {
                 if Instant::now() > deadline {
                     return Err(format!("node{at} is not healthy after {READY_TIMEOUT:?}\n{}", self.logs()));
                 }

@@ -59,11 +59,7 @@ fn moves_under_load(run: &Run, divisor: f64) -> Result<(), String> {
 }
 
 pub(super) fn large_store(run: &Run) -> Result<(), String> {
-    let space = rustix::fs::statvfs(&run.data).map_err(|cause| format!("{}: {cause}", run.data.display()))?;
-    let needed_bytes = share(run, LARGE_STORE_DISK_BYTES);
-    if space.f_bavail * space.f_frsize < needed_bytes {
-        return Err(format!("less than {} MiB are free: set CARGO_TARGET_DIR to a larger disk", needed_bytes >> 20));
-    }
+    run.check_free_space(share(run, LARGE_STORE_DISK_BYTES))?;
     let mut deployment = run.start_settled(6, &format!("{FACTOR_3} --quota-backend-bytes=10737418240"))?;
     let endpoints = deployment.cluster.endpoints();
     let small_keys = count_keys(run, &endpoints)?;

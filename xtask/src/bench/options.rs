@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::cases::GROUPS;
 use super::scenario::{SCENARIOS, Scenario};
+use super::size::OPERATIONS;
 
 const USAGE: &str = "usage: cargo xtask bench [SCENARIO] [FLAGS]
 Without a scenario, it compares pairs of clusters:
@@ -17,16 +18,18 @@ Without a scenario, it compares pairs of clusters:
   --output FILE        the results file (default: target/bench/comparison.json)
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
   --data PERCENT       moves, growth, large-store, kubernetes: write only this share of the data (default: 100)
+  --gb N               size: the gigabytes of keys and values, from 0.01 to 1000 (required)
+  --only NAME,...      size: measure only these operations
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
   --etcd FILE          counts, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
-/// The flags that only the comparisons take.
+/// The flags that only the comparisons take. The scenario `size` also takes the first.
 const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
-const SCENARIO_FLAGS: [&str; 4] = ["--data", "--apiserver", "--nodes", "--serve"];
+const SCENARIO_FLAGS: [&str; 5] = ["--data", "--gb", "--apiserver", "--nodes", "--serve"];
 
 pub(super) struct Options {
     pub(super) scenario: Option<&'static Scenario>,
@@ -40,6 +43,7 @@ pub(super) struct Options {
     pub(super) rounds: Option<u32>,
     pub(super) output: PathBuf,
     pub(super) data_percent: u64,
+    pub(super) size_bytes: Option<u64>,
     pub(super) nodes: u32,
     pub(super) serve_flags: String,
 }
@@ -48,6 +52,7 @@ impl Options {
     pub(super) fn parse(target: &Path, arguments: &[&str]) -> Result<Self, String> {
         let scenario = SCENARIOS.iter().find(|scenario| arguments.first() == Some(&scenario.name));
         let (name, flags, foreign_flags) = match scenario {
+            Some(Scenario { name: "size", .. }) => ("size", &arguments[1..], &COMPARISON_FLAGS[1..]),
             Some(scenario) => (scenario.name, &arguments[1..], &COMPARISON_FLAGS[..]),
             None => ("comparison", arguments, &SCENARIO_FLAGS[..]),
         };
@@ -63,6 +68,7 @@ impl Options {
             rounds: None,
             output: target.join(format!("bench/{name}.json")),
             data_percent: 100,
+            size_bytes: None,
             nodes: 3,
             serve_flags: "--partitions=16".to_owned(),
         };
@@ -80,6 +86,10 @@ impl Options {
                     let seconds =
                         text.trim_end_matches('s').parse().ok().filter(|value| (0.1..=3600.0).contains(value));
                     options.round_seconds = Some(seconds.ok_or("--duration must be from 0.1 to 3600 seconds")?);
+                }
+                ["--gb", text] => {
+                    let gigabytes = text.parse::<f64>().ok().filter(|value| (0.01..=1000.0).contains(value));
+                    options.size_bytes = Some((gigabytes.ok_or("--gb must be from 0.01 to 1000")? * 1e9) as u64);
                 }
                 [flag @ "--rounds", text] => options.rounds = Some(count(flag, text)?),
                 [flag @ "--data", text] => options.data_percent = count(flag, text)?.into(),
@@ -105,6 +115,8 @@ pub(super) fn usage() -> String {
     }
     text.push_str("\nscenarios:\n");
     text.extend(SCENARIOS.iter().map(|scenario| format!("  {:<15}{}\n", scenario.name, scenario.about)));
+    let operations: Vec<_> = OPERATIONS.iter().map(|operation| operation.name).collect();
+    text.push_str(&format!("\noperations of `size`:\n  {}\n", operations.join(" ")));
     text
 }
 
@@ -118,6 +130,10 @@ mod tests {
         let options = parse("--duration 1.5s --rounds 5").unwrap();
         assert_eq!((options.round_seconds, options.rounds), (Some(1.5), Some(5)));
         assert_eq!(parse("scale-out --rounds 1").unwrap().output, Path::new("target/bench/scale-out.json"));
+        assert_eq!(parse("size --gb 0.25 --only page").unwrap().size_bytes, Some(250_000_000));
+        for line in ["--gb 1", "size --gb 0", "size --gb NaN", "size --against old", "moves --only page"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
         for line in ["edges", "edge --against old", "--data 5", "--apiserver file", "moves --data 0"] {
             assert!(parse(line).is_err(), "{line}");
         }

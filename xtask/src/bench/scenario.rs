@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, scale_out};
+use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, scale_out, size};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
 use crate::deployment::{Deployment, Setup};
@@ -42,6 +42,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("backup", "the lag and the cost of a backup and a standby", backup::measure),
     Scenario::new("moves", "latency while a node joins", elastic::moves),
     Scenario::new("large-store", "more data than any node holds", elastic::large_store),
+    Scenario::new("size", "the costs of routine operations in a large store", size::measure),
     Scenario::new("growth", "the pauses of writers while partitions split", elastic::growth),
     Scenario::new("edge", "CPU time with and without an edge", edge::cost),
     Scenario::new("console", "CPU time with each page of the console open", console_cost),
@@ -81,6 +82,17 @@ impl Run<'_> {
 
     pub(super) fn rounds(&self, default: u32) -> u32 {
         self.options.rounds.unwrap_or(default)
+    }
+
+    pub(super) fn check_free_space(&self, needed_bytes: u64) -> Result<(), String> {
+        let space = rustix::fs::statvfs(&self.data).map_err(|cause| format!("{}: {cause}", self.data.display()))?;
+        if space.f_bavail * space.f_frsize < needed_bytes {
+            return Err(format!(
+                "less than {} MiB are free: set CARGO_TARGET_DIR to a larger disk",
+                needed_bytes >> 20
+            ));
+        }
+        Ok(())
     }
 
     /// Replaces the data of any earlier cluster of this size, which must have stopped.
