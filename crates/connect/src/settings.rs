@@ -31,7 +31,8 @@ pub struct Globals {
     /// Timeout for connecting [default: 2s]
     #[arg(long, global = true, value_parser = duration, value_name = "DURATION")]
     dial_timeout: Option<Duration>,
-    /// Timeout for each request [default: 5s]
+    /// Timeout for each request. If it is not given, defrag, compaction --physical and endpoint hashkv have no timeout
+    /// [default: 5s]
     #[arg(long, global = true, value_parser = duration, value_name = "DURATION")]
     command_timeout: Option<Duration>,
     /// Write only if the given lock is still held. KEY is the key of the lock, and TOKEN is that key's create revision
@@ -83,6 +84,8 @@ pub struct Settings {
     pub dial_timeout: Duration,
     /// The timeout for a request.
     pub command_timeout: Duration,
+    /// The timeout for a request whose duration grows with the store; none unless the user has given one.
+    pub long_command_timeout: Option<Duration>,
     /// The TLS settings.
     pub security: Security,
     /// The credentials.
@@ -128,6 +131,7 @@ impl Globals {
             style: Style { format, hex: self.hex, values_only: false },
             dial_timeout: self.dial_timeout.unwrap_or(Duration::from_secs(2)),
             command_timeout: self.command_timeout.unwrap_or(Duration::from_secs(5)),
+            long_command_timeout: self.command_timeout,
             security,
             identity,
             fences: self.fence.iter().map(|fence| fence.as_bytes().to_vec()).collect(),

@@ -51,6 +51,7 @@ pub struct Client {
     endpoints: Vec<String>,
     dial_timeout: Duration,
     command_timeout: Duration,
+    long_command_timeout: Option<Duration>,
     security: Security,
     /// The TLS error of a server that rejected the connection.
     tls_rejection: TlsRejection,
@@ -114,6 +115,7 @@ impl Client {
             endpoints: settings.endpoints.clone(),
             dial_timeout: settings.dial_timeout,
             command_timeout: settings.command_timeout,
+            long_command_timeout: settings.long_command_timeout,
             security: settings.security.clone(),
             tls_rejection: TlsRejection::default(),
             identity: settings.identity.clone(),
@@ -189,7 +191,10 @@ impl Client {
 
     /// Compacts the history.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Failure> {
-        self.call_for_data(Kind::Write, request).await
+        match request.physical {
+            true => self.call_long(Kind::Write, request).await,
+            false => self.call_for_data(Kind::Write, request).await,
+        }
     }
 
     /// Grants a lease.
@@ -301,12 +306,12 @@ impl Client {
 
     /// Returns the hash of one member's keys at `revision`.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Failure> {
-        self.call(Kind::Read, HashKvRequest { revision }).await
+        self.call_long(Kind::Read, HashKvRequest { revision }).await
     }
 
     /// Reclaims the disk space of deleted data on one member.
     pub async fn defragment(&self) -> Result<(), Failure> {
-        self.call(Kind::Read, DefragmentRequest {}).await.map(drop)
+        self.call_long(Kind::Read, DefragmentRequest {}).await.map(drop)
     }
 
     /// Validates, starts or cancels a downgrade.
@@ -513,6 +518,23 @@ mod tests {
         assert_eq!(describe(&Status::internal("etcdserver: request timed out")), "context deadline exceeded");
         assert_eq!(describe(&Status::unknown("hm")), "rpc error: code = Unknown desc = hm");
         assert_eq!(describe(&Status::deadline_exceeded("x")), "context deadline exceeded");
+    }
+
+    #[tokio::test]
+    async fn only_a_timeout_that_the_user_gave_ends_work_that_grows_with_the_store() {
+        const TIMEOUT: Duration = Duration::from_millis(20);
+        let server = fake_server::start(|_, _| fake_server::Reply::Late(10 * TIMEOUT, Vec::new())).await;
+        let defaults = crate::Globals::default().settings().expect("valid defaults");
+        let succeed = async |long_command_timeout| {
+            let (endpoints, dial_timeout) = (vec![server.clone()], Duration::from_secs(30));
+            let settings = Settings { endpoints, dial_timeout, long_command_timeout, ..defaults.clone() };
+            let client = Client::new(&Settings { command_timeout: TIMEOUT, ..settings });
+            let compact = |physical| client.compact(CompactionRequest { revision: 1, physical });
+            let (hash, defragment) = (client.hash_kv(0).await, client.defragment().await);
+            [hash.is_ok(), defragment.is_ok(), compact(true).await.is_ok(), compact(false).await.is_ok()]
+        };
+        assert_eq!(succeed(defaults.long_command_timeout).await, [true, true, true, false]);
+        assert_eq!(succeed(Some(TIMEOUT)).await, [false; 4]);
     }
 
     #[tokio::test]

@@ -34,6 +34,7 @@ struct Call {
     path: &'static str,
     message: Bytes,
     receive_bytes_max: usize,
+    timeout: Option<Duration>,
 }
 
 impl Client {
@@ -65,14 +66,31 @@ impl Client {
         message: M,
         receive_bytes_max: usize,
     ) -> Result<M::Response, AttemptError> {
-        let call = Call { kind, path: M::PATH, message: message.encode_to_vec().into(), receive_bytes_max };
+        self.call_within(kind, message, receive_bytes_max, Some(self.command_timeout)).await
+    }
+
+    /// Like [`Client::call`], for work whose duration grows with the store. Without a timeout, the pings of the
+    /// connection detect a member that has failed.
+    pub(super) async fn call_long<M: UnaryRequest>(&self, kind: Kind, message: M) -> Result<M::Response, Failure> {
+        self.call_within(kind, message, RECEIVE_BYTES_DEFAULT, self.long_command_timeout).await.map_err(Failure::from)
+    }
+
+    async fn call_within<M: UnaryRequest>(
+        &self,
+        kind: Kind,
+        message: M,
+        receive_bytes_max: usize,
+        timeout: Option<Duration>,
+    ) -> Result<M::Response, AttemptError> {
+        let call = Call { kind, path: M::PATH, message: message.encode_to_vec().into(), receive_bytes_max, timeout };
         encoded::decode(self.try_until_timeout(call).await?).map_err(AttemptError::Refused)
     }
 
     fn try_until_timeout(&self, call: Call) -> Boxed<'_, Result<Bytes, AttemptError>> {
         Box::pin(async move {
+            let Some(duration) = call.timeout else { return self.try_endpoints(&call).await };
             let timed_out = |_| Err(AttemptError::Refused(Status::deadline_exceeded("the command timed out")));
-            timeout(self.command_timeout, self.try_endpoints(&call)).await.unwrap_or_else(timed_out)
+            timeout(duration, self.try_endpoints(&call)).await.unwrap_or_else(timed_out)
         })
     }
 
@@ -120,8 +138,10 @@ impl Client {
         loop {
             let (token, is_new) = self.cached_token(&channel).await.map_err(|status| self.classify(status))?;
             let mut request = self.with_metadata(token, call.message.clone()).map_err(AttemptError::Refused)?;
-            // The server uses the same deadline as the client.
-            request.set_timeout(self.command_timeout);
+            if let Some(timeout) = call.timeout {
+                // The server uses the same deadline as the client.
+                request.set_timeout(timeout);
+            }
             match encoded::send(channel.clone(), call.path, request, call.receive_bytes_max).await {
                 // The request was not applied. Authenticate again and retry.
                 Err(status) if !is_new && is_stale_token(&status) => *self.token.lock() = None,

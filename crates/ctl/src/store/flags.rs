@@ -90,7 +90,8 @@ fn settings(
     let matches = Globals::augment_args(Command::new("flags").no_binary_name(true)).try_get_matches_from(arguments);
     let globals = matches.and_then(|matches| Globals::from_arg_matches(&matches));
     let own = globals.map_err(|error| Failure::Usage(error.to_string()))?.settings()?;
-    Ok(Settings { dial_timeout: first.dial_timeout, command_timeout: first.command_timeout, ..own })
+    let Settings { dial_timeout, command_timeout, long_command_timeout, .. } = *first;
+    Ok(Settings { dial_timeout, command_timeout, long_command_timeout, ..own })
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ type Handle = Arc<SendRequest<Bytes>>;
 
 impl Connections {
     /// A call fails if its member leaves a ping unanswered for `ping_timeout`. One to a holder fails in any case after
-    /// `call_timeout`.
+    /// `call_timeout`, unless it is an inspection, whose duration grows with the store.
     pub fn new(dials: mpsc::Sender<Dial>, ping_timeout: Duration, call_timeout: Duration) -> Self {
         Self { dials, ping_timeout, call_timeout, links: Mutex::default(), threads: TaskTracker::new() }
     }
@@ -100,7 +100,8 @@ impl Connections {
         let sender = self.sender(to, &link).await.ok_or(CallFailure::NotSent)?;
         let (caller, result) = oneshot::channel();
         link.send(to, &sender, (call.clone(), caller))?;
-        timeout(self.call_timeout, result).await.ok().and_then(Result::ok).unwrap_or(Err(CallFailure::Lost))
+        let duration = if call.service == Service::Inspect { Duration::MAX } else { self.call_timeout };
+        timeout(duration, result).await.ok().and_then(Result::ok).unwrap_or(Err(CallFailure::Lost))
     }
 
     /// Sends the call of a gRPC method once, and returns the encoded response.
