@@ -108,5 +108,6 @@ pub use store::keys::{
 };
 pub use store::quota;
 pub use store::retired::is_discarded as is_key_row;
+pub use store::scan_limit::{self, ScanLimit};
 pub use store::state::{State, mark, state};
 pub use store::sweep::{Sweep, sweep};

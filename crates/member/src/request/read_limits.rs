@@ -2,14 +2,15 @@
 //!
 //! Clients take turns for both; see decision 0042.
 //!
-//! Invariant: a read holds its permit until it ends, even if its client disconnects.
+//! Invariant: a read holds its permit until it ends. If its client disconnects, it ends at the next row that it scans.
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::limits::{RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
-use mvcc::{ListCounts, View};
+use mvcc::{ListCounts, ScanLimit, View};
 use node::read::ReadView;
 
 use crate::errors::{self, Error};
@@ -243,12 +244,23 @@ async fn run<T: Send + 'static>(
     permit: impl Send + 'static,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
+    let cancel = CancelOnDrop(Arc::default());
+    let limit = ScanLimit::Cancelled(Arc::clone(&cancel.0));
     let read = move || {
-        let found = read();
+        let found = limit.apply(read);
         drop(permit);
         found
     };
-    tokio::task::spawn_blocking(read).await.map_err(|_| errors::stopped())
+    let found = tokio::task::spawn_blocking(read).await.map_err(|_| errors::stopped())?;
+    Ok(found.expect("a read is not cancelled while it is awaited"))
+}
+
+struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
 }
 
 const fn units(bytes: usize) -> usize {
@@ -257,4 +269,42 @@ const fn units(bytes: usize) -> usize {
 
 async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {
     queue.acquire(&Requester::current(), units, Some(STALL_TIMEOUT)).await.ok_or_else(errors::overloaded)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use base::Revision;
+    use bytes::Bytes;
+    use mvcc::{Command, Engine as _, Machine, Put};
+    use storage::{EngineOptions, LsmEngine};
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hash_stops_when_nobody_waits_for_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).unwrap();
+        let mut machine = Machine::open(&engine).unwrap();
+        let mut apply = machine.begin(engine.view()).unwrap();
+        apply.execute(&Command::Put(Put { key: "k".into(), ..Put::default() }), false).unwrap();
+        engine.write(apply.finish(Bytes::new()).0).unwrap();
+
+        let (permits, view) = (ReadPermits::new(), engine.view());
+        let ((start, started), (resume, resumed), (end, ended)) =
+            (oneshot::channel(), mpsc::channel(), oneshot::channel());
+        let hash = move || {
+            start.send(mvcc::hash(&*view, Revision(0)).is_ok()).unwrap();
+            resumed.recv().unwrap();
+            end.send(mvcc::hash(&*view, Revision(0)).is_ok()).unwrap();
+        };
+        tokio::select! {
+            _ = permits.run(hash) => panic!("the read was not resumed"),
+            is_hashed = started => assert!(is_hashed.unwrap()),
+        }
+        resume.send(()).unwrap();
+        assert!(!ended.await.unwrap());
+    }
 }

@@ -10,6 +10,7 @@ pub(crate) mod keys;
 pub mod quota;
 pub(crate) mod retired;
 pub(crate) mod rows;
+pub mod scan_limit;
 pub(crate) mod staged;
 pub mod state;
 pub mod sweep;

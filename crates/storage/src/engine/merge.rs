@@ -1,11 +1,12 @@
 //! The merging iterator of a scan, over the buffers and the tree or its resident rows.
 //!
 //! Invariant: rows come in key order, each key once, from the newest source that has it; deleted rows are skipped.
+//! Every row that is read from a source is charged to the [`scan_limit`].
 
 use base::Fault;
 use bytes::Bytes;
 use lsm_tree::Slice;
-use mvcc::Scan;
+use mvcc::{Scan, scan_limit};
 
 use super::blobs::Blobs;
 use super::buffer::{Cursor, Row};
@@ -32,6 +33,14 @@ impl Found<'_> {
             Self::Buffered((key, _)) => key,
             Self::Resident(key, _) => key,
             Self::InTree(key, _) => key,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Buffered((key, value)) => key.len() + value.as_ref().map_or(0, Bytes::len),
+            Self::Resident(key, value) => key.len() + value.len(),
+            Self::InTree(key, value) => key.len() + value.len(),
         }
     }
 
@@ -77,6 +86,7 @@ impl<'a> Source<'a> {
     fn prepare(&mut self, backwards: bool) -> Result<(), Fault> {
         if self.end(backwards).is_none() {
             let read = self.read(backwards)?;
+            read.iter().try_for_each(|found| scan_limit::charge(found.bytes()))?;
             // When the middle is used up, the row read from the other end is the last one left.
             let next = read.or_else(|| self.end_mut(!backwards).take());
             *self.end_mut(backwards) = next;
@@ -111,7 +121,12 @@ impl<'a> Merge<'a> {
             let Some(found) = self.pop(backwards)? else { return Ok(None) };
             if let Some((key, stored)) = found.row() {
                 // Not before the merge: the blob of a hidden row may have been deleted.
-                return self.blobs.resolve(&key, stored).map(|value| Some((key, value)));
+                let stored_bytes = stored.len();
+                let value = self.blobs.resolve(&key, stored)?;
+                if value.len() > stored_bytes {
+                    scan_limit::charge(value.len())?;
+                }
+                return Ok(Some((key, value)));
             }
         }
     }

@@ -1,0 +1,84 @@
+//! Interrupts the scans of a piece of work: when they have read too much, or when its result is no longer needed.
+//!
+//! The cost of a scan is not known from its result, because an engine also steps over deleted rows. So the engine
+//! [charges](charge) what it reads. The limit belongs to the calling thread, and therefore applies through every view
+//! that wraps or joins others.
+//!
+//! Invariant: interrupted work has no result, so a limit never changes a response. The work must have no other effect.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base::Fault;
+
+/// When the scans of some work are interrupted.
+#[derive(Debug)]
+pub enum ScanLimit {
+    /// Once they have been charged more than this number of bytes.
+    Bytes(usize),
+    /// Once this flag is set.
+    Cancelled(Arc<AtomicBool>),
+}
+
+struct Active {
+    limit: ScanLimit,
+    is_reached: bool,
+}
+
+thread_local! {
+    static ACTIVE: RefCell<Option<Active>> = const { RefCell::new(None) };
+}
+
+impl ScanLimit {
+    /// Runs `work` under this limit instead of any outer one. Returns `None` if it was interrupted.
+    pub fn apply<T>(self, work: impl FnOnce() -> T) -> Option<T> {
+        /// Restores the outer limit, also after a panic.
+        struct Restore(Option<Active>);
+
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                ACTIVE.set(self.0.take());
+            }
+        }
+
+        let _restore = Restore(ACTIVE.replace(Some(Active { limit: self, is_reached: false })));
+        let result = work();
+        ACTIVE.take().is_some_and(|active| !active.is_reached).then_some(result)
+    }
+}
+
+/// Records that a scan has read a row of this size, whether or not it returns the row.
+///
+/// # Errors
+/// The limit is reached. The scan must return the fault, which [`ScanLimit::apply`] discards.
+pub fn charge(row_bytes: usize) -> Result<(), Fault> {
+    /// Stepping over a row takes about as long as reading this many bytes.
+    const STEP_BYTES: usize = 128;
+    let is_reached = ACTIVE.with_borrow_mut(|active| {
+        let Some(Active { limit, is_reached }) = active else { return false };
+        *is_reached |= match limit {
+            ScanLimit::Bytes(left) => left.checked_sub(row_bytes + STEP_BYTES).map(|rest| *left = rest).is_none(),
+            ScanLimit::Cancelled(flag) => flag.load(Ordering::Relaxed),
+        };
+        *is_reached
+    });
+    if is_reached { Err(Fault::Refused("the scan was interrupted".to_owned())) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_work_has_no_result_and_the_outer_limit_continues() {
+        let outer = ScanLimit::Bytes(3000).apply(|| {
+            assert_eq!(ScanLimit::Bytes(10).apply(|| drop(charge(2000))), None);
+            assert_eq!(ScanLimit::Bytes(3000).apply(|| charge(2000)), Some(Ok(())));
+            charge(2000)
+        });
+        assert_eq!(outer, Some(Ok(())));
+        assert_eq!(ScanLimit::Bytes(3000).apply(|| [2000, 2000, 0].map(charge)), None);
+        assert_eq!(charge(1 << 30), Ok(()));
+    }
+}
