@@ -161,6 +161,8 @@ fn page(view: &dyn View, request: &RangeRequest, counts: bool, bytes_max: usize)
     let known_count = if counts { (at.is_none() && span.is_everything()).then_some(state.keys) } else { Some(0) };
     let mut builder = PageBuilder::new(request, bytes_max);
     let mut tally = Tally::default();
+    // Only the first page counts, and the later ones begin after what it has skipped.
+    let span = if counts { tally.skip_to_last_keys(view, &state, at, request)?.unwrap_or(span) } else { span };
     scan::visit(view, &span, at, &mut |key, row| {
         if builder.is_full() {
             return Ok(if known_count.is_some() { ControlFlow::Break(()) } else { tally.pass(key, &row) });

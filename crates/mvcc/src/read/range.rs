@@ -16,6 +16,7 @@ use crate::model::span::Span;
 use crate::read::key_counts;
 use crate::read::scan;
 use crate::store::engine::View;
+use crate::store::keys;
 use crate::store::rows;
 use crate::store::state::{State, resolve, state};
 
@@ -93,6 +94,7 @@ pub(super) fn collect(
     // The number of all keys is known, so a bounded read of everything need not walk to the end to count.
     let known_count = (at.is_none() && span.is_everything()).then_some(state.keys).or(known_count);
     let mut tally = Tally::default();
+    let span = tally.skip_to_last_keys(view, state, at, request)?.unwrap_or(span);
     if !(request.count_only && known_count.is_some()) {
         scan::visit(view, &span, at, &mut |key, row| {
             if !collector.is_full() {
@@ -132,6 +134,40 @@ impl Tally {
         }
         self.count += 1;
         ControlFlow::Continue(())
+    }
+
+    /// For a request for the last keys of a range: the end of the range, with more keys than the limit. The keys before
+    /// it are counted here. `None` if the whole range must be visited.
+    pub(super) fn skip_to_last_keys(
+        &mut self,
+        view: &dyn View,
+        state: &State,
+        at: Option<i64>,
+        request: &RangeRequest,
+    ) -> Result<Option<Span>, Fault> {
+        let is_descending = request.sort_target == SortTarget::Key && request.sort_order == SortOrder::Descend;
+        let is_limited = request.limit > 0 && request.limit.unsigned_abs() < state.keys;
+        if !is_descending || !is_limited || request.count_only || request.range_end.is_empty() {
+            return Ok(None);
+        }
+        let span = Span::new(&request.key, &request.range_end);
+        let (from, to) = keys::current_bounds(&span);
+        let mut selected_keys = 0;
+        // Keys that were deleted since `at` are not seen here. They only make the result longer than it need be.
+        for found in view.scan(from, to).rev() {
+            let (row_key, row) = found?;
+            let (key, header) = (keys::user_key(&row_key), rows::read_header(&row)?);
+            let is_selected = match at {
+                Some(at) if header.modified > at => header.create <= at && !has_filters(request),
+                _ => selected(request, key.clone(), &row)?.is_some(),
+            };
+            selected_keys += i64::from(is_selected);
+            if selected_keys > request.limit {
+                self.count += key_counts::count(view, &Span::Range(request.key.clone(), key.clone()), at)?;
+                return Ok(Some(span.starting_at(key)));
+            }
+        }
+        Ok(None)
     }
 
     /// All keys of `span`.

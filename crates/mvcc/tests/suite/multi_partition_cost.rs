@@ -4,9 +4,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base::{Fault, GroupId, Prng, Revision};
+use base::{ClusterVersion, Fault, GroupId, Prng, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{choose_branches, split};
+use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Command, Engine as _, Joined, ListCounts, MemEngine, RangeRequest, Scan, SortOrder, View};
 use txn::{CommitProtocol, Entry, Outcome, Prepare, Txn, TxnId};
 
@@ -17,6 +18,7 @@ use crate::store::{at, delete, put, span};
 struct Cost {
     scans: AtomicUsize,
     rows: AtomicUsize,
+    current_rows: AtomicUsize,
 }
 
 struct Metered(Box<dyn View>, Arc<Cost>);
@@ -32,8 +34,10 @@ impl View for Metered {
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {
         self.1.scans.fetch_add(1, Ordering::Relaxed);
-        Box::new(self.0.scan(from, to).inspect(|_| {
+        Box::new(self.0.scan(from, to).inspect(|row| {
             self.1.rows.fetch_add(1, Ordering::Relaxed);
+            let is_current = row.as_ref().is_ok_and(|(key, _)| mvcc::row_kind(key[0]) == mvcc::CURRENT_ROWS);
+            self.1.current_rows.fetch_add(is_current.into(), Ordering::Relaxed);
         }))
     }
 }
@@ -80,6 +84,35 @@ fn a_short_range_scans_only_the_partitions_that_have_its_keys_or_later_changes()
         let cost = Arc::default();
         let found = mvcc::range(&cluster.view(&cost), &at(revision, span("k00100", "k00149\0"))).unwrap().result;
         assert_eq!((found.kvs.len(), cost.scans.load(Ordering::Relaxed)), (keys, scans), "at revision {revision}");
+    }
+}
+
+#[test]
+fn the_last_keys_of_a_range_cost_the_same_in_a_range_ten_times_as_long() {
+    let rows_read = |partitions, keys: usize| {
+        let (mut cluster, value) = (Cluster::new(partitions, 0), "v".repeat(32 << 10));
+        for group in &mut cluster.groups {
+            group.apply(&Command::ClusterVersion(ClusterVersion::BUCKETS_BY_BYTES));
+        }
+        (0..keys).for_each(|key| cluster.write(key, put(&name(key), &value)));
+        let before = cluster.revision;
+        cluster.write(keys - 1, delete(&name(keys - 1), ""));
+        cluster.write(keys - 2, put(&name(keys - 2), "changed"));
+        let cost = Arc::default();
+        for (revision, count) in [(0, keys - 1), (before, keys)] {
+            let range = RangeRequest { limit: 2, sort_order: SortOrder::Descend, ..at(revision, span("k", "l")) };
+            let found = mvcc::range(&cluster.view(&cost), &range).unwrap().result;
+            assert!(found.kvs.iter().map(|kv| &kv.key).eq([&name(count - 1), &name(count - 2)]), "at {revision}");
+            assert_eq!((found.count as usize, found.more), (count, true));
+            let query = Query::Page { range, counts: true, bytes_max: PAGE_BYTES_MAX };
+            let Ok(Found::Page(page)) = query.run(&cluster.view(&cost)) else { panic!("no page") };
+            assert_eq!((page.count as usize, page.kvs.len(), page.next), (count, 3, None));
+        }
+        cost.current_rows.load(Ordering::Relaxed)
+    };
+    for partitions in [1, 3] {
+        let [short, long] = [200, 2000].map(|keys| rows_read(partitions, keys));
+        assert!(long < 3 * short && long < 1000, "{short} and {long} rows in {partitions} partitions");
     }
 }
 
