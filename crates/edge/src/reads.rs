@@ -17,8 +17,8 @@ use member::errors::{self, Error};
 use member::request::{ResponsePermit, read_whole_txn};
 use member::shared::requester::Requester;
 use mvcc::{
-    Chunk, Engine as _, Limits, RangeRequest, RangeResult, RangeStream, ReadError, Reject, SortOrder, SortTarget, Span,
-    Txn, View,
+    Chunk, Engine as _, Limits, RangeRequest, RangeResult, RangeStream, ReadError, Reject, ResponseLimit, SortOrder,
+    SortTarget, Span, Txn, View,
 };
 use node::consistency::Recency;
 use prost::Message;
@@ -136,8 +136,8 @@ pub(crate) async fn range(
 ) -> Result<Option<Response<pb::RangeResponse>>, Error> {
     let Some(opened) = open_range(edge, caller, level, &request).await? else { return Ok(None) };
     let is_cheap = request.is_cheap();
-    let read = move |opened: &Opened, bytes_max| {
-        let found = mvcc::range_whole(&*opened.view, &request, bytes_max)?;
+    let read = move |opened: &Opened, limit: ResponseLimit<'_>| {
+        let found = mvcc::range_whole(&*opened.view, &request, limit)?;
         Ok(found.map(|found| convert::range_response(opened.header_at(found.revision), found.result)))
     };
     served(edge, caller, run(edge, opened, is_cheap, read).await)
@@ -157,8 +157,8 @@ pub(crate) async fn txn(
     let recency = Recency { level, serializable: txn.is_serializable(), revision: txn.latest_requested() };
     let Some(opened) = open(edge, caller, recency).await? else { return Ok(None) };
     let is_cheap = txn.reads_are_cheap();
-    let read = move |opened: &Opened, bytes_max| {
-        let found = read_whole_txn(&*opened.view, &txn, bytes_max)?;
+    let read = move |opened: &Opened, limit: ResponseLimit<'_>| {
+        let found = read_whole_txn(&*opened.view, &txn, limit)?;
         Ok(found.map(|(revision, result)| convert::txn_response(opened.header_at(revision), result)))
     };
     served(edge, caller, run(edge, opened, is_cheap, read).await)
@@ -218,18 +218,18 @@ async fn open_range(
     open(edge, caller, Recency { level, serializable: request.serializable, revision: request.revision }).await
 }
 
-/// Runs `read`, which returns `None` if the response exceeds a number of bytes, on the thread that suits its size.
+/// Runs `read`, which returns `None` if the response exceeds a limit, on the thread that suits its size.
 async fn run<M: Message + 'static>(
     edge: &EdgeState,
     opened: Opened,
     is_cheap: bool,
-    read: impl Fn(&Opened, usize) -> Result<Option<M>, Error> + Send + 'static,
+    read: impl Fn(&Opened, ResponseLimit<'_>) -> Result<Option<M>, Error> + Send + 'static,
 ) -> Result<Response<M>, Error> {
-    if is_cheap && let Some(message) = read(&opened, INLINE_READ_BYTES)? {
+    if is_cheap && let Some(message) = read(&opened, INLINE_READ_BYTES.into())? {
         return Ok(opened.respond(message));
     }
-    let read = move |bytes_max| {
-        let message = read(&opened, bytes_max)?;
+    let read = move |limit: ResponseLimit<'_>| {
+        let message = read(&opened, limit)?;
         let bytes = message.as_ref().map(Message::encoded_len);
         Ok(message.map(|message| opened.respond(message)).zip(bytes))
     };

@@ -84,7 +84,9 @@ pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_bef
 pub use read::list_counts::ListCounts;
 pub use read::multi_partition::{Joined, newest as newest_state};
 pub use read::partial;
-pub use read::range::{RangeResponse, range, range_whole, range_within, stored_bytes};
+pub use read::range::{
+    PAIR_MEMORY_BYTES, RangeResponse, ResponseLimit, range, range_whole, range_within, stored_bytes,
+};
 pub use read::sample::{Sampled, sample};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
 pub use read::usage::Usage;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{
     Chunk, EventBudget, EventPage, EventQuery, Need, OpResult, OutcomeResult, RangeRequest, RangeResponse, RangeResult,
-    RangeStream, Reject, Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
+    RangeStream, Reject, ResponseLimit, Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
 use node::consistency::Recency;
 use node::member::{Member as _, retry_moved};
@@ -387,8 +387,8 @@ impl Reader {
         let (state, request) = (Arc::clone(&self.state), request.clone());
         let (counts, has_keys_from) =
             (self.blocking.list_counts(), view.has_keys_from(self.state.stores.routing.get(), &request));
-        let read = move |bytes_max| {
-            let read = |view: &dyn View| counts.range_whole(view, &has_keys_from, &request, bytes_max);
+        let read = move |limit: ResponseLimit<'_>| {
+            let read = |view: &dyn View| counts.range_whole(view, &has_keys_from, &request, limit);
             let response = state.metrics.time_read(|| read_in(&state.stores, &view, read))?;
             let bytes = response.as_ref().map(|response| range_bytes(&response.result));
             Ok(response.zip(bytes))
@@ -408,14 +408,14 @@ impl Reader {
             }
         };
         if txn.reads_are_cheap() {
-            let small = read_in(&self.state.stores, &view, |view| read_whole_txn(view, txn, INLINE_READ_BYTES))?;
+            let small = read_in(&self.state.stores, &view, |view| read_whole_txn(view, txn, INLINE_READ_BYTES.into()))?;
             if let Some((revision, result)) = small {
                 return Ok((revision, result, None));
             }
         }
         let (state, txn) = (Arc::clone(&self.state), txn.clone());
-        let read = move |bytes_max| {
-            let read = |view: &dyn View| read_whole_txn(view, &txn, bytes_max);
+        let read = move |limit: ResponseLimit<'_>| {
+            let read = |view: &dyn View| read_whole_txn(view, &txn, limit);
             let response = state.metrics.time_read(|| read_in(&state.stores, &view, read))?;
             let bytes = response.as_ref().map(|(_, result)| txn_bytes(result));
             Ok(response.zip(bytes))
@@ -425,9 +425,13 @@ impl Reader {
     }
 }
 
-/// Runs a read-only transaction. Returns `None` if its response exceeds `bytes_max`.
-pub fn read_whole_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Option<(Revision, TxnResult)>, Error> {
-    let outcome = mvcc::read_txn(view, txn, bytes_max)?;
+/// Runs a read-only transaction. Returns `None` if its response exceeds `limit`.
+pub fn read_whole_txn(
+    view: &dyn View,
+    txn: &Txn,
+    limit: ResponseLimit<'_>,
+) -> Result<Option<(Revision, TxnResult)>, Error> {
+    let outcome = mvcc::read_txn(view, txn, limit)?;
     match outcome.result {
         OutcomeResult::Txn(result) => Ok(Some((outcome.revision, result))),
         OutcomeResult::ResponseTooLarge => Ok(None),

@@ -4,13 +4,14 @@
 //!
 //! Invariant: a read holds its permit until it ends. If its client disconnects, it ends at the next row that it scans.
 
+use std::cell::RefCell;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use base::limits::{RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
-use mvcc::{ListCounts, ScanLimit, View};
+use mvcc::{ListCounts, ResponseLimit, ScanLimit, View};
 use node::read::ReadView;
 
 use crate::errors::{self, Error};
@@ -30,9 +31,9 @@ const REMOTE_READS_MAX: (usize, usize) = (256, 64);
 const STREAMS_BYTES_MAX: (usize, usize) = (RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX / 4 * 3);
 /// The unit of the response budget. A smaller response does not count.
 const UNIT_BYTES: usize = 64 * 1024;
-/// What a read on a blocking thread may return before it has reserved memory.
-const FIRST_ATTEMPT_BYTES: usize = 1024 * 1024;
-/// What a read reserves for a large response before it knows the size. If that is too little, it takes the next.
+/// What a read on a blocking thread may hold before it has reserved memory.
+const UNRESERVED_BYTES: usize = 1024 * 1024;
+/// What a read waits for if the budget cannot cover it at once: the first of these that exceeds what it has read.
 const RESERVATIONS: [usize; 3] = [RESPONSE_BYTES_MAX / 16, RESPONSE_BYTES_MAX / 4, RESPONSE_BYTES_MAX];
 /// The waiting requests of a client are refused if none of them has got a permit for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,17 +82,28 @@ impl Reservation {
         covers
     }
 
+    /// Runs a read, and grows with the memory that it holds.
+    fn cover<T>(&mut self, read: impl FnOnce(ResponseLimit<'_>) -> T) -> T {
+        let state = RefCell::new((self, 0));
+        let reserve = |bytes: usize| {
+            let (reservation, held) = &mut *state.borrow_mut();
+            *held += bytes;
+            *held <= UNRESERVED_BYTES || reservation.try_cover(*held)
+        };
+        read(ResponseLimit { bytes_max: RESPONSE_BYTES_MAX, reserve: &reserve })
+    }
+
     pub(super) const fn is_lacking(&self) -> bool {
         self.lacking.is_some()
     }
 
-    /// Releases everything, and waits for at least the size that was lacking. Returns the size that it has then.
-    pub(super) async fn wait(&mut self) -> Result<usize, Error> {
+    /// Releases everything, and waits for at least the size that was lacking.
+    pub(super) async fn wait(&mut self) -> Result<(), Error> {
         self.permit = None;
         let lacking = self.lacking.take().unwrap_or(0);
         let bytes = RESERVATIONS.into_iter().find(|bytes| *bytes >= lacking).unwrap_or(RESPONSE_BYTES_MAX);
         self.permit = Some(acquire(&self.budget, units(bytes)).await?);
-        Ok(bytes)
+        Ok(())
     }
 
     /// Keeps only what a response of this size needs.
@@ -178,26 +190,25 @@ impl ReadPermits {
         call_timing::waits(Stage::Reading, run(permit, read)).await
     }
 
-    /// Like [`Self::run`], for a response that may be large: its memory is reserved first. `read` returns the response
-    /// and its size, or `None` if it exceeds the given number of bytes.
+    /// Like [`Self::run`], for a response that may be large. Its memory is reserved as it grows; only if there is none
+    /// does the read wait and start again. `read` returns the response and its size, or `None` if it exceeds the limit.
     pub async fn read_response<T: Send + 'static>(
         &self,
-        mut read: impl Fn(usize) -> Result<Option<(T, usize)>, Error> + Send + 'static,
+        mut read: impl Fn(ResponseLimit<'_>) -> Result<Option<(T, usize)>, Error> + Send + 'static,
     ) -> Result<(T, Option<ResponsePermit>), Error> {
-        let (mut bytes_max, mut reservation) = (FIRST_ATTEMPT_BYTES, self.reservation());
+        let mut reservation = self.reservation();
         loop {
             let found;
             // The thread keeps the reservation if the request is cancelled.
-            (found, read, reservation) = self.run(move || (read(bytes_max), read, reservation)).await?;
+            (found, read, reservation) = self.run(move || (reservation.cover(&read), read, reservation)).await?;
             match found? {
                 Some((response, bytes)) if reservation.try_cover(bytes) => {
                     return Ok((response, reservation.finish(bytes)));
                 }
-                Some(_) => {}
-                None if bytes_max == RESPONSE_BYTES_MAX => return Err(errors::response_too_large()),
-                None => reservation.lacking = Some(bytes_max + 1),
+                None if !reservation.is_lacking() => return Err(errors::response_too_large()),
+                Some(_) | None => {}
             }
-            bytes_max = reservation.wait().await?;
+            reservation.wait().await?;
         }
     }
 
@@ -230,7 +241,7 @@ impl ReadPermits {
 
     /// The permit that the finished response to a write must hold; a small response needs none.
     pub async fn response_permit(&self, bytes: usize) -> Result<Option<ResponsePermit>, Error> {
-        if bytes < FIRST_ATTEMPT_BYTES {
+        if bytes < UNRESERVED_BYTES {
             return Ok(None);
         }
         let units = units(bytes.min(RESPONSE_BYTES_MAX));
@@ -273,6 +284,7 @@ async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
     use std::sync::mpsc;
 
     use base::Revision;
@@ -282,6 +294,29 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+
+    /// Reads a response of this many MiB, and returns the number of attempts.
+    async fn attempts(permits: &ReadPermits, size: usize, on_refusal: impl Fn() + Send + 'static) -> Option<usize> {
+        let attempts = Cell::new(0);
+        let read = move |limit: ResponseLimit<'_>| {
+            attempts.set(attempts.get() + 1);
+            let fits = (1..=size).all(|read| read << 20 <= limit.bytes_max && (limit.reserve)(1 << 20));
+            if !fits {
+                on_refusal();
+            }
+            Ok(fits.then_some((attempts.get(), size << 20)))
+        };
+        Some(permits.read_response(read).await.ok()?.0)
+    }
+
+    #[tokio::test]
+    async fn a_large_response_is_read_again_only_if_its_memory_is_taken() {
+        let permits = ReadPermits::new();
+        assert_eq!(attempts(&permits, 200, || {}).await, Some(1));
+        assert_eq!(attempts(&permits, 300, || {}).await, None);
+        let unsent = Cell::new(permits.response_permit(200 << 20).await.unwrap());
+        assert_eq!(attempts(&permits, 200, move || drop(unsent.take())).await, Some(2));
+    }
 
     #[tokio::test]
     async fn a_hash_stops_when_nobody_waits_for_it() {

@@ -15,7 +15,7 @@ use crate::model::response_budget::Budget;
 use crate::model::span::Span;
 use crate::model::validate::Limits;
 use crate::read::compare;
-use crate::read::range::{evaluate, stored_bytes};
+use crate::read::range::{ResponseLimit, evaluate, stored_bytes};
 use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::state::{State, resolve, state};
@@ -116,18 +116,19 @@ pub(crate) fn check_lease(view: &dyn View, put: &Put) -> Result<(), ReadError> {
     Ok(())
 }
 
-/// Runs a transaction for which [`Txn::is_read_only`] holds, without the log. If the pairs would exceed `bytes_max`,
+/// Runs a transaction for which [`Txn::is_read_only`] holds, without the log. If the pairs would exceed `limit`,
 /// the result is [`OutcomeResult::ResponseTooLarge`] and the rest is not read.
-pub fn read_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Outcome, Fault> {
+pub fn read_txn<'a>(view: &dyn View, txn: &Txn, limit: impl Into<ResponseLimit<'a>>) -> Result<Outcome, Fault> {
     assert!(txn.is_read_only(), "a transaction that may write was given to the read path");
     let state = state(view)?;
+    let ResponseLimit { bytes_max, reserve } = limit.into();
     let mut budget = Budget::new(bytes_max);
     let mut response = || -> Result<TxnResult, ReadError> {
         txn.validate(&Limits::SHARED)?;
         state.check_readable()?;
         let path = Path::choose(view, txn)?;
         path.check(view, &state)?;
-        Ok(read_path(view, &state, &path, &mut budget)?)
+        Ok(read_path(view, &state, &path, &mut budget, reserve)?)
     };
     let result = match response() {
         Ok(_) if !budget.is_open() => OutcomeResult::ResponseTooLarge,
@@ -138,15 +139,24 @@ pub fn read_txn(view: &dyn View, txn: &Txn, bytes_max: usize) -> Result<Outcome,
     Ok(Outcome { revision: state.revision, result })
 }
 
-fn read_path(view: &dyn View, state: &State, path: &Path<'_>, budget: &mut Budget) -> Result<TxnResult, Fault> {
+fn read_path(
+    view: &dyn View,
+    state: &State,
+    path: &Path<'_>,
+    budget: &mut Budget,
+    reserve: &dyn Fn(usize) -> bool,
+) -> Result<TxnResult, Fault> {
     let mut nested = path.nested.iter();
     let mut responses = Vec::with_capacity(path.ops.len());
     for op in path.ops {
         responses.push(match op {
-            Op::Range(range) => read_op(view, state, range, budget)?,
+            Op::Range(range) => read_reserving(view, state, range, budget, reserve)?,
             Op::Txn(_) => {
                 let inner = nested.next().expect("one path for each nested transaction");
-                OpOutcome { revision: Revision(0), result: OpResult::Txn(read_path(view, state, inner, budget)?) }
+                OpOutcome {
+                    revision: Revision(0),
+                    result: OpResult::Txn(read_path(view, state, inner, budget, reserve)?),
+                }
             }
             Op::Put(_) | Op::DeleteRange(_) | Op::Empty => unreachable!("the transaction is read-only"),
         });
@@ -161,11 +171,22 @@ pub(crate) fn read_op(
     range: &RangeRequest,
     budget: &mut Budget,
 ) -> Result<OpOutcome, Fault> {
+    read_reserving(view, state, range, budget, &|_| true)
+}
+
+fn read_reserving(
+    view: &dyn View,
+    state: &State,
+    range: &RangeRequest,
+    budget: &mut Budget,
+    reserve: &dyn Fn(usize) -> bool,
+) -> Result<OpOutcome, Fault> {
     let at = resolve(view, state, range.revision);
     let at = at.unwrap_or_else(|reject| panic!("a checked read at {} was rejected: {reject}", range.revision));
     let mut result = RangeResult::default();
     if budget.is_open() {
-        let (found, stopped_at) = evaluate(view, state, at, range, budget.left(), true)?;
+        let limit = ResponseLimit { bytes_max: budget.left(), reserve };
+        let (found, stopped_at) = evaluate(view, state, at, range, limit, true)?;
         if stopped_at.is_some() || !budget.take(found.kvs.iter().map(stored_bytes).sum()) {
             budget.exceed();
         } else {

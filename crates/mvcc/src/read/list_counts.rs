@@ -17,7 +17,7 @@ use crate::model::command::RangeRequest;
 use crate::model::outcome::RangeResult;
 use crate::model::reject::ReadError;
 use crate::model::span::Span;
-use crate::read::range::{Collector, RangeResponse, collect, range_whole};
+use crate::read::range::{Collector, RangeResponse, ResponseLimit, collect, range_whole};
 use crate::read::scan;
 use crate::read::stream::RangeStream;
 use crate::store::engine::View;
@@ -46,15 +46,16 @@ struct Rest {
 impl ListCounts {
     /// Like [`range_whole`]. Every `view` must be of the same cluster, and complete up to its revision within the
     /// range. `has_keys_from` is whether it also has the keys from an earlier one up to the range.
-    pub fn range_whole(
+    pub fn range_whole<'a>(
         &self,
         view: &dyn View,
         has_keys_from: &dyn Fn(&[u8]) -> bool,
         request: &RangeRequest,
-        bytes_max: usize,
+        limit: impl Into<ResponseLimit<'a>>,
     ) -> Result<Option<RangeResponse>, ReadError> {
+        let limit = limit.into();
         if !is_page(request) {
-            return range_whole(view, request, bytes_max);
+            return range_whole(view, request, limit);
         }
         request.validate()?;
         let state = state(view)?;
@@ -64,7 +65,8 @@ impl ListCounts {
             Some(rest) => rest.count_from(view, at, request)?,
             None => None,
         };
-        let (result, None) = collect(view, &state, at, Collector::new(request, bytes_max, true), count)? else {
+        let collector = Collector::new(request, limit.bytes_max, true);
+        let (result, None) = collect(view, &state, at, collector, limit.reserve, count)? else {
             return Ok(None);
         };
         self.remember(revision, request, &result);

@@ -23,6 +23,26 @@ use crate::store::state::{State, resolve, state};
 /// Revisions, version and lease of a pair, roughly as they are sent.
 pub(crate) const PAIR_OVERHEAD_BYTES: usize = 16;
 
+/// The memory of a pair beyond its [`stored_bytes`]: the structure, and the headers of the allocations behind it. It
+/// exceeds the size of most keys.
+pub const PAIR_MEMORY_BYTES: usize = size_of::<KeyValue>() + 64;
+
+/// The limits of a response that is of use only if it is whole.
+#[derive(Clone, Copy)]
+pub struct ResponseLimit<'a> {
+    /// The [stored bytes](stored_bytes) of its pairs.
+    pub bytes_max: usize,
+    /// Reserves this many further bytes of memory while the pairs are read. If it returns false, the read stops as if
+    /// the response were too large.
+    pub reserve: &'a dyn Fn(usize) -> bool,
+}
+
+impl From<usize> for ResponseLimit<'_> {
+    fn from(bytes_max: usize) -> Self {
+        Self { bytes_max, reserve: &|_| true }
+    }
+}
+
 /// The response to a read outside a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeResponse {
@@ -50,35 +70,34 @@ pub fn range_within(
     request.validate()?;
     let state = state(view)?;
     let at = resolve(view, &state, request.revision)?;
-    let (result, stopped_at) = evaluate(view, &state, at, request, bytes_max, false)?;
+    let (result, stopped_at) = evaluate(view, &state, at, request, bytes_max.into(), false)?;
     Ok((RangeResponse { revision: state.revision, result }, stopped_at))
 }
 
-/// Runs `request` if its pairs take at most `bytes_max` stored bytes. Otherwise stops reading and returns `None`,
-/// whatever the sort order.
-pub fn range_whole(
+/// Runs `request` if its pairs are within `limit`. Otherwise stops reading and returns `None`, whatever the sort order.
+pub fn range_whole<'a>(
     view: &dyn View,
     request: &RangeRequest,
-    bytes_max: usize,
+    limit: impl Into<ResponseLimit<'a>>,
 ) -> Result<Option<RangeResponse>, ReadError> {
     request.validate()?;
     let state = state(view)?;
     let at = resolve(view, &state, request.revision)?;
-    let (result, stopped_at) = evaluate(view, &state, at, request, bytes_max, true)?;
+    let (result, stopped_at) = evaluate(view, &state, at, request, limit.into(), true)?;
     Ok(stopped_at.is_none().then_some(RangeResponse { revision: state.revision, result }))
 }
 
 /// Runs a request whose revision has been resolved. `state` describes `view`. With `whole`, the read stops as soon as
-/// the response exceeds `bytes_max`; otherwise the rest of the range is still counted.
+/// the response exceeds `limit`; otherwise the rest of the range is still counted.
 pub(crate) fn evaluate(
     view: &dyn View,
     state: &State,
     at: Option<i64>,
     request: &RangeRequest,
-    bytes_max: usize,
+    limit: ResponseLimit<'_>,
     whole: bool,
 ) -> Result<(RangeResult, Option<Bytes>), Fault> {
-    collect(view, state, at, Collector::new(request, bytes_max, whole), None)
+    collect(view, state, at, Collector::new(request, limit.bytes_max, whole), limit.reserve, None)
 }
 
 /// Implements [`evaluate`]. The caller may already know the number of keys in the range.
@@ -87,6 +106,7 @@ pub(super) fn collect(
     state: &State,
     at: Option<i64>,
     mut collector: Collector<'_>,
+    reserve: &dyn Fn(usize) -> bool,
     known_count: Option<u64>,
 ) -> Result<(RangeResult, Option<Bytes>), Fault> {
     let (request, whole) = (collector.request, collector.whole);
@@ -101,6 +121,7 @@ pub(super) fn collect(
                 tally.count += 1;
                 if let Some(kv) = selected(request, key, &row)? {
                     collector.offer(kv);
+                    collector.reserve_with(reserve);
                 }
                 return Ok(ControlFlow::Continue(()));
             }
@@ -187,8 +208,9 @@ pub(super) struct Collector<'a> {
     bytes_left: usize,
     /// The response is of use only if it is whole: bytes count also when it must be sorted.
     whole: bool,
-    /// Bytes of the pairs gathered for a sorted response.
+    /// The stored bytes of `kvs`, and the most memory that they have taken.
     held: usize,
+    reserved: usize,
     kvs: Vec<KeyValue>,
     stopped_at: Option<Bytes>,
 }
@@ -210,6 +232,7 @@ impl<'a> Collector<'a> {
             bytes_left: bytes_max,
             whole,
             held: 0,
+            reserved: 0,
             kvs: Vec::new(),
             stopped_at: None,
         }
@@ -239,6 +262,15 @@ impl<'a> Collector<'a> {
             self.keep_best();
         }
         if !self.sorted_by_key && much && self.response_bytes() > self.bytes_left {
+            self.abandon();
+        }
+    }
+
+    /// Reserves the memory by which the pairs have grown, or else stops.
+    fn reserve_with(&mut self, reserve: &dyn Fn(usize) -> bool) {
+        let lacking = (self.held + self.kvs.len() * PAIR_MEMORY_BYTES).saturating_sub(self.reserved);
+        self.reserved += lacking;
+        if lacking > 0 && self.stopped_at.is_none() && !reserve(lacking) {
             self.abandon();
         }
     }

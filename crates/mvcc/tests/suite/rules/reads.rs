@@ -2,9 +2,9 @@
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{Engine, RangeRequest, RangeStream, ReadError, Reject, SortOrder, SortTarget};
+use mvcc::{Engine, Op, OutcomeResult, RangeRequest, RangeStream, ReadError, Reject, SortOrder, SortTarget};
 
-use crate::store::{Store, at, get, span};
+use crate::store::{Store, at, get, put, span, success};
 
 /// Keys a..e, written in the order c, a, e, b, d; then a twice more. Values in reverse key order.
 fn letters() -> Store {
@@ -239,4 +239,27 @@ fn an_unpaged_read_stops_at_its_byte_limit_in_any_order() {
         let limited = RangeRequest { limit: 1, ..request };
         assert_eq!(mvcc::range_whole(&*view, &limited, 60), mvcc::range(&*view, &limited).map(Some));
     }
+}
+
+#[test]
+fn a_read_reserves_the_memory_of_its_pairs_and_stops_if_there_is_none() {
+    let mut store = Store::new();
+    store.apply_all((0..100).map(|number| put(&format!("k{number:02}"), "value")));
+    let (view, request) = (store.engine.view(), RangeRequest { keys_only: true, ..span("k", "l") });
+    let twice = success(vec![Op::Range(request.clone()); 2]);
+    let check = |available: usize| {
+        let reserved = std::cell::Cell::new(0);
+        let reserve = |bytes| {
+            reserved.set(reserved.get() + bytes);
+            reserved.get() <= available
+        };
+        let limit = mvcc::ResponseLimit { bytes_max: usize::MAX, reserve: &reserve };
+        let range = (mvcc::range_whole(&*view, &request, limit).unwrap().is_some(), reserved.take());
+        let outcome = mvcc::read_txn(&*view, &twice, limit).unwrap();
+        [range, (outcome.result != OutcomeResult::ResponseTooLarge, reserved.take())]
+    };
+    let pair = 3 + 16 + mvcc::PAIR_MEMORY_BYTES;
+    assert_eq!(check(usize::MAX), [(true, 100 * pair), (true, 200 * pair)]);
+    assert_eq!(check(150 * pair), [(true, 100 * pair), (false, 151 * pair)]);
+    assert_eq!(check(10 * pair), [(false, 11 * pair); 2]);
 }

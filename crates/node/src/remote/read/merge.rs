@@ -10,7 +10,7 @@ use base::GroupId;
 use bytes::Bytes;
 use futures_util::future::try_join;
 use mvcc::partial::{Assembler, Found, Page, Query};
-use mvcc::{KeyValue, RangeRequest, RangeResult, RangeStream, stored_bytes};
+use mvcc::{KeyValue, PAIR_MEMORY_BYTES, RangeRequest, RangeResult, RangeStream, stored_bytes};
 use placement::PartitionId;
 
 use super::host::{Error, Host};
@@ -44,11 +44,12 @@ struct Source {
 pub(super) struct Budget {
     left: usize,
     received: usize,
+    received_pairs: usize,
 }
 
 impl Budget {
     pub(super) const fn new(bytes_max: usize) -> Self {
-        Self { left: bytes_max, received: 0 }
+        Self { left: bytes_max, received: 0, received_pairs: 0 }
     }
 
     /// Deducts one range of a transaction.
@@ -132,7 +133,9 @@ impl Merge {
             let Some(kv) = self.next(host, assembler.limit_after(offered)).await? else { break };
             let steps = budget.received / RESERVATION_STEP_BYTES;
             budget.received = budget.received.saturating_add(stored_bytes(&kv));
-            if budget.received / RESERVATION_STEP_BYTES > steps && !host.may_hold(budget.received) {
+            budget.received_pairs += 1;
+            let memory = budget.received.saturating_add(budget.received_pairs * PAIR_MEMORY_BYTES);
+            if budget.received / RESERVATION_STEP_BYTES > steps && !host.may_hold(memory) {
                 return Err(Error::TooLarge);
             }
             assembler.offer(kv);
