@@ -15,8 +15,8 @@ use member::clock;
 use member::shared::feed::SharedFeed;
 use member::watch::{CountLimit, LocalHub, Partitions, PendingBarrier, Publisher};
 use mvcc::{
-    Apply, Change, Command, Compact, Engine as _, Import, ImportChanges, ImportCursor, Machine, Outcome, OutcomeResult,
-    ReadError, Span, State, View,
+    Apply, Change, Command, Compact, Engine as _, EventCache, Import, ImportChanges, ImportCursor, Machine, Outcome,
+    OutcomeResult, ReadError, Span, State, View,
 };
 use parking_lot::Mutex;
 use storage::disk::create_directories;
@@ -35,6 +35,7 @@ const MARK: Bytes = Bytes::from_static(b"edge");
 pub(crate) struct Store {
     pub(crate) engine: LsmEngine,
     writer: Mutex<Writer>,
+    event_cache: EventCache,
     /// Dropped after the engine.
     files: Files,
 }
@@ -92,7 +93,7 @@ impl Store {
         let options = EngineOptions { cache_bytes, ..EngineOptions::default() };
         let engine = LsmEngine::open(files.path.join(ENGINE), options)?;
         let writer = Writer { machine: Machine::open(&engine)?, journal: None, confirmed: None };
-        Ok(Self { engine, writer: Mutex::new(writer), files })
+        Ok(Self { engine, writer: Mutex::new(writer), event_cache: EventCache::default(), files })
     }
 
     /// Makes the store durable, and journals later changes.
@@ -207,6 +208,10 @@ impl Partitions for Store {
 
     fn stores(&self, _: &Source) -> Result<Vec<Box<dyn View>>, Fault> {
         Ok(vec![self.engine.view()])
+    }
+
+    fn event_cache(&self) -> &EventCache {
+        &self.event_cache
     }
 
     fn state(&self, _: &Source) -> Result<State, Fault> {

@@ -79,6 +79,7 @@ pub use model::split::{
 };
 pub use model::validate::Limits;
 pub use read::capped::capped;
+pub use read::event_cache::EventCache;
 pub use read::hash::{StateHash, append as append_hash, hash};
 pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
 pub use read::list_counts::ListCounts;

@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{Event, EventBudget, EventPage, EventQuery, Joined, ReadError, Reject, Span, View};
+use mvcc::{Event, EventBudget, EventCache, EventPage, EventQuery, Joined, ReadError, Reject, Span, View};
 
 pub use feed::Source;
 pub use held_steps::HeldSteps;
@@ -217,9 +217,13 @@ impl PageRead {
     ///
     /// # Errors
     /// A store cannot be read, or the hub requested an invalid page, which is a bug.
-    pub fn read_joined(&self, stores: Vec<Box<dyn View>>) -> Result<Result<EventPage, Revision>, ReadError> {
+    pub fn read_joined(
+        &self,
+        stores: Vec<Box<dyn View>>,
+        cache: &EventCache,
+    ) -> Result<Result<EventPage, Revision>, ReadError> {
         if let ([only], Source::Partition(_)) = (&stores[..], &self.source) {
-            return self.read(&**only);
+            return self.read(&**only, cache);
         }
         let mut compacted = Revision(0);
         for store in &stores {
@@ -232,15 +236,12 @@ impl PageRead {
         if self.query.from < compacted {
             return Ok(Err(compacted));
         }
-        self.read(&Joined::new(stores, self.until)?)
+        self.read(&Joined::new(stores, self.until)?, cache)
     }
 
     /// Reads the page, or finds the floor below which the history is compacted.
-    ///
-    /// # Errors
-    /// The view cannot be read, or the hub requested an invalid page, which is a bug.
-    pub fn read(&self, view: &dyn View) -> Result<Result<EventPage, Revision>, ReadError> {
-        match mvcc::events(view, &self.query, self.budget) {
+    fn read(&self, view: &dyn View, cache: &EventCache) -> Result<Result<EventPage, Revision>, ReadError> {
+        match cache.events(self.source.partitions().unwrap_or_default(), view, &self.query, self.budget) {
             Err(ReadError::Reject(Reject::Compacted)) => Ok(Err(mvcc::state(view)?.compacted)),
             Err(ReadError::Reject(Reject::Moved)) => Ok(Ok(self.postponed())),
             page => page.map(Ok),

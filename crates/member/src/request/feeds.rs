@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
-use mvcc::{EventBudget, EventQuery, View};
+use mvcc::{EventBudget, EventCache, EventQuery, View};
 use node::remote::HolderError;
 use node::remote::feed::{self, Feed, Fetched, Host, Next, POLL_TIMEOUT, Page, Poll, Replicas};
 use tokio::sync::watch;
@@ -175,6 +175,10 @@ impl Replicas for LocalMember {
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
         self.state.stores.open_each(&[partition]).ok()?.pop()
+    }
+
+    fn event_cache(&self) -> &EventCache {
+        &self.state.stores.event_cache
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::{Fault, GroupId, NodeId, Revision};
-use mvcc::{Engine, GroupEngine, Joined, ReadError, Reject, Space, State, View};
+use mvcc::{Engine, EventCache, GroupEngine, Joined, ReadError, Reject, Space, State, View};
 use node::consistency::Freshness;
 use parking_lot::RwLock;
 use placement::{PartitionId, PartitionMap, Partitioning, Reach, Role, Table, Topology};
@@ -125,6 +125,8 @@ pub struct Stores {
     pub routing: SharedRouting,
     /// How recent each replica is.
     pub freshness: SharedFreshness,
+    /// The events that watches have recently read from history.
+    pub(crate) event_cache: EventCache,
     engine: Arc<LsmEngine>,
     replicas: RwLock<Replicas>,
     /// Counts the changes of the replicas and of the placement.
@@ -158,6 +160,7 @@ impl Stores {
         Ok(Self {
             routing,
             freshness: SharedFreshness::new(Freshness::holding(count, holdings.readable())),
+            event_cache: EventCache::default(),
             engine,
             replicas: RwLock::new(Replicas { topology, stores, holdings, table: None, import_cursor: None }),
             version: AtomicU64::new(0),

@@ -254,7 +254,8 @@ impl LocalHub {
 
     /// Reads a page of history, or returns the compaction floor if the page is below it. Blocks, and may be slow.
     pub fn read(&self, read: &PageRead) -> Result<Result<EventPage, Revision>, Fault> {
-        read.read_joined(self.partitions.stores(&read.source)?).map_err(|error| match error {
+        let stores = self.partitions.stores(&read.source)?;
+        read.read_joined(stores, self.partitions.event_cache()).map_err(|error| match error {
             ReadError::Fault(fault) => fault,
             ReadError::Reject(reject) => panic!("history from {} was refused: {reject}", read.query.from),
         })

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, DeleteRange, Engine, GroupEngine, Machine, MemEngine, Put, Space, Span, State, View};
+use mvcc::{Command, DeleteRange, Engine, EventCache, GroupEngine, Machine, MemEngine, Put, Space, Span, State, View};
 use tokio::sync::watch;
 use watch_hub::{Create, Next, ResponseKind, Source, StreamId};
 
@@ -24,6 +24,7 @@ const SECOND: GroupId = GroupId(2);
 /// Keys from `b` on are in the second partition; with `has_rule`, all keys are. Writes are applied immediately.
 struct TwoPartitions {
     stores: BTreeMap<GroupId, (GroupEngine<MemEngine>, Mutex<Machine>)>,
+    event_cache: EventCache,
     oracle: AtomicI64,
     barriers: AtomicUsize,
     has_rule: AtomicBool,
@@ -41,7 +42,8 @@ impl TwoPartitions {
         };
         let stores = [FIRST, SECOND].map(store).into();
         let (oracle, barriers, has_rule) = (AtomicI64::new(1), AtomicUsize::new(0), AtomicBool::new(false));
-        Arc::new(Self { stores, oracle, barriers, has_rule, has_leader: watch::Sender::new(true) })
+        let event_cache = EventCache::default();
+        Arc::new(Self { stores, event_cache, oracle, barriers, has_rule, has_leader: watch::Sender::new(true) })
     }
 
     fn write(&self, key: &'static str, command: &Command, publisher: &Publisher) -> i64 {
@@ -78,6 +80,10 @@ impl Partitions for TwoPartitions {
 
     fn feed(&self) -> Option<&SharedFeed> {
         None
+    }
+
+    fn event_cache(&self) -> &EventCache {
+        &self.event_cache
     }
 
     fn state(&self, source: &Source) -> Result<State, Fault> {

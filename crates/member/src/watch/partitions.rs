@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
-use mvcc::{Span, State, View};
+use mvcc::{EventCache, Span, State, View};
 use watch_hub::Source;
 
 use crate::errors::Error;
@@ -29,6 +29,9 @@ pub trait Partitions: Send + Sync {
 
     /// Views of the current local stores of a source, which may be sealed.
     fn stores(&self, source: &Source) -> Result<Vec<Box<dyn View>>, Fault>;
+
+    /// The events that have recently been read from those stores.
+    fn event_cache(&self) -> &EventCache;
 
     /// The newest revision and the highest compaction floor of a source. With a feed, this is the newest revision that
     /// the member knows, and no floor.
@@ -71,6 +74,10 @@ impl Partitions for ClusterPartitions {
             Some(groups) => Ok(self.stores.open_each(groups)?),
             None => Ok(self.stores.open_each(&self.groups())?),
         }
+    }
+
+    fn event_cache(&self) -> &EventCache {
+        &self.stores.event_cache
     }
 
     fn state(&self, source: &Source) -> Result<State, Fault> {

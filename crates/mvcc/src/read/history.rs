@@ -102,11 +102,7 @@ pub fn events_where(
     budget: EventBudget,
     is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<EventPage, ReadError> {
-    let state = state(view)?;
-    state.check_readable()?;
-    if query.from < state.compacted {
-        return Err(Reject::Compacted.into());
-    }
+    let state = readable_state(view, query)?;
     let mut page =
         EventPage { changes: Vec::new(), next: query.from.max(state.revision_after()), current: state.revision };
     if query.from > state.revision {
@@ -131,13 +127,26 @@ pub fn events_where(
             continue;
         }
         let event = complete(view, revision, event, query.prev_kv, state.compacted)?;
-        bytes += event.kv.key.len() + event.kv.value.len() + event.prev_kv.as_ref().map_or(0, |kv| kv.value.len());
-        match page.changes.last_mut() {
-            Some(change) if change.revision == revision => change.events.push(event),
-            _ => page.changes.push(Change { revision, events: vec![event] }),
-        }
+        bytes += append(&mut page.changes, revision, event);
     }
     Ok(page)
+}
+
+/// The state of a store that has the events of `query`.
+pub(super) fn readable_state(view: &dyn View, query: &EventQuery) -> Result<State, ReadError> {
+    let state = state(view)?;
+    state.check_readable()?;
+    if query.from < state.compacted { Err(Reject::Compacted.into()) } else { Ok(state) }
+}
+
+/// Adds the next event. Returns the bytes that it takes of an [`EventBudget`].
+pub(super) fn append(changes: &mut Vec<Change>, revision: Revision, event: Event) -> usize {
+    let bytes = event.kv.key.len() + event.kv.value.len() + event.prev_kv.as_ref().map_or(0, |kv| kv.value.len());
+    match changes.last_mut() {
+        Some(change) if change.revision == revision => change.events.push(event),
+        _ => changes.push(Change { revision, events: vec![event] }),
+    }
+    bytes
 }
 
 /// The changes written so far above the revision up to which the store is complete.
@@ -148,16 +157,13 @@ pub(crate) fn changes_ahead(view: &dyn View, state: &State) -> Result<Vec<Change
         let (row_key, row) = found?;
         let (revision, _) = keys::read_event(&row_key)?;
         let event = complete(view, revision, rows::read_event(&row)?, true, state.compacted)?;
-        match changes.last_mut() {
-            Some(change) if change.revision == revision => change.events.push(event),
-            _ => changes.push(Change { revision, events: vec![event] }),
-        }
+        append(&mut changes, revision, event);
     }
     Ok(changes)
 }
 
 /// Adds the pairs to an event row.
-fn complete(
+pub(super) fn complete(
     view: &dyn View,
     revision: Revision,
     row: EventRow,

@@ -4,6 +4,7 @@
 
 pub mod capped;
 pub(crate) mod compare;
+pub mod event_cache;
 pub mod hash;
 pub mod history;
 pub(crate) mod key_counts;

@@ -1,5 +1,6 @@
 //! The cost of ranges over many partitions, in scans of the engine and in rows read.
 
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +9,10 @@ use base::{ClusterVersion, Fault, GroupId, Prng, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{choose_branches, split};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
-use mvcc::{Command, Engine as _, Joined, ListCounts, MemEngine, RangeRequest, Scan, SortOrder, View};
+use mvcc::{
+    Change, Command, Engine as _, EventBudget, EventCache, EventQuery, Joined, ListCounts, MemEngine, RangeRequest,
+    Scan, SortOrder, Span, View,
+};
 use txn::{CommitProtocol, Entry, Outcome, Prepare, Txn, TxnId};
 
 use crate::group::Group;
@@ -178,4 +182,62 @@ fn a_remembered_count_is_not_used_across_the_keys_of_an_open_transaction() {
         counts.range_whole(view, &|_| true, &request, usize::MAX).unwrap().unwrap().result.count
     };
     assert_eq!([count(&cluster.view(&Arc::default()), 0), count(&while_open, 10)], [21, 10]);
+}
+
+/// Reads pages in turn for watches of ten keys each, which begin at different revisions. Returns the number of pages
+/// and of rows read.
+fn catch_up(cluster: &Cluster, watches: usize) -> (usize, usize) {
+    let (cache, cost, mut pages) = (EventCache::default(), Arc::default(), 0);
+    let query = |watch: usize| {
+        let span = Span::Range(name(20 * watch).into(), name(20 * watch + 10).into());
+        EventQuery { span, from: Revision(2 + watch as i64), prev_kv: true }
+    };
+    let mut behind: VecDeque<(usize, EventQuery, Vec<Change>)> =
+        (0..watches).map(|watch| (watch, query(watch), Vec::new())).collect();
+    while let Some((watch, rest, mut changes)) = behind.pop_front() {
+        let budget = EventBudget { events_max: 100, bytes_max: 1000 };
+        let page = cache.events(&[], &cluster.view(&cost), &rest, budget).unwrap();
+        changes.extend(page.changes);
+        pages += 1;
+        if page.next <= page.current {
+            behind.push_back((watch, EventQuery { from: page.next, ..rest }, changes));
+            continue;
+        }
+        let all = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
+        assert_eq!(changes, mvcc::events(&cluster.view(&Arc::default()), &query(watch), all).unwrap().changes);
+    }
+    (pages, cost.rows.load(Ordering::Relaxed))
+}
+
+#[test]
+fn a_hundred_watches_that_are_behind_read_the_events_once() {
+    let cluster = Cluster::new(3, 5000);
+    let [(one_pages, one_rows), (pages, rows)] = [1, 100].map(|watches| catch_up(&cluster, watches));
+    assert!(rows < 2 * one_rows, "{one_rows} and {rows} rows");
+    assert!(pages < 10 * one_pages, "{one_pages} and {pages} pages");
+}
+
+#[test]
+fn cached_events_never_change_what_a_page_covers() {
+    let (mut cluster, cache, mut random) = (Cluster::new(1, 20), EventCache::default(), Prng::new(1));
+    for _ in 0..2000 {
+        let key = random.below(20) as usize;
+        match random.below(20) {
+            0 => cluster.write(key, delete(&name(key), &name(key + 4))),
+            1..4 => cluster.write(key, put(&name(key), "w")),
+            _ => {}
+        }
+        // A reader may see fewer revisions than the cache has.
+        let [from, until] = [(); 2].map(|()| Revision(1 + random.below(cluster.revision as u64) as i64));
+        let view = || Joined::new(vec![cluster.groups[0].engine.view()], until).unwrap();
+        let query = EventQuery { span: Span::Range(name(key).into(), name(key + 5).into()), from, prev_kv: true };
+        let budget = EventBudget { events_max: random.below(5) as usize, bytes_max: random.below(60) as usize };
+        let page = cache.events(&[], &view(), &query, budget).unwrap();
+        let all = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
+        let mut expected = mvcc::events(&view(), &query, all).unwrap();
+        assert!(page.next <= expected.next && (page.next > from || from > until), "{page:?} for {query:?}");
+        expected.changes.retain(|change| change.revision < page.next);
+        assert!(page.changes.len() <= budget.events_max.max(1), "{page:?}");
+        assert_eq!((page.changes, page.current), (expected.changes, expected.current), "{query:?}");
+    }
 }

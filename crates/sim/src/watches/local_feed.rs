@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use base::{GroupId, Revision};
+use mvcc::EventCache;
 use node::remote::feed::{Feed, Holder, Poll};
 use watch_hub::Query;
 
@@ -21,6 +22,8 @@ pub(crate) struct LocalFeed {
     /// World time of the last backoff for which a timer was set.
     pub(crate) backoff_at: u64,
     pub(crate) holder: RefCell<Holder>,
+    /// Also for the pages that the hub reads without the feed.
+    pub(crate) event_cache: EventCache,
     /// The calls that it serves, by ticket.
     pub(crate) polls: BTreeMap<u64, Poll>,
     /// Whether the next check of those calls is scheduled.
@@ -36,6 +39,7 @@ impl LocalFeed {
             is_planning: false,
             backoff_at: 0,
             holder: RefCell::default(),
+            event_cache: EventCache::default(),
             polls: BTreeMap::new(),
             is_polling: false,
         }

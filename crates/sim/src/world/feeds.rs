@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use base::{ClusterVersion, GroupId, NodeId, Revision};
-use mvcc::{Change, Span, View};
+use mvcc::{Change, EventCache, Span, View};
 use node::remote::feed::{
     self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
 };
@@ -74,6 +74,10 @@ impl Replicas for LocalReplicas<'_> {
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
         self.machine.is_readable(partition).then(|| self.machine.view(partition))
+    }
+
+    fn event_cache(&self) -> &EventCache {
+        &self.local.event_cache
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {

@@ -366,7 +366,8 @@ impl World<'_> {
         if self.has_feed(machine) {
             return self.fetch_history(machine, stream, read);
         }
-        let page = match read.read_joined(self.stores_of(machine, &read.source)) {
+        let process = self.machines[machine].process.as_ref().expect("a machine that reads history is running");
+        let page = match read.read_joined(self.stores_of(machine, &read.source), &process.watches.feed.event_cache) {
             Ok(page) => page,
             Err(ReadError::Fault(fault)) => return self.stop(machine, &fault),
             Err(ReadError::Reject(reject)) => {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Change, Command, Compact, DeleteRange, Engine, EventPage, GroupEngine, Machine, MemEngine, Put, Space, State,
+    Change, Command, Compact, DeleteRange, Engine, EventCache, EventPage, GroupEngine, Machine, MemEngine, Put, Space,
+    State,
 };
 use watch_hub::{Create, Hub, PageRead, Query, Source, StreamId};
 
@@ -62,6 +63,7 @@ pub(crate) struct Partitions {
     mail: VecDeque<Batch>,
     /// Queries in flight, with the oracle's revision.
     queries: Vec<(Query, Revision)>,
+    event_cache: EventCache,
 }
 
 impl Partitions {
@@ -93,7 +95,7 @@ impl Store for Partitions {
 
     fn page(&self, read: &PageRead) -> Result<EventPage, Revision> {
         let stores = self.partitions.iter().filter(|partition| read.source.contains(partition.group));
-        read.read_joined(stores.map(|partition| partition.engine.view()).collect()).unwrap()
+        read.read_joined(stores.map(|partition| partition.engine.view()).collect(), &self.event_cache).unwrap()
     }
 }
 
@@ -106,7 +108,8 @@ impl World<Partitions> {
             Partition { group, engine, machine, log: VecDeque::new(), is_stalled: false, changes: Vec::new() }
         };
         let partitions = (1..=PARTITIONS).map(GroupId).map(partition).collect();
-        let store = Partitions { partitions, clock: Revision(1), mail: VecDeque::new(), queries: Vec::new() };
+        let (mail, queries, event_cache) = Default::default();
+        let store = Partitions { partitions, clock: Revision(1), mail, queries, event_cache };
         Self::over(store, Hub::over_partitions, seed)
     }
 

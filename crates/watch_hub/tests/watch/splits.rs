@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Change, Command, Compact, DeleteRange, Engine, EventPage, Machine, MemEngine, Put, Span, State};
+use mvcc::{
+    Change, Command, Compact, DeleteRange, Engine, EventCache, EventPage, Machine, MemEngine, Put, Span, State,
+};
 use watch_hub::{Create, Hub, Interest, KeyMap, PageRead, Query, Source, StreamId};
 
 use crate::clients::Seen;
@@ -52,6 +54,7 @@ pub(crate) struct Splits {
     cursors: BTreeMap<GroupId, Revision>,
     /// Queries in flight, with the revision at which they were sent.
     queries: Vec<(Query, Revision)>,
+    event_cache: EventCache,
 }
 
 impl Store for Splits {
@@ -81,7 +84,7 @@ impl Store for Splits {
     fn page(&self, read: &PageRead) -> Result<EventPage, Revision> {
         match read.source.has_retired(&Vec::from_iter(self.cursors.keys().copied())) {
             true => Ok(read.postponed()),
-            false => read.read_joined(vec![self.engine.view()]).unwrap(),
+            false => read.read_joined(vec![self.engine.view()], &self.event_cache).unwrap(),
         }
     }
 }
@@ -90,8 +93,8 @@ impl World<Splits> {
     pub(crate) fn splits(seed: u64) -> Self {
         let engine = MemEngine::new();
         let (machine, cursors) = (Machine::open(&engine).unwrap(), [(GroupId(0), State::FRESH.revision)].into());
-        let (changes, map, queries) = Default::default();
-        Self::over(Splits { engine, machine, changes, map, cursors, queries }, Hub::new, seed)
+        let (changes, map, queries, event_cache) = Default::default();
+        Self::over(Splits { engine, machine, changes, map, cursors, queries, event_cache }, Hub::new, seed)
     }
 
     /// Runs until every client has received everything.

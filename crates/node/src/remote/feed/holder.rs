@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{ClusterVersion, GroupId, NodeId, Revision};
-use mvcc::{State, View};
+use mvcc::{EventCache, State, View};
 
 /// The member that serves a feed call.
 pub trait Replicas {
@@ -14,6 +14,9 @@ pub trait Replicas {
 
     /// A view of a local replica, which may be sealed, or `None` if this member has no readable one.
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>>;
+
+    /// The events that have recently been read from the local replicas.
+    fn event_cache(&self) -> &EventCache;
 
     /// The revision up to which a local replica is complete. Views that are opened later contain all of it.
     fn complete_to(&self, partition: GroupId) -> Revision;

@@ -298,7 +298,8 @@ fn read_history(
             continue;
         }
         let view = Joined::new(vec![view], until).map_err(read_error)?;
-        let page = mvcc::events(&view, &history.query, budget).map_err(read_error)?;
+        let page =
+            replicas.event_cache().events(&[partition.group], &view, &history.query, budget).map_err(read_error)?;
         bytes += page.changes.iter().map(size_of_change).sum::<usize>();
         if bytes > limits::RESPONSE_BYTES_MAX {
             return Err(HolderError::Exhausted("sinew: the events of a revision exceed the response limit".to_owned()));

@@ -10,8 +10,8 @@ use std::time::Duration;
 use base::{ClusterVersion, GroupId, Index, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Command, Compact, Engine as _, EventBudget, GroupEngine, Machine, MemEngine, Put, SourceReader, Space, Span,
-    SplitState, SplitStep, View,
+    Command, Compact, Engine as _, EventBudget, EventCache, GroupEngine, Machine, MemEngine, Put, SourceReader, Space,
+    Span, SplitState, SplitStep, View,
 };
 use watch_hub::{Hub, KeyMap, Source};
 
@@ -114,6 +114,7 @@ impl Replica {
 pub(super) struct Member {
     replicas: RefCell<BTreeMap<GroupId, Replica>>,
     holder: RefCell<Holder>,
+    event_cache: EventCache,
     pub(super) leaderless: RefCell<BTreeSet<GroupId>>,
     pub(super) newest_rule: Cell<u32>,
     pub(super) has_users: Cell<bool>,
@@ -157,6 +158,7 @@ impl Cluster {
                 Member {
                     replicas: RefCell::new(PARTITIONS.map(replica).into()),
                     holder,
+                    event_cache: EventCache::default(),
                     leaderless,
                     newest_rule,
                     has_users,
@@ -373,6 +375,10 @@ impl Replicas for Member {
 
     fn view(&self, partition: GroupId) -> Option<Box<dyn View>> {
         self.replicas.borrow().get(&partition).map(|replica| replica.engine.view())
+    }
+
+    fn event_cache(&self) -> &EventCache {
+        &self.event_cache
     }
 
     fn complete_to(&self, partition: GroupId) -> Revision {
