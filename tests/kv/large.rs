@@ -33,6 +33,24 @@ fn large_value_round_trips() {
 }
 
 #[test]
+fn small_requests_with_long_scans_take_effect_once() {
+    run_also_on_etcd(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        let first = put(&client, "other", "v").await;
+        // One of these puts halves a bucket of key counts, and scans more than the node thread may.
+        const KEYS: i64 = 2100;
+        for number in 1..=KEYS {
+            assert_eq!(put(&client, &format!("k{number}"), vec![7; 990]).await, first + number);
+        }
+        // The response is small enough for the client thread, but the scan is not.
+        let keys = client.range(RangeRequest { keys_only: true, ..prefix_request("k") }).await.expect("a list");
+        assert_eq!((keys.count, keys.kvs.len() as i64), (KEYS, KEYS));
+        assert!(keys.kvs.iter().all(|kv| kv.version == 1));
+    });
+}
+
+#[test]
 fn an_idle_member_frees_the_disk_space_of_compacted_history() {
     // etcd needs a defragmentation.
     run(async {

@@ -17,8 +17,8 @@ use member::errors::{self, Error};
 use member::request::{ResponsePermit, read_whole_txn};
 use member::shared::requester::Requester;
 use mvcc::{
-    Chunk, Engine as _, Limits, RangeRequest, RangeResult, RangeStream, ReadError, Reject, ResponseLimit, SortOrder,
-    SortTarget, Span, Txn, View,
+    Chunk, Engine as _, Limits, RangeRequest, RangeResult, RangeStream, ReadError, Reject, ResponseLimit, ScanLimit,
+    SortOrder, SortTarget, Span, Txn, View,
 };
 use node::consistency::Recency;
 use prost::Message;
@@ -30,7 +30,7 @@ use crate::metadata::{HISTORY, STALENESS};
 use crate::standing::{Caller, Plan};
 use crate::state::{self, EdgeState};
 
-/// A read that returns no more than this runs on the client thread, and a larger one on a blocking thread.
+/// A read that returns no more than this runs on the client thread, if its scans are [brief](ScanLimit::BRIEF).
 const INLINE_READ_BYTES: usize = 64 * 1024;
 /// How long a read waits for a revision to arrive by itself before it requests a confirmation.
 const REPLICATION_TIMEOUT: Duration = Duration::from_millis(10);
@@ -225,7 +225,9 @@ async fn run<M: Message + 'static>(
     is_cheap: bool,
     read: impl Fn(&Opened, ResponseLimit<'_>) -> Result<Option<M>, Error> + Send + 'static,
 ) -> Result<Response<M>, Error> {
-    if is_cheap && let Some(message) = read(&opened, INLINE_READ_BYTES.into())? {
+    if is_cheap
+        && let Some(message) = ScanLimit::BRIEF.apply(|| read(&opened, INLINE_READ_BYTES.into())).transpose()?.flatten()
+    {
         return Ok(opened.respond(message));
     }
     let read = move |limit: ResponseLimit<'_>| {

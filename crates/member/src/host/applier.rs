@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use base::{Fault, GroupId, Index, Revision, limits};
 use bytes::Bytes;
 use kernel::Mark;
-use mvcc::{AddedRules, Auth, Command, Machine, Space, View};
+use mvcc::{AddedRules, Auth, Command, Machine, ScanLimit, Space, View};
 use node::moves::ReplicaChange;
 use node::{CommittedCommand, Event, KeyStatus, SnapshotId};
 use parking_lot::Mutex;
@@ -54,7 +54,7 @@ impl Decided {
         matches!(&self.commands[..], [task] if mvcc::weigh(&task.payload) >= limits::APPLY_BYTES_MAX)
     }
 
-    /// Whether the commands are inexpensive, regardless of the size of the store.
+    /// Whether the commands are inexpensive, unless counting their keys must step over many deleted rows.
     fn is_small(&self) -> bool {
         match &self.commands[..] {
             [] => true,
@@ -174,7 +174,27 @@ impl Applier {
 
     /// Runs the commands of each group in one atomic batch and responds to the clients that wait for them.
     pub(crate) fn apply(&self, round: Vec<Decided>, outbox: &mut Outbox) -> Result<(), Fault> {
-        self.apply_on(&mut self.machines.lock(), round, outbox)
+        let (mut machines, mut events) = (self.machines.lock(), Vec::new());
+        for decided in round {
+            self.apply_group(&mut machines, &decided, None, outbox, &mut events)?;
+        }
+        self.finish_round(events, outbox);
+        Ok(())
+    }
+
+    /// Like [`Self::apply`], unless the calling thread would have to wait or to scan much. Returns whether it did.
+    fn try_apply(&self, decided: &Decided, outbox: &mut Outbox) -> Result<bool, Fault> {
+        // An installation blocks all writers of the engine while it syncs the new list of tables.
+        let Some(mut machines) = self.machines.try_lock().filter(|machines| !machines.is_installing) else {
+            return Ok(false);
+        };
+        let mut events = Vec::new();
+        let is_applied = self.pressure() == Pressure::None
+            && self.apply_group(&mut machines, decided, Some(ScanLimit::BRIEF), outbox, &mut events)?;
+        if is_applied {
+            self.finish_round(events, outbox);
+        }
+        Ok(is_applied)
     }
 
     #[cfg(test)]
@@ -301,17 +321,8 @@ impl Applier {
         Ok((machine, events))
     }
 
-    /// Applies a round with the machines locked. The client threads and the node are woken once for all groups.
-    fn apply_on(
-        &self,
-        machines: &mut Machines,
-        round: impl IntoIterator<Item = Decided>,
-        outbox: &mut Outbox,
-    ) -> Result<(), Fault> {
-        let mut events = Vec::new();
-        for decided in round {
-            self.apply_group(machines, decided, outbox, &mut events)?;
-        }
+    /// Ends a round, with the machines still locked. The client threads and the node are woken once for all groups.
+    fn finish_round(&self, events: Vec<Event>, outbox: &mut Outbox) {
         outbox.flush();
         self.dependencies.stores.freshness.report_applied();
         let is_urgent = |event: &Event| match event {
@@ -325,17 +336,18 @@ impl Applier {
         if self.dependencies.stores.engine().wants_maintenance() {
             self.dependencies.maintenance.wake();
         }
-        Ok(())
     }
 
+    /// Returns false, and has no effect, if the commands reach `limit`.
     fn apply_group(
         &self,
         machines: &mut Machines,
-        decided: Decided,
+        decided: &Decided,
+        limit: Option<ScanLimit>,
         outbox: &mut Outbox,
         events: &mut Vec<Event>,
-    ) -> Result<(), Fault> {
-        let Decided { group, commands, mark, since } = decided;
+    ) -> Result<bool, Fault> {
+        let Decided { group, ref commands, ref mark, since } = *decided;
         let machine = machines.by_group.get_mut(&group).expect("a group applies nothing while it installs a snapshot");
         let stores = &self.dependencies.stores;
         let store = stores.of(group)?;
@@ -344,7 +356,7 @@ impl Applier {
         let command_bytes: usize = commands.iter().map(|task| task.payload.len()).sum();
         let index = mark.position.index;
         let mut encoded = Vec::with_capacity(MARK_BYTES);
-        kernel::wire::encode_mark(&mark, &mut encoded);
+        kernel::wire::encode_mark(mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.cluster_version());
         let (keys_before, was_fenced) = (KeyStatus::of(&machine.state()), machine.is_fenced());
         let is_standby = group == GroupId::META && machine.import().is_some();
@@ -362,10 +374,14 @@ impl Applier {
             apply.keep_usage_changes();
         }
         let mut replies = Vec::new();
-        for task in commands {
-            let outcome = apply.command(&task.payload, task.reply.is_some())?;
-            replies.extend(task.reply.zip(outcome));
-        }
+        let mut run = || -> Result<(), Fault> {
+            for task in commands {
+                replies.extend(task.reply.zip(apply.command(&task.payload, task.reply.is_some())?));
+            }
+            Ok(())
+        };
+        let result = if let Some(limit) = limit { limit.apply(run) } else { Some(run()) };
+        let Some(()) = result.transpose()? else { return Ok(false) };
         let compacted = apply.state().compacted;
         let is_stamped = apply.stamped() == count;
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
@@ -440,7 +456,7 @@ impl Applier {
         let changed = followed.into_iter().chain(changed).chain(stepped).chain(reloaded);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
         events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
-        Ok(())
+        Ok(true)
     }
 
     /// Publishes that a split has sealed, reopened or retired a store.
@@ -593,19 +609,13 @@ impl ApplyDispatcher {
         self.order.small.is_some()
     }
 
-    /// Runs that command, unless this thread would have to wait for something; then the apply thread gets it.
+    /// Runs that command, unless this thread would have to wait or to scan much; then the apply thread gets it.
     pub(crate) fn run_small(&mut self, outbox: &mut Outbox) -> Result<(), Fault> {
-        if !self.has_small() {
-            return Ok(());
+        let Some(small) = &self.order.small else { return Ok(()) };
+        match self.applier.try_apply(small, outbox)? {
+            true => self.order.small = None,
+            false => self.flush(),
         }
-        // An installation blocks all writers of the engine while it syncs the new list of tables.
-        if let Some(mut machines) = self.applier.machines.try_lock()
-            && !machines.is_installing
-            && self.applier.pressure() == Pressure::None
-        {
-            return self.applier.apply_on(&mut machines, self.order.small.take(), outbox);
-        }
-        self.flush();
         Ok(())
     }
 

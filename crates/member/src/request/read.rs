@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{
     Chunk, EventBudget, EventPage, EventQuery, Need, OpResult, OutcomeResult, RangeRequest, RangeResponse, RangeResult,
-    RangeStream, Reject, ResponseLimit, Right, SortOrder, SortTarget, Span, Txn, TxnResult, View,
+    RangeStream, Reject, ResponseLimit, Right, ScanLimit, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
 use node::consistency::Recency;
 use node::member::{Member as _, retry_moved};
@@ -32,8 +32,8 @@ use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
 use crate::store::{Bookmark, StoreError, read_in};
 
-/// A read that returns no more than this runs on the client thread. A larger one runs on a blocking thread, so that it
-/// does not delay other clients.
+/// A read that returns no more than this, and whose scans are [brief](ScanLimit::BRIEF), runs on the client thread. Any
+/// other runs on a blocking thread, so that it does not delay other clients.
 const INLINE_READ_BYTES: usize = 64 * 1024;
 
 /// The response to a range read, with the permit that it must hold if it is large.
@@ -379,8 +379,8 @@ impl Reader {
             }
         };
         if request.is_cheap() {
-            let small = read_in(&self.state.stores, &view, |view| mvcc::range_whole(view, request, INLINE_READ_BYTES))?;
-            if let Some(response) = small {
+            let read = |view: &dyn View| ScanLimit::BRIEF.apply(|| mvcc::range_whole(view, request, INLINE_READ_BYTES));
+            if let Some(response) = read_in(&self.state.stores, &view, read).transpose()?.flatten() {
                 return Ok(Ranged { response, permit: None });
             }
         }
@@ -408,8 +408,8 @@ impl Reader {
             }
         };
         if txn.reads_are_cheap() {
-            let small = read_in(&self.state.stores, &view, |view| read_whole_txn(view, txn, INLINE_READ_BYTES.into()))?;
-            if let Some((revision, result)) = small {
+            let read = |view: &dyn View| ScanLimit::BRIEF.apply(|| read_whole_txn(view, txn, INLINE_READ_BYTES.into()));
+            if let Some((revision, result)) = read_in(&self.state.stores, &view, read).transpose()?.flatten() {
                 return Ok((revision, result, None));
             }
         }

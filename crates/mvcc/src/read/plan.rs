@@ -7,7 +7,8 @@ use crate::read::stream::RangeStream;
 
 impl RangeRequest {
     /// Whether the read can stop once it has found some number of bytes. Counting, filtering and sorting visit the
-    /// whole range, and so does a read with a limit, since its response has the count of the range.
+    /// whole range, and so does a read with a limit, since its response has the count of the range. A cheap read may
+    /// still step over many deleted rows; see [`ScanLimit`](crate::ScanLimit).
     #[must_use]
     pub fn is_cheap(&self) -> bool {
         self.range_end.is_empty() || (self.limit <= 0 && !self.count_only && RangeStream::supports(self))

@@ -31,6 +31,9 @@ thread_local! {
 }
 
 impl ScanLimit {
+    /// About a millisecond of work: the limit on a thread that also serves other requests.
+    pub const BRIEF: Self = Self::Bytes(1024 * 1024);
+
     /// Runs `work` under this limit instead of any outer one. Returns `None` if it was interrupted.
     pub fn apply<T>(self, work: impl FnOnce() -> T) -> Option<T> {
         /// Restores the outer limit, also after a panic.
@@ -48,6 +51,12 @@ impl ScanLimit {
     }
 }
 
+/// Whether the limit of this thread is a number of bytes. Otherwise an engine need not charge the rows that it skips.
+#[must_use]
+pub fn counts_bytes() -> bool {
+    ACTIVE.with_borrow(|active| matches!(active, Some(Active { limit: ScanLimit::Bytes(_), .. })))
+}
+
 /// Records that a scan has read a row of this size, whether or not it returns the row.
 ///
 /// # Errors
@@ -63,7 +72,14 @@ pub fn charge(row_bytes: usize) -> Result<(), Fault> {
         };
         *is_reached
     });
-    if is_reached { Err(Fault::Refused("the scan was interrupted".to_owned())) } else { Ok(()) }
+    if is_reached { Err(interrupt()) } else { Ok(()) }
+}
+
+/// Ends the work that runs under a limit, as if that were reached. The scan must return the fault.
+#[must_use]
+pub fn interrupt() -> Fault {
+    ACTIVE.with_borrow_mut(|active| active.iter_mut().for_each(|active| active.is_reached = true));
+    Fault::Refused("the scan was interrupted".to_owned())
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use base::Fault;
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, SeqNo, SequenceNumberCounter, Tree};
 use mvcc::{Batch, Scan, Space, View};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::SpareChunks;
 use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
@@ -65,6 +65,8 @@ struct Snapshots {
     /// Views are taken here: batches below it are complete.
     published: SeqNo,
     layers: Arc<Layers>,
+    /// The number of the last version of the tree that was published.
+    version: u64,
     /// The buffers that were sealed so far, which is the number of the active one.
     sealed_buffers: u64,
     open: BTreeMap<SeqNo, usize>,
@@ -143,7 +145,7 @@ impl Store {
         let tree = open_tree(&path, caches, &seqno, flushes)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
         let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max)?;
-        let published = seqno.get();
+        let (published, version) = (seqno.get(), version_number(&tree));
         let persisted = marks(&tree, published).map_err(|error| fault("read", &path, &error))?;
         let buffered_bytes = Arc::default();
         // A flush leaves a buffer, and resident rows, which in most stores are less than half of one.
@@ -167,6 +169,7 @@ impl Store {
             snapshots: Mutex::new(Snapshots {
                 published,
                 layers: Arc::new(layers),
+                version,
                 sealed_buffers: 0,
                 open: BTreeMap::new(),
                 pinned: BTreeMap::new(),
@@ -427,8 +430,7 @@ impl Store {
             Some(mark) => self.persisted.lock().insert(space, copy(&mark)),
             None => self.persisted.lock().remove(&space),
         };
-        let mut snapshots = self.snapshots.lock();
-        snapshots.published = self.seqno.get();
+        let mut snapshots = self.publish(version_number(&self.tree));
         self.row_cache.forget_all(snapshots.published);
         snapshots.layers = Arc::new(snapshots.layers.without(0, ResidentRows::none()));
         drop(snapshots);
@@ -495,12 +497,18 @@ impl Store {
             }
         }
         drop(rows);
+        let version = version_number(&self.tree);
         let _writer = self.writer.lock();
-        let mut snapshots = self.snapshots.lock();
-        // No batch is under way: every number drawn so far belongs to something complete, and that of the version with
-        // the new tables is among them.
-        snapshots.published = self.seqno.get();
+        let mut snapshots = self.publish(version);
         snapshots.layers = Arc::new(snapshots.layers.without(flushed.len(), resident));
+    }
+
+    /// Lets new views see a version of the tree. The caller holds the writer's lock, so every sequence number drawn so
+    /// far belongs to something complete, and that of the version is among them.
+    fn publish(&self, version: u64) -> MutexGuard<'_, Snapshots> {
+        let mut snapshots = self.snapshots.lock();
+        (snapshots.published, snapshots.version) = (self.seqno.get(), snapshots.version.max(version));
+        snapshots
     }
 
     /// Lets new views see the version of the tree that a compaction has made, and deletes the tables that it replaced.
@@ -509,9 +517,9 @@ impl Store {
     /// `before` outlive those of the tree, which drops its own under a lock that every read needs.
     pub(super) fn settle_versions(&self, before: Levels) -> Result<(), Fault> {
         self.disk_full.learn(Levels::of(&self.tree).table_numbers());
+        let version = version_number(&self.tree);
         let writer = self.writer.lock();
-        let published = self.seqno.get();
-        self.snapshots.lock().published = published;
+        let published = self.publish(version).published;
         drop(writer);
         if self.tree.disk_space() > SLOW_DELETION_BYTES {
             let deadline = Instant::now() + OLDER_VIEWS_TIMEOUT;
@@ -590,12 +598,12 @@ impl Store {
         snapshots.open.keys().next().copied().unwrap_or(snapshots.published)
     }
 
-    /// Registers a view: its number, and the buffers to look at.
-    pub(super) fn open_snapshot(&self) -> (SeqNo, Arc<Layers>) {
+    /// Registers a view: its number, the buffers to look at, and the number of the version below them.
+    pub(super) fn open_snapshot(&self) -> (SeqNo, Arc<Layers>, u64) {
         let mut snapshots = self.snapshots.lock();
         let seqno = snapshots.published;
         *snapshots.open.entry(seqno).or_default() += 1;
-        (seqno, Arc::clone(&snapshots.layers))
+        (seqno, Arc::clone(&snapshots.layers), snapshots.version)
     }
 
     /// Unregisters a view.

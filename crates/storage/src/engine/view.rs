@@ -6,14 +6,14 @@ use std::sync::Arc;
 use base::Fault;
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, Guard, SeqNo};
-use mvcc::{Scan, View, bounds_cross};
+use mvcc::{Scan, View, bounds_cross, scan_limit};
 use parking_lot::RwLock;
 
 use super::blobs::{below_index, is_index_key};
 use super::buffer::Cursor;
-use super::internals::{PinnedVersion, pin_version};
+use super::internals::{PinnedVersion, pin_version, scan_with_deletions};
 use super::layers::Layers;
-use super::merge::{Rows, copy, merge};
+use super::merge::{Rows, TreeRows, copy, merge};
 use super::store::{ROW_KEY_BYTES_MAX, Store};
 
 /// The batches below a sequence number.
@@ -21,6 +21,8 @@ struct StoreView {
     store: Arc<Store>,
     seqno: SeqNo,
     layers: Arc<Layers>,
+    /// The number of a version of the tree that has its rows.
+    version: u64,
     /// Until this is set, the tree finds the version by the number, and keeps that and all later ones. Readers hold the
     /// lock until the tree has found it.
     pinned: RwLock<Option<PinnedVersion>>,
@@ -29,8 +31,8 @@ struct StoreView {
 impl Store {
     /// A snapshot of everything published.
     pub(super) fn view(self: Arc<Self>) -> impl View {
-        let (seqno, layers) = self.open_snapshot();
-        StoreView { store: self, seqno, layers, pinned: RwLock::default() }
+        let (seqno, layers, version) = self.open_snapshot();
+        StoreView { store: self, seqno, layers, version, pinned: RwLock::default() }
     }
 
     /// A snapshot that is [pinned](View::pin) from the start.
@@ -54,6 +56,11 @@ impl StoreView {
     }
 
     fn scan_tree(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Rows<'_> {
+        if scan_limit::counts_bytes()
+            && let Some(rows) = self.scan_interruptibly(&from, &to)
+        {
+            return Rows::Tree(rows);
+        }
         let fault = |error| self.store.fault("read", &error);
         Rows::Tree(match &*self.pinned.read() {
             None => {
@@ -63,6 +70,24 @@ impl StoreView {
             }
             Some(scan) => Box::new(scan(from, to).map(move |row| row.map_err(fault))),
         })
+    }
+
+    /// The tree's own scan skips any number of deleted rows in one step, while this one charges each to the scan limit.
+    /// `None` if no table in the range has deletions.
+    fn scan_interruptibly(&self, from: &Bound<Bytes>, to: &Bound<Bytes>) -> Option<TreeRows<'_>> {
+        // Once the limit is reached, every later charge fails too.
+        let (version, rows) =
+            scan_with_deletions(self.store.tree(), from, to, |bytes| drop(scan_limit::charge(bytes)))?;
+        if version != self.version {
+            // Only the latest version can be read like this, so the work must be repeated without the limit.
+            return Some(Box::new(std::iter::once(Err(scan_limit::interrupt()))));
+        }
+        self.store.count_scan();
+        Some(Box::new(rows.filter_map(|row| match row {
+            Ok(Some(row)) => Some(Ok(row)),
+            Ok(None) => scan_limit::charge(0).err().map(Err),
+            Err(error) => Some(Err(self.store.fault("read", &error))),
+        })))
     }
 }
 

@@ -3,9 +3,11 @@
 
 use std::ops::{Bound, Range};
 
-use base::{GroupId, Prng, Revision};
+use base::{ClusterVersion, GroupId, Prng, Revision};
 use bytes::Bytes;
-use mvcc::{Batch, Command, Compact, Engine as _, Machine, Put, RangeRequest, Space};
+use mvcc::{
+    Batch, Command, Compact, DeleteRange, Engine as _, Machine, Put, RangeRequest, ScanLimit, SortOrder, Space,
+};
 use storage::{Effort, EngineOptions, LsmEngine};
 
 use crate::engine_reclaim::memory_directory;
@@ -74,7 +76,6 @@ fn a_page_of_an_earlier_revision_does_not_read_the_swept_history_of_later_keys()
             engine.flush_all().expect("a flush");
             mvcc::state(&*engine.view()).expect("the state").revision
         };
-        let put = |key, bytes| Command::Put(Put { key, value: vec![7; bytes].into(), ..Put::default() });
         let write_all = || (0..keys).map(|number| put(key(number), 2000)).collect();
         execute(write_all());
         let revision: Revision = execute(write_all());
@@ -248,5 +249,63 @@ fn a_group_is_removed_without_reading_or_deleting_its_rows() {
         assert!(moved.iter().all(|bytes| *bytes < 2 * TABLE_BYTES), "{moved:?}");
         assert!(store.engine.stats().disk_bytes < stored_bytes + 10_000, "{:?}", store.engine.stats());
         assert_eq!(group.view(store.engine.view()).scan(Bound::Unbounded, Bound::Unbounded).count(), 0);
+    }
+}
+
+/// A store with one key before and one after a run of deleted keys.
+struct Emptied {
+    engine: LsmEngine,
+    machine: Machine,
+    _directory: tempfile::TempDir,
+}
+
+impl Emptied {
+    /// With `is_flushed`, the tombstones are in a table, and otherwise in the write buffer.
+    fn new(keys: u64, is_flushed: bool) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let engine = LsmEngine::open(directory.path(), OPTIONS).expect("an engine");
+        let machine = Machine::open(&engine).expect("a state machine");
+        let mut store = Self { engine, machine, _directory: directory };
+        store.execute([Command::ClusterVersion(ClusterVersion::BUCKETS_BY_BYTES)]);
+        // So much that the current rows are not resident.
+        store.execute((0..20).map(|number| put(format!("z{number}").into(), 100_000)));
+        store.execute(["a", "d"].map(|key| put(key.into(), 1)));
+        store.execute((0..keys).map(|number| put(key(number), 20_000)));
+        store.engine.flush_all().expect("a flush");
+        store.execute([Command::DeleteRange(DeleteRange { key: "c".into(), range_end: "d".into(), prev_kv: false })]);
+        if is_flushed {
+            store.engine.flush_all().expect("a flush");
+        }
+        store
+    }
+
+    fn execute(&mut self, commands: impl IntoIterator<Item = Command>) {
+        let mut apply = self.machine.begin(self.engine.view()).expect("a view");
+        for command in commands {
+            apply.execute(&command, false).expect("a command");
+        }
+        self.engine.write(apply.finish(Bytes::new()).0).expect("a write");
+    }
+}
+
+fn put(key: Bytes, bytes: usize) -> Command {
+    Command::Put(Put { key, value: vec![7; bytes].into(), ..Put::default() })
+}
+
+#[test]
+fn a_brief_scan_is_interrupted_among_deleted_rows() {
+    for (keys, is_flushed) in [(200, true), (2000, true), (200, false)] {
+        let store = Emptied::new(keys, is_flushed);
+        let count = |request: &RangeRequest| mvcc::range(&*store.engine.view(), request).expect("a range").result.count;
+        let brief = |request: &RangeRequest| ScanLimit::BRIEF.apply(|| mvcc::range(&*store.engine.view(), request));
+        let forward = RangeRequest { key: "c".into(), range_end: "d".into(), ..RangeRequest::default() };
+        let backward = RangeRequest { limit: 1, sort_order: SortOrder::Descend, ..forward.clone() };
+        for request in [&forward, &backward] {
+            let bytes = bytes_read(|| assert_eq!(brief(request), None));
+            assert!(bytes < 2 << 20, "{bytes} bytes for {keys} keys");
+            assert_eq!(count(request), 0);
+        }
+        let short = RangeRequest { key: key(keys - 5), range_end: "e".into(), ..RangeRequest::default() };
+        assert_eq!(brief(&short).map(|found| found.expect("a range").result.count), Some(1));
     }
 }

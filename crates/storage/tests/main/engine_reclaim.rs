@@ -1,12 +1,13 @@
 //! Slices and removals of groups against the in-memory engine, in trees of several levels: with compactions in between,
 //! flushes meanwhile, old views and restarts.
 
+use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::{Fault, GroupId, Prng};
 use bytes::Bytes;
-use mvcc::{Batch, Engine, MemEngine, Space, View};
+use mvcc::{Batch, Engine, MemEngine, ScanLimit, Space, View};
 use proptest::prelude::*;
 use storage::{Effort, EngineOptions, LsmEngine};
 
@@ -61,10 +62,14 @@ fn forget(model: &MemEngine, space: Space) {
     model.write(Batch { rows: deleted.collect() }).expect("a write");
 }
 
-/// A scan merges all tables, while a get stops at the first that has the row. So both are compared.
+/// A scan merges all tables, while a get stops at the first that has the row. So both are compared, and so
+/// is a scan under a limit, unless it is interrupted.
 fn is_equal(real: &dyn View, model: &dyn View) -> bool {
     let mut keys = (0..3).flat_map(|group| (0..KEYS).map(move |number| key(group, 'c', number)));
-    rows(real) == rows(model) && keys.all(|key| real.get(&key) == model.get(&key))
+    let limited = ScanLimit::Bytes(usize::MAX).apply(|| real.scan(Unbounded, Unbounded).collect::<Result<Vec<_>, _>>());
+    limited.is_none_or(|found| found == Ok(rows(model)))
+        && rows(real) == rows(model)
+        && keys.all(|key| real.get(&key) == model.get(&key))
 }
 
 /// Runs random operations. Returns how many slices were rewritten, or the step after which a view was wrong.
@@ -183,7 +188,7 @@ impl Garbage {
     pub(crate) fn check(&self, root: &Path) -> Result<(), String> {
         let engine = open_latest(root, Self::OPTIONS).map_err(|fault| fault.to_string())?;
         let view = engine.view();
-        let found = view.scan(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded).collect::<Result<Vec<_>, _>>();
+        let found = view.scan(Unbounded, Unbounded).collect::<Result<Vec<_>, _>>();
         let found = found.map_err(|fault| fault.to_string())?;
         if self.rows.contains(&found) { Ok(()) } else { Err(format!("{} rows", found.len())) }
     }

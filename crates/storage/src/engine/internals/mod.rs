@@ -20,7 +20,9 @@ use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice, Table, Tree, ValueType
 pub(super) use probes::{Probe, find, probes};
 pub(super) use rewrite::{Change, rewrite};
 pub(super) use swap::Swap;
-pub(super) use versions::{PinnedVersion, add_tables, pin_version, release_versions, version_number, write_tables};
+pub(super) use versions::{
+    PinnedVersion, add_tables, pin_version, release_versions, scan_with_deletions, version_number, write_tables,
+};
 
 /// Row keys.
 pub(super) type KeyRange = Range<Bytes>;
