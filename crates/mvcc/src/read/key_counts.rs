@@ -31,6 +31,7 @@ use crate::read::scan;
 use crate::store::engine::{Batch, Scan, View, bounds_cross};
 use crate::store::keys;
 use crate::store::rows;
+use crate::store::scan_limit::ScanLimit;
 use crate::store::staged::Staged;
 use crate::store::state::state;
 
@@ -205,21 +206,33 @@ pub(crate) fn begin_bucket(staged: &mut Staged, key: &Bytes) -> Result<(), Fault
     if keys::bucket_start(&row_key) == key {
         return Ok(());
     }
-    // The keys after it are counted, because a bucket often begins with its largest value.
     let successor = Bytes::from([&key[..], &[0]].concat());
     let (from, to) = keys::bucket_bounds(&Span::From(successor.clone()));
     let after = match staged.scan(from, to).next().transpose()? {
         Some((next, _)) => Span::Range(successor, keys::bucket_start(&next)),
         None => Span::From(successor),
     };
-    let rest = 1 + visited(staged, &after, None)?;
-    let before = keys.checked_sub(rest).ok_or_else(|| not_counted(key))?;
+    let before = Span::Range(keys::bucket_start(&row_key), key.clone());
+    let before = keys_before(staged, &before, &after, keys)?.ok_or_else(|| not_counted(key))?;
     match before {
         0 => staged.delete(row_key),
         _ => staged.put(row_key, encode(before)),
     }
-    staged.put(keys::bucket(key).into(), encode(rest));
+    staged.put(keys::bucket(key).into(), encode(keys - before));
     Ok(())
+}
+
+/// The number of keys in `before`, which with one more key and `after` makes up a bucket of `keys` keys. `None` if it
+/// has more.
+///
+/// Either side gives the same result, but one may span any number of deleted rows, as when a deleted prefix is filled
+/// again. `after` is tried first, because a bucket often begins with its largest value.
+fn keys_before(view: &dyn View, before: &Span, after: &Span, keys: u64) -> Result<Option<u64>, Fault> {
+    /// Far more than a bucket without deleted rows has.
+    const BUCKET_LIMIT: ScanLimit = ScanLimit::Bytes(32 * Threshold::BucketBytes.production());
+    let from_before = || Ok(Some(visited(view, before, None)?).filter(|found| *found < keys));
+    let from_after = || Ok(keys.checked_sub(1 + visited(view, after, None)?));
+    ScanLimit::BRIEF.apply(from_after).or_else(|| BUCKET_LIMIT.apply(from_before)).unwrap_or_else(from_after)
 }
 
 /// Joins the bucket that begins at a deleted key, if it still exists, to the previous one if both are small. Otherwise

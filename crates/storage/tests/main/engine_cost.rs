@@ -309,3 +309,16 @@ fn a_brief_scan_is_interrupted_among_deleted_rows() {
         assert_eq!(brief(&short).map(|found| found.expect("a range").result.count), Some(1));
     }
 }
+
+#[test]
+fn filling_a_deleted_prefix_again_does_not_read_its_former_values() {
+    let bytes_of_puts = |keys| {
+        let mut store = Emptied::new(keys, true);
+        let bytes = bytes_read(|| (0..100).for_each(|number| store.execute([put(key(number), 20_000)])));
+        let count = RangeRequest { key: "a".into(), range_end: "z".into(), count_only: true, ..Default::default() };
+        assert_eq!(mvcc::range(&*store.engine.view(), &count).expect("a count").result.count, 102);
+        bytes
+    };
+    let [small, large] = [200, 2000].map(bytes_of_puts);
+    assert!(large < 2 * small, "{small} and {large} bytes");
+}
