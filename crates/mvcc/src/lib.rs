@@ -88,7 +88,7 @@ pub use read::partial;
 pub use read::range::{
     PAIR_MEMORY_BYTES, RangeResponse, ResponseLimit, range, range_whole, range_within, stored_bytes,
 };
-pub use read::sample::{Sampled, sample};
+pub use read::sample::{Sampled, sample, size_distribution};
 pub use read::stream::{Chunk, ChunkEnd, RangeStream};
 pub use read::usage::Usage;
 pub use snapshot::changes::Changes;
