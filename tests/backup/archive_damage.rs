@@ -11,7 +11,7 @@ use crate::support::client::{compact, put};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::{eventually, run, seed};
 
 #[test]
 fn an_outage_of_the_archive_loses_nothing_until_a_compaction_leaves_a_gap() {
@@ -167,6 +167,36 @@ fn damage_is_named_with_the_last_restorable_point_and_never_skipped() {
 }
 
 #[test]
+fn a_snapshot_is_compressed_and_any_damage_to_it_is_detected() {
+    run(async {
+        let (archive, cluster, mut prng) = (TestArchive::in_directory(), Cluster::start(1).await, seed(65));
+        let (client, mut bytes, mut last) = (cluster.client(0), 0, 0);
+        for number in 0..200 {
+            let half = 500 + prng.below(3_500) as usize;
+            let text = br#"{"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"default"},"spec":{}}"#;
+            let random = (0..half).map(|_| prng.below(256) as u8);
+            let value: Vec<u8> = text.iter().copied().cycle().take(half).chain(random).collect();
+            bytes += value.len();
+            last = put(&client, &format!("/registry/pods/{number}"), value).await;
+        }
+        stop(archive.start(&cluster, "")).await;
+        let path = archive.objects("snapshots").swap_remove(0);
+        let whole = fs::read(&path).expect("a snapshot");
+        assert!(whole.len() * 100 <= bytes * 65, "{} bytes for values of {bytes}", whole.len());
+        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+        archive.check(0, &format!("snapshot restore {} --data-dir restored", path.display()), "Restored").await;
+
+        let altered = |at: usize| [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat();
+        let (middle, end) = (whole.len() / 2, whole.len() - 1);
+        let truncated = [middle, end].map(|at| whole[..at].to_vec());
+        for damaged in [0, middle, end].map(altered).into_iter().chain(truncated).chain([[&whole, &[0][..]].concat()]) {
+            fs::write(&path, damaged).expect("a change");
+            archive.check(1, "backup verify ARCHIVE", ".snap.gz is damaged").await;
+        }
+    });
+}
+
+#[test]
 fn a_damaged_snapshot_is_replaced_by_an_earlier_one() {
     run(async {
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start(1).await);
@@ -179,7 +209,7 @@ fn a_damaged_snapshot_is_replaced_by_an_earlier_one() {
         stop(backup).await;
         let snapshots = archive.objects("snapshots");
         snapshots[1..].iter().for_each(|path| fs::write(path, "SINEWSN2").expect("a change"));
-        archive.check(1, "backup verify ARCHIVE", ".snap is damaged").await;
+        archive.check(1, "backup verify ARCHIVE", ".snap.gz is damaged").await;
         let output = archive.check(0, "backup extract ARCHIVE a.snap", "Extracted 1 key").await;
         assert!(output.contains("Warning: snapshots/"), "{output}");
         fs::write(&snapshots[0], "").expect("a change");

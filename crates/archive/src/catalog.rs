@@ -19,6 +19,8 @@ pub struct SnapshotName {
     pub unix_ms: u64,
     /// The revision of its contents.
     pub revision: i64,
+    /// Whether the object is the file in gzip. Release 0.4 ignores such objects, because their names differ.
+    pub is_compressed: bool,
 }
 
 /// The objects of an archive.
@@ -46,9 +48,11 @@ impl SnapshotName {
     }
 
     fn parse(name: &str) -> Option<Self> {
-        let mut parts = name.strip_prefix("snapshots/")?.strip_suffix(".snap")?.split('-');
+        let (stem, suffix) = name.strip_prefix("snapshots/")?.split_once(".snap")?;
+        let (mut parts, is_compressed) = (stem.split('-'), !suffix.is_empty());
         let (sequence, unix_ms) = (parts.next()?.parse().ok()?, time::parse(parts.next()?)?);
-        let parsed = Self { sequence, unix_ms, revision: parts.next()?.strip_prefix('r')?.parse().ok()? };
+        let parsed =
+            Self { sequence, unix_ms, revision: parts.next()?.strip_prefix('r')?.parse().ok()?, is_compressed };
         (parsed.to_string() == name && sequence < u64::MAX).then_some(parsed)
     }
 }
@@ -56,7 +60,8 @@ impl SnapshotName {
 impl fmt::Display for SnapshotName {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = time::format(self.unix_ms).replace(['-', ':'], "");
-        write!(out, "snapshots/{:012}-{time}-r{}.snap", self.sequence, self.revision)
+        let suffix = if self.is_compressed { ".gz" } else { "" };
+        write!(out, "snapshots/{:012}-{time}-r{}.snap{suffix}", self.sequence, self.revision)
     }
 }
 
@@ -118,6 +123,8 @@ mod tests {
         for name in [
             "changes/000000000007",
             "snapshots/000000000007-19700101T000001.500Z-r42.snap",
+            "snapshots/000000000007-19700101T000001.500Z-r42.snap.gz",
+            "snapshots/000000000007-19700101T000001.500Z-r42.snap.xz",
             "changes/7",
             "changes/+00000000008",
             "changes/000000000009.tmp",
@@ -128,7 +135,8 @@ mod tests {
         ] {
             catalog.add(name, 1);
         }
-        let snapshots = [SnapshotName { sequence: 7, unix_ms: 1500, revision: 42 }].into();
-        assert_eq!(catalog, Catalog { segments: [7].into(), snapshots, bytes: 2 });
+        let snapshots =
+            [false, true].map(|is_compressed| SnapshotName { sequence: 7, unix_ms: 1500, revision: 42, is_compressed });
+        assert_eq!(catalog, Catalog { segments: [7].into(), snapshots: snapshots.into(), bytes: 3 });
     }
 }

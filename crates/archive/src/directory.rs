@@ -21,6 +21,7 @@ use tempfile::NamedTempFile;
 use crate::catalog::Catalog;
 use crate::error::Error;
 use crate::objects::{CHANGES, SNAPSHOTS, Sink};
+use crate::upload::Upload;
 
 /// A snapshot is copied in pieces of this size, so that a process can stop between two of them.
 const PIECE_BYTES: u64 = 8 << 20;
@@ -102,12 +103,10 @@ impl Directory {
         .await
     }
 
-    pub(crate) async fn upload(&self, name: &str, source: &Path) -> Result<(), Error> {
+    pub(crate) async fn upload(&self, name: &str, mut source: Upload) -> Result<(), Error> {
         let (path, owner) = (self.root.join(name), self.owner);
-        let (file, size) = blocking("read", source, open).await?;
         let mut draft = blocking("write to", &path, move |path| create_draft(path, owner)).await?;
-        for _ in 0..size.div_ceil(PIECE_BYTES) {
-            let piece = read_piece(&file, source).await?;
+        while let Some(piece) = source.next_piece(PIECE_BYTES as usize).await? {
             draft = blocking("write to", &path, move |_| draft.as_file().write_all(&piece).map(|()| draft)).await?;
         }
         // A snapshot with the same name has the same revision, and serves as well.

@@ -21,6 +21,7 @@ mod segment;
 mod settings;
 mod survey;
 pub mod time;
+mod upload;
 mod writer;
 
 pub use catalog::{Catalog, SnapshotName};

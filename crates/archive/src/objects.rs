@@ -16,6 +16,7 @@ use crate::directory::Directory;
 use crate::error::Error;
 use crate::location::Location;
 use crate::segment::{Encoded, Stored};
+use crate::upload::Upload;
 
 /// The subdirectory with the snapshots.
 pub(crate) const SNAPSHOTS: &str = "snapshots";
@@ -139,15 +140,16 @@ impl Archive {
         self.store.create(&segment_name(sequence), encoded).await
     }
 
-    /// Stores a file as a snapshot.
+    /// Stores a file as a snapshot, and compresses it if the name says so.
     ///
     /// # Errors
     /// The store or the file failed.
     pub async fn upload(&self, name: SnapshotName, file: &Path) -> Result<(), Error> {
-        self.store.upload(&name.to_string(), file).await
+        self.store.upload(&name.to_string(), Upload::open(file, name.is_compressed)?).await
     }
 
-    /// Copies a snapshot to a file, without verifying it. `progress` receives the bytes so far, and the size.
+    /// Copies a snapshot to a file, without verifying or decompressing it. `progress` receives the bytes so far, and
+    /// the size.
     ///
     /// # Errors
     /// It is missing, or the store or the file failed.
@@ -214,10 +216,10 @@ impl Store {
         }
     }
 
-    fn upload<'a>(&'a self, name: &'a str, file: &'a Path) -> LocalBoxFuture<'a, Result<(), Error>> {
+    fn upload<'a>(&'a self, name: &'a str, source: Upload) -> LocalBoxFuture<'a, Result<(), Error>> {
         match self {
-            Self::Bucket(bucket) => bucket.upload(name, file).boxed_local(),
-            Self::Directory(directory) => directory.upload(name, file).boxed_local(),
+            Self::Bucket(bucket) => bucket.upload(name, source).boxed_local(),
+            Self::Directory(directory) => directory.upload(name, source).boxed_local(),
         }
     }
 

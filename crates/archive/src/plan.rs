@@ -179,7 +179,7 @@ mod tests {
             next = Stored { segment: next, digest: encoded.digest() }.successor();
         }
         for (sequence, unix_ms, revision) in [(1, 150, 15), (4, 450, 45), (7, 750, 75)] {
-            let name = SnapshotName { sequence, unix_ms, revision };
+            let name = SnapshotName { sequence, unix_ms, revision, is_compressed: true };
             archive.upload(name, &root.join(segment_name(1))).await.unwrap();
         }
         archive
@@ -241,7 +241,7 @@ mod tests {
     async fn a_snapshot_that_is_ahead_of_the_segments_is_restorable_alone() {
         let root = tempfile::tempdir().unwrap();
         let archive = archive(root.path()).await;
-        let ahead = SnapshotName { sequence: 9, unix_ms: 950, revision: 95 };
+        let ahead = SnapshotName { sequence: 9, unix_ms: 950, revision: 95, is_compressed: true };
         archive.upload(ahead, &root.path().join(segment_name(1))).await.unwrap();
         assert_eq!(check(&archive, Target::Latest).await, Ok((95, 95)));
         assert!(check(&archive, Target::Revision(93)).await.is_err());

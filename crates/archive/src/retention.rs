@@ -144,7 +144,7 @@ mod tests {
 
     /// One segment and one snapshot on each of these days.
     fn catalog(days: &[u64]) -> Catalog {
-        let name = |(sequence, day)| SnapshotName { sequence, unix_ms: day * DAY_MS, revision: 1 };
+        let name = |(sequence, day)| SnapshotName { sequence, unix_ms: day * DAY_MS, revision: 1, is_compressed: true };
         let snapshots = (1..).zip(days.iter().copied()).map(name).collect();
         Catalog { segments: (1..=days.len() as u64).collect(), snapshots, bytes: 0 }
     }

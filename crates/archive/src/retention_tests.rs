@@ -243,7 +243,7 @@ impl World {
         let last = self.end.catalog.snapshots.last().filter(|last| last.sequence >= chain);
         let is_due = last.is_none_or(|last| self.now_ms - self.snapshot_times[last] >= SNAPSHOT_INTERVAL_MS);
         if is_due && !self.request_fails() {
-            let name = SnapshotName { sequence, unix_ms, revision };
+            let name = SnapshotName { sequence, unix_ms, revision, is_compressed: true };
             self.end.catalog.snapshots.insert(name);
             self.snapshot_times.insert(name, self.now_ms);
         }
@@ -289,7 +289,7 @@ impl World {
 
     fn can_restore(&self, state: &Restorable) -> bool {
         let Catalog { segments, snapshots, .. } = &self.end.catalog;
-        let next = SnapshotName { sequence: state.sequence + 1, unix_ms: 0, revision: 0 };
+        let next = SnapshotName { sequence: state.sequence + 1, unix_ms: 0, revision: 0, is_compressed: true };
         snapshots.range(..next).next_back().is_some_and(|base| {
             base.sequence >= state.chain && (base.sequence..=state.sequence).all(|it| segments.contains(&it))
         })

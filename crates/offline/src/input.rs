@@ -3,17 +3,22 @@
 //!
 //! Invariant: the input is only read, and its format is determined by its contents.
 
+use std::cell::Cell;
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufRead as _, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use base::{Fault, Revision};
 use bytes::Bytes;
 use etcd_files::{Kind, Source};
+use flate2::bufread::MultiGzDecoder;
 use node::backup::Origin;
 use storage::SnapshotFile;
 
 use crate::progress::{Progress, Unobserved};
+
+/// The first bytes of a compressed snapshot, as an archive has them.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// What a snapshot holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -177,7 +182,7 @@ fn refused(error: etcd_files::Error) -> Fault {
     Fault::Refused(error.to_string())
 }
 
-/// Reads a whole snapshot of Sinew, row by row, and verifies that a member can start from it.
+/// Reads a whole snapshot of Sinew, which may be compressed, row by row, and verifies that a member can start from it.
 pub(crate) fn read(
     file: &Path,
     (step, progress): Step<'_>,
@@ -185,7 +190,9 @@ pub(crate) fn read(
 ) -> Result<Summary, Fault> {
     let input = File::open(file).map_err(|error| io("open", file, &error))?;
     let bytes = input.metadata().map_err(|error| io("stat", file, &error))?.len();
-    let mut snapshot = SnapshotFile::open(BufReader::new(input), &file.display().to_string())?;
+    let position = Cell::new(0);
+    let input = decompressed(Counted { input, position: &position }).map_err(|error| io("read", file, &error))?;
+    let mut snapshot = SnapshotFile::open(input, &file.display().to_string())?;
     let (mut hash, mut keys, mut state) = (0, 0, None);
     let mut verifier = mvcc::Verifier::default();
     let (mut origin, mut limits) = (None, None);
@@ -199,7 +206,7 @@ pub(crate) fn read(
             let value = verifier.take(&key, value).map_err(|fault| unusable(file, fault))?;
             each(key, value)?;
         }
-        progress.report(step, snapshot.bytes_read(), bytes)?;
+        progress.report(step, position.get(), bytes)?;
     }
     let state =
         state.ok_or_else(|| Fault::Refused(format!("{} does not contain the state of a store", file.display())))?;
@@ -216,6 +223,24 @@ pub(crate) fn read(
         is_compacted,
         limits: limits.unwrap_or_default(),
     })
+}
+
+/// A file, and the number of bytes that were read from it.
+struct Counted<'a> {
+    input: File,
+    position: &'a Cell<u64>,
+}
+
+impl Read for Counted<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        self.input.read(buffer).inspect(|count| self.position.update(|position| position + *count as u64))
+    }
+}
+
+fn decompressed(input: Counted<'_>) -> std::io::Result<Box<dyn Read + '_>> {
+    let mut input = BufReader::new(input);
+    // Unlike `GzDecoder`, this one does not ignore data after the end.
+    Ok(if input.fill_buf()?.starts_with(&GZIP_MAGIC) { Box::new(MultiGzDecoder::new(input)) } else { Box::new(input) })
 }
 
 /// Names the file in a fault of its rows.

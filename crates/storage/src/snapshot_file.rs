@@ -88,8 +88,8 @@ impl<R: Read> SnapshotFile<R> {
         let found = file.fill(&mut magic)?;
         if found < magic.len() || &magic != SNAPSHOT_FILE_MAGIC {
             return Err(Fault::Refused(format!(
-                "{place} is not a snapshot: specify an uncompressed file from `sinew snapshot save` or `etcdctl snapshot \
-                 save`. Only `restore` reads etcd's snapshots from a pipe"
+                "{place} is not a snapshot: specify a file from `sinew snapshot save` or `etcdctl snapshot save`. \
+                 Those of etcd must be uncompressed, and only `restore` reads them from a pipe"
             )));
         }
         Ok(file)
@@ -122,11 +122,6 @@ impl<R: Read> SnapshotFile<R> {
         self.next += 1;
         self.complete = last;
         Ok(Some(rows))
-    }
-
-    /// The number of bytes that were read so far.
-    pub const fn bytes_read(&self) -> u64 {
-        self.length as u64
     }
 
     /// What follows the last chunk.

@@ -11,8 +11,6 @@ mod transport;
 mod variables;
 
 use std::cell::Cell;
-use std::fs::File;
-use std::io::Read as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -30,6 +28,7 @@ use self::variables::Variables;
 use crate::error::Error;
 use crate::location::Location;
 use crate::objects::Sink;
+use crate::upload::Upload;
 
 /// The size of the parts in which a snapshot is uploaded.
 const PART_BYTES: u64 = 8 << 20;
@@ -120,7 +119,7 @@ impl Bucket {
         .await
     }
 
-    pub(crate) async fn upload(&self, name: &str, source: &std::path::Path) -> Result<(), Error> {
+    pub(crate) async fn upload(&self, name: &str, source: Upload) -> Result<(), Error> {
         let key = self.key(name);
         let upload = self.retry(Action::Write, async || Ok(self.client.create_multipart(&key).await?)).await?;
         let sent = self.send_parts(&key, &upload, source).await;
@@ -139,14 +138,12 @@ impl Bucket {
         stream::iter(names).map(delete).buffered(DELETES_MAX).try_collect().await
     }
 
-    async fn send_parts(&self, key: &Path, upload: &MultipartId, source: &std::path::Path) -> Result<(), Error> {
-        let unreadable = |error| Error::Unavailable(format!("cannot read {}: {error}", source.display()));
-        let file = File::open(source).map_err(unreadable)?;
-        let size = file.metadata().map_err(unreadable)?.len();
-        let (part_bytes, mut parts) = (PART_BYTES.max(size.div_ceil(PARTS_MAX)), Vec::new());
-        for index in 0..size.div_ceil(part_bytes) as usize {
-            let mut part = Vec::new();
-            (&file).take(part_bytes).read_to_end(&mut part).map_err(unreadable)?;
+    async fn send_parts(&self, key: &Path, upload: &MultipartId, mut source: Upload) -> Result<(), Error> {
+        let part_bytes = PART_BYTES.max(source.bytes_max.div_ceil(PARTS_MAX)) as usize;
+        let (mut parts, mut size) = (Vec::new(), 0);
+        while let Some(part) = source.next_piece(part_bytes).await? {
+            let index = parts.len();
+            size += part.len() as u64;
             let payload = PutPayload::from(part);
             let request = async || Ok(self.client.put_part(key, upload, index, payload.clone()).await?);
             parts.push(self.retry(Action::Write, request).await?);

@@ -116,7 +116,9 @@ async fn take(process: &Process<'_>) -> Result<Taken, Error> {
     let file = scratch.path().join("new.snap");
     let downloaded = process.files.download(&file, &process.settings).await;
     let (cluster, revision) = downloaded.map_err(|failure| Error::Unavailable(failure.reason()))?;
-    let name = SnapshotName { sequence: before.sequence, unix_ms: process.now_ms().await?, revision };
+    // A cluster without a history ID can still be rolled back to release 0.4, which must then find the snapshot.
+    let is_compressed = before.history_id.is_some();
+    let name = SnapshotName { sequence: before.sequence, unix_ms: process.now_ms().await?, revision, is_compressed };
     if cluster != process.cluster.id() || revision < before.reached.revision {
         let reason =
             format!("the member has sent one of cluster {cluster:x} at revision {revision}, which is outdated");
@@ -135,7 +137,8 @@ mod tests {
     #[test]
     fn a_snapshot_is_due_an_interval_after_the_last_unless_that_is_from_the_future() {
         let check = |times: &[u64]| {
-            let snapshots = times.iter().map(|&unix_ms| SnapshotName { sequence: 1, unix_ms, revision: 1 });
+            let snapshots =
+                times.iter().map(|&unix_ms| SnapshotName { sequence: 1, unix_ms, revision: 1, is_compressed: true });
             until_due(&snapshots.collect::<Vec<_>>(), Duration::from_millis(100), 1000).as_millis()
         };
         assert_eq!([&[][..], &[900], &[800, 970], &[1010], &[800, 5000]].map(check), [0, 0, 70, 100, 0]);
