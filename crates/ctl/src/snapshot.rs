@@ -203,7 +203,8 @@ pub trait SnapshotFiles: Sync {
     fn download<'a>(&self, path: &'a Path, settings: &'a Settings) -> Operation<'a, (u64, i64)>;
 
     /// Verifies a file and returns its revision. Unlike [`Self::summary`], it blocks and handles no signals.
-    fn revision(&self, file: &Path) -> Result<i64, Failure>;
+    /// `progress` receives the bytes so far, and the size.
+    fn revision(&self, file: &Path, progress: &dyn Fn(u64, u64)) -> Result<i64, Failure>;
 
     /// Applies changes to a snapshot, and writes another. Returns the number of its keys.
     fn replay(&self, replay: Replay) -> Operation<'static, u64>;
@@ -239,7 +240,7 @@ pub trait SnapshotKeys {
 /// The parameters of [`SnapshotFiles::replay`].
 #[derive(Debug)]
 pub struct Replay {
-    /// The snapshot to begin from.
+    /// The snapshot to begin from. It is removed once it is loaded.
     pub base: PathBuf,
     /// The changes after it. If they end without [`mvcc::Import::Finish`], nothing is written.
     pub steps: mpsc::Receiver<ReplayStep>,

@@ -15,8 +15,13 @@ use crate::input::{Summary, io, read};
 use crate::progress::Progress;
 use crate::restore::remove;
 
-/// Writes a snapshot file.
-pub(crate) fn write_snapshot(file: &Path, backup: Backup, progress: &dyn Progress) -> Result<Summary, Fault> {
+/// Writes a snapshot file. Its progress is reported as a part of `estimated_bytes`.
+pub(crate) fn write_snapshot(
+    file: &Path,
+    backup: Backup,
+    estimated_bytes: u64,
+    progress: &dyn Progress,
+) -> Result<Summary, Fault> {
     let mut part = file.to_owned().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);
@@ -24,9 +29,11 @@ pub(crate) fn write_snapshot(file: &Path, backup: Backup, progress: &dyn Progres
     let (mut reader, mut frames) =
         (SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value), SnapshotFrames::default());
     let mut complete = || {
+        let mut written_bytes = 0;
         while let Some(chunk) = reader.next_chunk()? {
             output.write_all(&frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;
-            progress.report("Writing", 0, 0)?;
+            written_bytes += chunk.bytes.len() as u64;
+            progress.report("Writing", written_bytes, estimated_bytes)?;
         }
         output.sync_all().map_err(|error| io("sync", &part, &error))?;
         let summary = read(&part, ("Verifying", progress), |_, _| Ok(()))?;

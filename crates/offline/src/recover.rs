@@ -245,7 +245,7 @@ fn write(options: &RecoverOptions<'_>, survivors: &[Survivor], new_dir: &Path) -
     };
     match options.snapshot {
         _ if options.dry_run => {}
-        Some(file) => write_snapshot(file, backup, &Unobserved).map(drop)?,
+        Some(file) => write_snapshot(file, backup, 0, &Unobserved).map(drop)?,
         None => write_data_dir(new_dir, &survivors[0], &replayed.members()?, &backup, options.bump)?,
     }
     Ok(recovered)

@@ -1,7 +1,7 @@
 //! Applies later changes to a snapshot, as the steps of an import, and writes the result as another snapshot.
 //!
 //! Invariant: every event must continue the version of its key, as on a standby. No history is kept, so the disk space
-//! that a replay needs depends on the keys and not on the number of changes.
+//! that a replay needs depends on the keys and not on the number of changes. At most two copies of them exist at a time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,10 +17,11 @@ use crate::input::read;
 use crate::offline_engine::OfflineEngine;
 use crate::output::{refuse_existing, write_snapshot};
 use crate::progress::Progress;
+use crate::restore::remove;
 
 /// A replay.
 pub struct Replay<'a> {
-    /// The snapshot to begin from.
+    /// The snapshot to begin from. It is removed once it is loaded.
     pub base: &'a Path,
     /// The revision at which the changes end.
     pub revision: Revision,
@@ -39,7 +40,8 @@ impl Replay<'_> {
     /// The steps do not continue the snapshot or end early, `output` exists, or a file cannot be read or written.
     pub fn write(&self, steps: &mut dyn Iterator<Item = Result<Import, Fault>>, output: &Path) -> Result<u64, Fault> {
         let engine = WithoutHistory(OfflineEngine::open(self.scratch.join("engine"))?);
-        let origin = self.load(&engine.0)?;
+        let (origin, loaded_bytes) = self.load(&engine.0)?;
+        remove(self.base)?;
         self.apply(&engine, origin.revision, steps)?;
 
         let keys = Joined::new(vec![engine.view()], self.revision).map_err(|error| self.inconsistent(error))?;
@@ -47,18 +49,23 @@ impl Replay<'_> {
         let horizon = origin.horizon.max(self.horizon).max(self.revision);
         let backup = Backup::of_store(Origin { revision: self.revision, horizon, ..origin }, store);
         let draft = self.scratch.join("replayed.snap");
-        let summary = write_snapshot(&draft, backup, self.progress)?;
+        let summary = write_snapshot(&draft, backup, loaded_bytes, self.progress)?;
         refuse_existing(output, "an extraction")?;
         publish(&draft, output).map(|()| summary.keys)
     }
 
-    fn load(&self, engine: &OfflineEngine) -> Result<Origin, Fault> {
-        let mut builder = engine.builder(Space::FIRST)?;
+    /// Returns the origin of the snapshot, and the size of the rows that are kept.
+    fn load(&self, engine: &OfflineEngine) -> Result<(Origin, u64), Fault> {
+        let (mut builder, mut bytes) = (engine.builder(Space::FIRST)?, 0);
         let summary = read(self.base, ("Loading", self.progress), |key, row| {
-            builder.ingest((!is_history(&key) && !mvcc::is_dropped_on_restore(&key)).then_some((key, row)))
+            if is_history(&key) || mvcc::is_dropped_on_restore(&key) {
+                return Ok(());
+            }
+            bytes += (key.len() + row.len()) as u64;
+            builder.ingest([(key, row)])
         })?;
         engine.install(builder.finish(&Mark::default())?)?;
-        Ok(summary.origin.unwrap_or_else(|| Origin::single(Revision(summary.revision))))
+        Ok((summary.origin.unwrap_or_else(|| Origin::single(Revision(summary.revision))), bytes))
     }
 
     fn apply(

@@ -13,6 +13,7 @@ use base::{LeaseId, Revision};
 use connect::follow::revision_of;
 use connect::{Failure, progress_bar, signals};
 use futures_util::StreamExt as _;
+use indicatif::ProgressBar;
 use mvcc::{Import, ImportBatcher, ImportCursor, ImportLeases, LeaseGrant};
 use tokio::sync::mpsc;
 
@@ -57,10 +58,10 @@ pub(super) async fn verify_snapshot(
 ) -> Result<(), archive::Error> {
     // The download explains why a file cannot be opened, which need not be damage.
     if let Some(file) = archive.local_path(name).filter(|file| File::open(file).is_ok()) {
-        return verify_file(name, &file, snapshots).await;
+        return verify_file(name, &file, snapshots, ProgressBar::hidden()).await;
     }
     let scratch = Scratch::temporary().map_err(|failure| archive::Error::Unavailable(failure.reason()))?;
-    fetch_snapshot(archive, name, &scratch.path().join("verified.snap"), snapshots, &|_, _| ()).await
+    fetch_snapshot(archive, name, &scratch.path().join("verified.snap"), snapshots, &ProgressBar::hidden()).await
 }
 
 /// Downloads a snapshot to `file`, and verifies it.
@@ -69,19 +70,28 @@ async fn fetch_snapshot(
     name: SnapshotName,
     file: &Path,
     snapshots: &'static dyn SnapshotFiles,
-    progress: &dyn Fn(u64, u64),
+    bar: &ProgressBar,
 ) -> Result<(), archive::Error> {
-    archive.download(name, file, progress).await?;
-    verify_file(name, file, snapshots).await
+    archive.download(name, file, &begin_step(bar.clone(), "Fetching")).await?;
+    verify_file(name, file, snapshots, bar.clone()).await
+}
+
+/// Returns the function that receives the bytes so far, and the size.
+fn begin_step(bar: ProgressBar, step: &'static str) -> impl Fn(u64, u64) {
+    bar.set_position(0);
+    bar.reset_eta();
+    bar.set_message(step);
+    move |done, total| bar.update(|state| (state.set_pos(done), state.set_len(total)).0)
 }
 
 async fn verify_file(
     name: SnapshotName,
     file: &Path,
     snapshots: &'static dyn SnapshotFiles,
+    bar: ProgressBar,
 ) -> Result<(), archive::Error> {
-    let path = file.to_owned();
-    let revision = tokio::task::spawn_blocking(move || snapshots.revision(&path)).await;
+    let (path, progress) = (file.to_owned(), begin_step(bar, "Verifying"));
+    let revision = tokio::task::spawn_blocking(move || snapshots.revision(&path, &progress)).await;
     let reason = match revision.expect("reading a snapshot does not panic") {
         Ok(revision) if revision == name.revision => return Ok(()),
         Ok(revision) => format!("it has revision {revision}"),
@@ -123,10 +133,9 @@ impl Extraction<'_> {
             }
             _ => {}
         }
-        let bar = progress_bar(1, "Fetching  [{bar:40}] {percent:>3}% {elapsed}");
-        let progress = |done, total| bar.update(|state| (state.set_pos(done), state.set_len(total)).0);
+        let bar = progress_bar(1, "{msg:9} [{bar:30}] {percent:>3}% {elapsed}, {eta} left in this step");
         for name in plan.snapshots.clone() {
-            match fetch_snapshot(self.archive, name, file, self.snapshots, &progress).await {
+            match fetch_snapshot(self.archive, name, file, self.snapshots, &bar).await {
                 Ok(()) => return Ok((plan, name, survey.revision_max())),
                 Err(archive::Error::Damaged(damage)) => bar.suspend(|| writeln!(err, "Warning: {damage}"))?,
                 Err(error) => return Err(error.into()),

@@ -61,8 +61,10 @@ impl SnapshotFiles for LocalSnapshots {
         })
     }
 
-    fn revision(&self, file: &Path) -> Result<i64, Failure> {
-        offline::summary(file).map(|summary| summary.revision).map_err(failure)
+    fn revision(&self, file: &Path, progress: &dyn Fn(u64, u64)) -> Result<i64, Failure> {
+        let progress = &Uncancellable(progress);
+        let summary = Input::open(file, &InputOptions::default(), progress).and_then(|input| input.summary(progress));
+        summary.map(|summary| summary.revision).map_err(failure)
     }
 
     fn replay(&self, replay: Replay) -> Operation<'static, u64> {
@@ -103,6 +105,16 @@ impl SnapshotFiles for LocalSnapshots {
 
     fn export_to_etcd<'a>(&self, file: &'a Path, output: &'a Path, streams: &'a mut Streams<'_>) -> Operation<'a> {
         Box::pin(export_to_etcd(file, output, streams))
+    }
+}
+
+/// Passes on the progress of an operation with a single step.
+struct Uncancellable<'a>(&'a dyn Fn(u64, u64));
+
+impl Progress for Uncancellable<'_> {
+    fn report(&self, _: &'static str, done: u64, total: u64) -> Result<(), Fault> {
+        self.0(done, total);
+        Ok(())
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn run<T: Send + 'static>(
     leaves: Leaves,
     operation: impl FnOnce(&dyn Progress) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let bar = progress_bar(BAR_STEPS, "{msg:9} [{bar:40}] {pos:>3}% {elapsed}");
+    let bar = progress_bar(BAR_STEPS, "{msg:9} [{bar:30}] {pos:>3}% {elapsed}, {eta} left in this step");
     let is_cancelled = Arc::new(AtomicBool::new(false));
     let observer = Observer { bar: bar.clone(), shown: Cell::default(), is_cancelled: Arc::clone(&is_cancelled) };
     // Not a blocking task of the runtime, which would wait for it before it shuts down.
@@ -69,8 +69,12 @@ impl Progress for Observer {
             return Err(Fault::Refused("interrupted".to_owned()));
         }
         let position = done.saturating_mul(BAR_STEPS).checked_div(total).unwrap_or(0).min(BAR_STEPS);
-        if self.shown.replace((step, position)) != (step, position) {
+        let before = self.shown.replace((step, position));
+        if before != (step, position) {
             self.bar.set_position(position);
+        }
+        if before.0 != step {
+            self.bar.reset_eta();
             self.bar.set_message(step);
         }
         Ok(())
