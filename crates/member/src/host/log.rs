@@ -172,6 +172,12 @@ impl Log {
         self.open.lock().wal.maintain()
     }
 
+    /// See [`Wal::sync_to_free_segments`].
+    pub(crate) fn sync_to_free_segments(&self) -> Result<bool, Fault> {
+        let mut open = self.open.lock();
+        Ok(!open.is_space_claimed && open.wal.sync_to_free_segments()?)
+    }
+
     pub(crate) fn flushes(&self) -> u64 {
         self.flushes.load(Ordering::Relaxed)
     }

@@ -44,7 +44,7 @@ impl SegmentSchedule {
         self.kept_up += due.min(FLUSHES_PER_MAINTENANCE);
         self.stepped = Instant::now();
         // One step at a time, so that a write that comes meanwhile waits for no more than that.
-        self.more = log.maintain()?;
+        self.more = log.maintain()? || (idle && log.sync_to_free_segments()?);
         let behind = due >= 2 * FLUSHES_PER_MAINTENANCE;
         Ok(Some(if idle || behind { Duration::ZERO } else { IDLE }))
     }

@@ -26,6 +26,26 @@ const SEGMENTS_BEFORE_REWRITE: usize = 4;
 const SEGMENTS_BEFORE_CLEANING: usize = 16;
 
 impl Wal {
+    /// Syncs a long log if only the lack of a flush keeps it from freeing segments. Call this while no writes arrive,
+    /// and [`Wal::maintain`] afterwards. Returns whether it synced.
+    ///
+    /// # Errors
+    /// As [`Wal::sync`].
+    pub fn sync_to_free_segments(&mut self) -> Result<bool, Fault> {
+        self.check()?;
+        if self.read_index().segments.len() < SEGMENTS_BEFORE_CLEANING {
+            return Ok(false);
+        }
+        if self.staging.is_empty() && self.spares.awaits_flush() {
+            let staged = self.restage_a_promise();
+            self.poison_on_error(staged)?;
+        }
+        if self.staging.is_empty() || !self.has_space_for_staged() {
+            return Ok(false);
+        }
+        self.sync().map(|_| true)
+    }
+
     /// Releases the oldest segments, or stages some of their live records for rewriting. Returns whether it did.
     pub(super) fn collect(&mut self) -> Result<bool, Fault> {
         let has_worked = self.collect_oldest()?;
@@ -49,7 +69,7 @@ impl Wal {
         let segment = Arc::clone(segment);
         let live = index.live_in(oldest);
         drop(index);
-        if live > 0 && !self.is_worth_rewriting(count, live, segment.file.size()?)? {
+        if live > 0 && !self.is_worth_rewriting(count, live, segment.bytes) {
             return Ok(false);
         }
         if live > 0 && !self.rewrite_entries(oldest)? {
@@ -67,18 +87,22 @@ impl Wal {
     }
 
     /// Whether to rewrite the `live` bytes of the oldest of `count` segments, whose size is `bytes`.
-    fn is_worth_rewriting(&self, count: usize, live: u64, bytes: u64) -> Result<bool, Fault> {
+    fn is_worth_rewriting(&self, count: usize, live: u64, bytes: u64) -> bool {
         let is_full = self.spares.full.is_some();
         if (count >= SEGMENTS_BEFORE_REWRITE || is_full) && live <= bytes / 8 {
-            return Ok(true);
+            return true;
         }
         if self.is_shrinking && !is_full {
-            let (bytes, live) = self.usage_before(self.active.segment.number)?;
+            let (bytes, live) = self.usage_before(self.active.segment.number);
             if live * SPARSE_FACTOR <= bytes {
-                return Ok(true);
+                return true;
             }
         }
-        Ok(count >= SEGMENTS_BEFORE_CLEANING && self.usage_before(u64::MAX).map(|(bytes, live)| live < bytes / 2)?)
+        if count < SEGMENTS_BEFORE_CLEANING {
+            return false;
+        }
+        let (bytes, live) = self.usage_before(u64::MAX);
+        live < bytes / 2
     }
 
     /// Stages the entries of a segment again, in order. Returns whether all of them were staged.

@@ -81,6 +81,11 @@ impl Spares {
         self.left = self.leaving.len();
     }
 
+    /// Whether a released segment waits for the flush that records its release.
+    pub(super) fn awaits_flush(&self) -> bool {
+        self.left < self.leaving.len()
+    }
+
     /// Bytes for frames in the next segment, if it is ready.
     pub(crate) fn next_capacity(&self) -> u64 {
         self.next.as_ref().map_or(0, |(_, size)| size - FIRST_FRAME)
@@ -180,9 +185,14 @@ impl Wal {
 
     fn maintain_step(&mut self) -> Result<bool, Fault> {
         // These write no data, so they share a step with the rest. Otherwise a busy log would leave no step for that.
-        while self.spares.left > 0 {
+        // Each syncs the directory, and a log that was retained for a lagging member releases hundreds at once.
+        for _ in 0..self.spares.left.min(SPARES_MAX) {
             self.recycle()?;
         }
+        Ok(self.prepare_and_collect()? || self.spares.left > 0)
+    }
+
+    fn prepare_and_collect(&mut self) -> Result<bool, Fault> {
         if self.spares.next.is_none() {
             self.prepare_next()?;
         }
@@ -244,7 +254,7 @@ impl Wal {
         if !planted(Defect::DirectoryUnsynced) {
             self.disk.sync_dir(DIR)?;
         }
-        let segment = Segment { number, file: spare.file, incarnation: self.identity.incarnation };
+        let segment = Segment { number, file: spare.file, bytes: spare.filled, incarnation: self.identity.incarnation };
         self.spares.next = Some((segment, spare.filled));
         Ok(())
     }
@@ -301,7 +311,7 @@ impl Wal {
         self.spares.left -= 1;
         let segment = self.spares.leaving.remove(0);
         let name = segment_name(segment.number);
-        let size = segment.file.size()?;
+        let size = segment.bytes;
         let wanted = self.spares.ready.len() < SPARES_MAX;
         match Arc::into_inner(segment) {
             // On a full disk a file of another size is better than none.

@@ -40,6 +40,8 @@ pub struct WalIdentity {
 pub(crate) struct Segment {
     pub(crate) number: u64,
     pub(crate) file: Arc<dyn File>,
+    /// The size of the file, which never changes.
+    pub(crate) bytes: u64,
     pub(crate) incarnation: u64,
 }
 
@@ -143,7 +145,7 @@ pub(crate) fn open_segment(disk: &dyn Disk, identity: WalIdentity, number: u64) 
     if long(48) != size || !size.is_multiple_of(BLOCK_BYTES as u64) {
         return Err(damaged(&place, 0, &format!("the file has {size} bytes, but was created with {}", long(48))));
     }
-    Ok((Segment { number, file, incarnation: identity.incarnation }, size))
+    Ok((Segment { number, file, bytes: size, incarnation: identity.incarnation }, size))
 }
 
 #[cfg(test)]

@@ -39,16 +39,16 @@ impl Wal {
     }
 
     /// The total size of the segments in use with a number below `until`, and the bytes of their live entries.
-    pub(super) fn usage_before(&self, until: u64) -> Result<(u64, u64), Fault> {
+    pub(super) fn usage_before(&self, until: u64) -> (u64, u64) {
         let index = self.read_index();
         let (mut bytes, mut live) = (0, 0);
         for (number, segment) in &index.segments {
             if (self.counters.oldest..until).contains(&segment.number) {
-                bytes += segment.file.size()?;
+                bytes += segment.bytes;
                 live += index.live_in(*number);
             }
         }
-        Ok((bytes, live))
+        (bytes, live)
     }
 
     /// Removes one spare, or leaves a large active segment. Returns whether it did.
@@ -67,7 +67,7 @@ impl Wal {
         }
         // Recovery expects a frame in every segment before the last one.
         if self.active.size > self.options.segment_bytes && self.active.offset > FIRST_FRAME {
-            let (bytes, live) = self.usage_before(u64::MAX)?;
+            let (bytes, live) = self.usage_before(u64::MAX);
             if live * SPARSE_FACTOR <= bytes {
                 self.rotate()?;
                 return Ok(true);

@@ -82,3 +82,30 @@ fn a_log_shrinks_without_writes_and_keeps_the_entries_of_an_idle_group() {
     }
     assert!(wal.active.size < 12 * MIB && wal.spares.next_capacity() < 12 * MIB);
 }
+
+#[test]
+fn a_long_log_is_freed_in_bounded_steps_without_further_writes() {
+    let (disk, idle, busy) = (MemDisk::new(0), GroupId(1), GroupId(2));
+    let (mut wal, _) = open(&disk);
+    let kept = entry(1, 1, 100);
+    for index in 1..=600 {
+        write(&mut wal, busy, Record::Append(vec![entry(index, 1, 3000)].into()));
+        if index == 300 {
+            write(&mut wal, idle, Record::Append(vec![kept.clone()].into()));
+        }
+        maintain(&mut wal);
+    }
+    let files = || disk.used() / SMALL.segment_bytes;
+    assert!(files() > 80 && !wal.sync_to_free_segments().expect("no sync"), "{} files", files());
+    write(&mut wal, busy, Record::Compact { base: position(600, 1), keep_suffix: true });
+    let mut before = files();
+    while wal.maintain().expect("maintenance") || wal.sync_to_free_segments().expect("a sync") {
+        let (before, after) = (std::mem::replace(&mut before, files()), files());
+        assert!(before <= after + 12, "one step went from {before} to {after} files");
+    }
+    assert!(files() <= 16, "{} files are left", files());
+    drop(wal);
+    disk.crash(1);
+    let loaded = open(&disk).0.reader().load(idle, Index(1), Index(2), usize::MAX);
+    assert_eq!(loaded, Ok(Loaded::Entries(vec![kept])));
+}
