@@ -149,7 +149,7 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 pub const RESERVED_WRITE_BYTES_MAX: u64 = 1024 + 256;
 /// The total size of such writes until space is available again.
 pub const RESERVED_BYTES: u64 = 64 * 1024 * 1024;
-/// Log bytes kept behind the applied index for followers that fall behind; beyond it they get a snapshot.
+/// Log bytes kept behind the applied index even if no follower is known to lag. A large store keeps more for one.
 pub const LOG_RETAINED_BYTES: u64 = 64 * 1024 * 1024;
 /// Default interval between a leader's heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);

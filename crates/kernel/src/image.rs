@@ -81,6 +81,7 @@ impl LogImage {
             commit: self.commit,
             base: self.base,
             runs,
+            sizes: self.log.range(..=applied).map(|(_, entry)| entry.payload.len() as u32).collect(),
             entries: self.log.values().filter(|entry| entry.index > applied).cloned().collect(),
             last: self.last(),
             mark,

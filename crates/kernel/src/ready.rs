@@ -70,6 +70,8 @@ pub struct Recovered {
     /// Stamps of entries after `base` that are not in `entries`, as runs: (first index, stamp, origin), ascending. The
     /// last run ends before the first of `entries`.
     pub runs: Vec<(Index, Ballot, Ballot)>,
+    /// The size in bytes of each entry that `runs` describe, from which the node decides how many to retain.
+    pub sizes: Vec<u32>,
     /// All entries after the applied index, without gaps, up to the end of the log.
     pub entries: Vec<Entry>,
     /// Last index of the log (equals the last of `entries`, if any).

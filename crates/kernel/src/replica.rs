@@ -341,6 +341,12 @@ impl Replica {
         self.log.unapplied_bytes()
     }
 
+    /// The last index that is compacted.
+    #[must_use]
+    pub const fn base_index(&self) -> Index {
+        self.log.base().index
+    }
+
     /// The committed entries after `index`, if they are all in memory.
     #[must_use]
     pub fn committed_after(&self, index: Index) -> Option<impl Iterator<Item = &crate::entry::Entry>> {

@@ -93,6 +93,14 @@ impl Replica {
         leadership.peers.get(to).is_some_and(|peer| peer.mode == Mode::Snapshot)
     }
 
+    /// The index up to which `to` has acknowledged the log in this ballot. `None` if this replica does not lead, or has
+    /// received no acknowledgement yet.
+    #[must_use]
+    pub fn matched(&self, to: ReplicaId) -> Option<Index> {
+        let RoleState::Leader(leadership) = &self.role else { return None };
+        leadership.peers.get(to).map(|peer| peer.matched).filter(|matched| matched.0 > 0)
+    }
+
     /// The snapshot for `to` could not be delivered.
     pub fn snapshot_failed(&mut self, to: ReplicaId) {
         let RoleState::Leader(leadership) = &mut self.role else { return };

@@ -17,7 +17,7 @@ pub struct NodeConfig {
     pub request_timeout: Duration,
     /// The number of committed but unapplied entries per group above which proposals are refused.
     pub apply_backlog_max: u64,
-    /// Log bytes retained behind the applied index, by all groups together.
+    /// Log bytes retained behind the applied index, by all groups together, even if no member is known to lag.
     pub log_retained_bytes: u64,
     /// The highest cluster version that this node supports: [`ClusterVersion::LATEST`], unless it simulates an older
     /// release.

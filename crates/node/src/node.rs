@@ -16,7 +16,7 @@ use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
 use crate::failover;
-use crate::group::{Group, Groups, Incoming, LeaderHints, Load, Queued, Reader, compact_logs, reduced_budget};
+use crate::group::{Group, Groups, Incoming, LeaderHints, Load, LogRetention, Queued, Reader};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts, decisions};
 use crate::peer_liveness::Peers;
@@ -56,10 +56,7 @@ pub struct Node {
     next_lsn: Lsn,
     next_poll: Instant,
     last_turn: Instant,
-    /// A state machine became durable in this turn, or the disk is full, so logs may be compacted.
-    may_compact: bool,
-    /// What the logs may retain while the disk is full, if that is less than usual.
-    reduced_log_bytes: Option<u64>,
+    log_retention: LogRetention,
     /// A buffer for the output of one replica. It is empty between turns, and kept to reuse its allocations.
     ready: Ready,
     /// The same for the output of one pass over the dirty groups.
@@ -112,8 +109,7 @@ impl Node {
             next_lsn: first_lsn,
             next_poll: now,
             last_turn: now,
-            may_compact: false,
-            reduced_log_bytes: None,
+            log_retention: LogRetention::new(&turn.groups, turn.config.log_retained_bytes),
             ready: Ready::default(),
             batch: Batch::default(),
             turn,
@@ -151,8 +147,7 @@ impl Node {
                 }
             }
             Event::UsageMeasured(usage) => {
-                self.reduced_log_bytes = reduced_budget(&usage, turn.config.log_retained_bytes);
-                self.may_compact |= self.reduced_log_bytes.is_some();
+                self.log_retention.on_usage(&usage);
                 self.elastic.on_usage(usage);
             }
             Event::BackgroundWork(work) => turn.budget.on_host_work(work),
@@ -197,7 +192,7 @@ impl Node {
             Event::Checkpointed { group, index } => {
                 if let Some(group) = turn.groups.touch(group) {
                     group.checkpointed = index;
-                    self.may_compact = true;
+                    self.log_retention.on_checkpoint();
                 }
             }
             Event::SnapshotOpened { id, mark } => self.snapshots.on_opened(turn, id, mark),
@@ -448,6 +443,7 @@ impl Node {
         }
         self.elastic.poll(&mut self.turn);
         self.snapshots.on_poll();
+        self.log_retention.on_poll(self.turn.now, &self.turn.groups);
     }
 
     /// Retries the writes and reads that found no leader.
@@ -461,9 +457,7 @@ impl Node {
     pub fn finish_turn(&mut self, now: Instant) -> Vec<Effect> {
         (self.turn.now, self.last_turn) = (now, now);
         self.turn.budget.maybe_adjust(now);
-        if std::mem::take(&mut self.may_compact) {
-            compact_logs(&mut self.turn.groups, now, self.turn.config.log_retained_bytes, self.reduced_log_bytes);
-        }
+        self.log_retention.maybe_compact(now, &mut self.turn.groups, &self.turn.peers);
         self.turn.groups.wake_dirty();
         self.versions.raise(&mut self.turn);
         self.start_rounds();

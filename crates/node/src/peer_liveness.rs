@@ -115,6 +115,11 @@ impl Peers {
         self.connections.get(&node).is_some_and(|connection| connection.since <= time)
     }
 
+    /// The age of the current connection to `node`.
+    pub(crate) fn connected_for(&self, now: Instant, node: NodeId) -> Option<Duration> {
+        self.connections.get(&node).map(|connection| now.since(connection.since))
+    }
+
     pub(crate) fn last_received(&self, node: NodeId) -> Option<Instant> {
         self.connections.get(&node).map(|connection| connection.last_received)
     }

@@ -49,6 +49,9 @@ pub struct Shape {
     /// Whether every second node retains more log, so that it can serve a follower that would otherwise need a
     /// snapshot.
     pub uneven_retention: bool,
+    /// The factor by which nodes overstate their stored size, which bounds the log that they retain for a member that
+    /// lags. The workloads store so little that it would otherwise have no effect.
+    pub stored_scale: u64,
     /// Bytes in a chunk of a snapshot.
     pub chunk_bytes: usize,
     /// Decided and unapplied entries above which proposals are refused.
@@ -88,7 +91,8 @@ pub fn plan(config: &Config) -> Plan {
     let upgrades_from = draw_old_release(config);
     let window = *pick(&mut stream(config.seed, 9), &[8, 100, WINDOW]);
     let thresholds = draw_thresholds(config);
-    let shape = Shape { upgrades_from, window, thresholds, ..draw_shape(&mut stream(config.seed, 1)) };
+    let stored_scale = *pick(&mut stream(config.seed, 65), &[0, 0, 8, 64]);
+    let shape = Shape { upgrades_from, window, thresholds, stored_scale, ..draw_shape(&mut stream(config.seed, 1)) };
     let faults = Draw::new(config).faults();
     let operations = workload::operations(config);
     Plan { shape, faults, operations }
@@ -134,6 +138,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         segment_bytes: *pick(prng, &[16 * 1024, 32 * 1024, 64 * 1024, 128 * 1024]),
         log_retained_bytes: *pick(prng, &[0, 2 * 1024, 16 * 1024, 64 * 1024]),
         uneven_retention: percent(prng, 50),
+        stored_scale: 0,
         chunk_bytes: *pick(prng, &[512, 2048, 8192]),
         apply_backlog_max: *pick(prng, &[50, 1000, 20_000]),
         sweep_events: *pick(prng, &[1, 10, 1000]),

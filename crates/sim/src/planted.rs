@@ -183,7 +183,7 @@ impl Aim {
                 }
             }
             Self::LaggingNodes => {
-                (plan.shape.log_retained_bytes, plan.shape.uneven_retention) = (0, false);
+                (plan.shape.log_retained_bytes, plan.shape.uneven_retention, plan.shape.stored_scale) = (0, false, 0);
                 (plan.shape.checkpoint_us, plan.shape.chunk_bytes) = ((50_000, 200_000), 512);
                 for round in 0..4 {
                     let node = NodeId(1 + (config.seed + round) % config.nodes);

@@ -62,7 +62,7 @@ impl DiskThread {
         while !*stop.borrow() {
             self.dir_watch.verify()?;
             let until = Instant::now() + self.check_space()?;
-            usage.poll();
+            usage.poll(&self.log_path);
             while !*stop.borrow() && Instant::now() < until {
                 std::thread::sleep(FAST_POLL_INTERVAL);
             }

@@ -1,6 +1,7 @@
 //! Measures the replicas and the clients' load for the planner.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -52,7 +53,7 @@ impl UsageMeter {
     }
 
     /// Measures if that is due. The node is woken only if the usage has changed.
-    pub(super) fn poll(&mut self) {
+    pub(super) fn poll(&mut self, log_path: &Path) {
         let now = Instant::now();
         if self.measured_at.is_some_and(|at| now - at < MEASURE_INTERVAL) {
             return;
@@ -69,11 +70,13 @@ impl UsageMeter {
             *bytes = self.received.lock().get(group).map_or(*bytes, |received| *received.max(bytes));
         }
         let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
-        // The disk thread logs a failure of the same call.
-        let free_bytes = FreeSpace::at(self.stores.engine().root()).ok().flatten().map(usable_bytes);
-        // The alarm outlasts its threshold, and may be due to the disk of the log.
-        let free_bytes = if self.quota.is_disk_full() { Some(0) } else { free_bytes };
-        let usage = Usage { quota_bytes, used_bytes: self.quota.sizes.taken(), free_bytes, replica_bytes, measures };
+        let [free_bytes, log_free_bytes] = [self.stores.engine().root(), log_path].map(|path| {
+            // The alarm outlasts its threshold, and may be due to the other disk. The disk thread logs a failure.
+            if self.quota.is_disk_full() { Some(0) } else { FreeSpace::at(path).ok().flatten().map(usable_bytes) }
+        });
+        let (used_bytes, stored_bytes) = (self.quota.sizes.taken(), self.stores.stored_bytes());
+        let usage =
+            Usage { quota_bytes, used_bytes, free_bytes, log_free_bytes, stored_bytes, replica_bytes, measures };
         if usage != self.reported {
             self.reported = usage.clone();
             // The node thread is gone only while the process stops.

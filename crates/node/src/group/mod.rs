@@ -7,7 +7,7 @@
 //! - `batching`: when the next round of writes or reads may start.
 //! - `membership`, `leader_transfer`: membership changes, and the target of a leadership transfer.
 //! - `lag`: whether this replica stays behind its leader.
-//! - `log_retention`, `snapshot_flow_control`: catching up followers that lag.
+//! - `log_retention`, `log_sizes`, `snapshot_flow_control`: catching up followers that lag.
 //! - `auth_changes`: the users and roles that group 0 has changed recently.
 
 mod auth_changes;
@@ -17,6 +17,7 @@ mod lag;
 mod leader_hints;
 mod leader_transfer;
 mod log_retention;
+mod log_sizes;
 mod membership;
 mod proposals;
 mod reads;
@@ -25,7 +26,7 @@ mod snapshot_flow_control;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Threshold, limits};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId, Threshold, limits};
 use bytes::Bytes;
 use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
 
@@ -37,8 +38,8 @@ pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
 use lag::Lag;
 pub(crate) use leader_hints::LeaderHints;
-use log_retention::Retention;
-pub(crate) use log_retention::{compact_logs, reduced_budget};
+pub(crate) use log_retention::LogRetention;
+use log_sizes::LogSizes;
 use proposals::Proposals;
 pub(crate) use reads::Reader;
 use reads::Reads;
@@ -92,7 +93,9 @@ pub(crate) struct Group {
     supported: ClusterVersion,
     /// The last entry proposed here to raise the version.
     pub(crate) version_proposed_at: Option<Index>,
-    retention: Retention,
+    log_sizes: LogSizes,
+    /// The index after which each replica that may lag needs the log, as of the last compaction.
+    needed_after: BTreeMap<ReplicaId, Index>,
     /// Maintained only in group 0.
     pub(crate) auth_changes: AuthChanges,
     pub(crate) outgoing: BTreeMap<SnapshotId, Outgoing>,
@@ -116,7 +119,7 @@ pub(crate) struct Group {
 const URGENT_BACKLOG_BYTES: usize = 256 * 1024;
 
 impl Group {
-    pub(crate) fn new(id: GroupId, replica: Replica, applied: Index, log_retained_bytes: u64) -> Self {
+    fn new(id: GroupId, replica: Replica, applied: Index, log_sizes: LogSizes) -> Self {
         Self {
             id,
             replica,
@@ -134,7 +137,8 @@ impl Group {
             version: ClusterVersion::FIRST,
             supported: ClusterVersion::FIRST,
             version_proposed_at: None,
-            retention: Retention::new(log_retained_bytes, applied),
+            log_sizes,
+            needed_after: BTreeMap::new(),
             auth_changes: AuthChanges::after(applied),
             outgoing: BTreeMap::new(),
             incoming: None,
@@ -357,7 +361,7 @@ impl Group {
             bytes += entry.payload.len();
             assert_eq!(entry.index, self.handed.next(), "entries are handed out in order");
             self.handed = entry.index;
-            self.retention.applied(entry.index, entry.payload.len());
+            self.log_sizes.applied(entry.index, entry.payload.len());
             if self.id == GroupId::META {
                 self.auth_changes.record(entry);
             }

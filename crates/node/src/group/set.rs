@@ -11,7 +11,7 @@
 use base::{ClusterVersion, Fault, GroupId, Instant, NodeId};
 use kernel::Replica;
 
-use super::Group;
+use super::{Group, LogSizes};
 use crate::config::GroupStart;
 
 /// Bytes of log entries that all groups together keep in memory for followers that lag.
@@ -47,7 +47,8 @@ impl Groups {
         let retained_bytes = log_retained_bytes / (self.all.len() + starts.len()).max(1) as u64;
         for GroupStart { config, recovered } in starts {
             let (id, applied) = (config.group, recovered.mark.position.index);
-            let mut group = Group::new(id, Replica::new(config, recovered, now)?, applied, retained_bytes);
+            let log_sizes = LogSizes::new(retained_bytes, recovered.base.index, &recovered.sizes);
+            let mut group = Group::new(id, Replica::new(config, recovered, now)?, applied, log_sizes);
             group.supported = self.supported;
             let Err(position) = self.ids.binary_search(&id) else { panic!("{id} is started twice") };
             self.all.insert(position, group);

@@ -7,9 +7,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{Ballot, Instant, NodeId, ReplicaId};
+use base::{Ballot, Index, Instant, NodeId, ReplicaId};
 use bytes::Bytes;
-use kernel::Mark;
+use kernel::{Mark, Replica};
 
 use crate::protocol::SnapshotId;
 
@@ -39,6 +39,10 @@ pub(crate) struct Outgoing {
     read_all: bool,
     /// When the receiver last acknowledged a new chunk, or had none left to acknowledge.
     progressed: Instant,
+    /// When the receiver last acknowledged anything, including a probe.
+    responded: Instant,
+    /// The fewest entries that the receiver has lacked since its installation.
+    lag_min: u64,
     sent: Instant,
 }
 
@@ -88,12 +92,19 @@ impl Outgoing {
             reading: false,
             read_all: false,
             progressed: now,
+            responded: now,
+            lag_min: u64::MAX,
             sent: now,
         }
     }
 
     pub(crate) const fn phase(&self) -> SendPhase {
         self.phase
+    }
+
+    /// The index after which the receiver needs the log of its `leader`. `None` until the view is pinned.
+    pub(crate) fn needed_after(&self, leader: &Replica) -> Option<Index> {
+        self.mark.as_ref().map(|mark| mark.position.index.max(leader.matched(self.to).unwrap_or_default()))
     }
 
     /// Records a chunk that was read and is sent now. Returns its sequence number.
@@ -119,6 +130,7 @@ impl Outgoing {
         if next > self.next_sequence {
             return Acked::Invalid;
         }
+        self.responded = now;
         while self.unacked.pop_front_if(|(sequence, ..)| *sequence < next).is_some() {
             self.progressed = now;
         }
@@ -133,6 +145,16 @@ impl Outgoing {
     pub(crate) fn installed(&mut self, now: Instant) {
         (self.phase, self.progressed) = (SendPhase::Installed, now);
         self.unacked.clear();
+    }
+
+    /// Counts it as progress if the receiver is still installing, or lacks fewer entries than before. The log grows
+    /// meanwhile, and an installation may never end, so the caller must limit it.
+    pub(crate) fn extend(&mut self, lag: u64, now: Instant) {
+        match self.phase {
+            SendPhase::Installing => self.progressed = self.progressed.max(self.responded),
+            SendPhase::Installed if lag < self.lag_min => (self.lag_min, self.progressed) = (lag, now),
+            SendPhase::Streaming | SendPhase::Installed => {}
+        }
     }
 
     /// The action that is due, if any. `may_continue` is whether the rate limit allows more chunks.
@@ -292,6 +314,23 @@ mod tests {
         outgoing.installed(START + RESEND_TIMEOUT);
         assert_eq!(outgoing.step(START + PROGRESS_TIMEOUT, true), None);
         assert_eq!(outgoing.step(START + RESEND_TIMEOUT + PROGRESS_TIMEOUT, true), Some(SendAction::Abort));
+    }
+
+    #[test]
+    fn installing_and_catching_up_are_progress() {
+        let (mut outgoing, mut now) = (outgoing(true), START);
+        let mut lasts = |outgoing: &mut Outgoing, responds: bool, lag| {
+            now = now + PROGRESS_TIMEOUT * 2 / 3;
+            if responds {
+                outgoing.acked(1, now);
+            }
+            outgoing.extend(lag, now);
+            outgoing.step(now, true) != Some(SendAction::Abort)
+        };
+        let installing = [true, true, true, false, false].map(|responds| lasts(&mut outgoing, responds, 0));
+        assert_eq!(installing, [true, true, true, true, false]);
+        outgoing.installed(START);
+        assert_eq!([90, 80, 70, 75, 70].map(|lag| lasts(&mut outgoing, true, lag)), [true, true, true, true, false]);
     }
 
     #[test]

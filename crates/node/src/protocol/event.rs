@@ -180,6 +180,10 @@ pub struct Usage {
     pub used_bytes: u64,
     /// The disk space that it may still take, if that is known.
     pub free_bytes: Option<u64>,
+    /// The same on the disk of the log, which may be another one.
+    pub log_free_bytes: Option<u64>,
+    /// The size of the state machines on disk.
+    pub stored_bytes: u64,
     /// An estimate of the size of each replica, including the received part of a snapshot.
     pub replica_bytes: BTreeMap<GroupId, u64>,
     /// What its [`Meter`](crate::measure::Meter) has found.

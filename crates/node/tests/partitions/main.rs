@@ -7,6 +7,7 @@
 mod failover;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod log_retention;
 mod quiescence;
 mod reads;
 mod removal;

@@ -27,8 +27,8 @@ impl World<'_> {
         if self.config.is_managed() {
             self.administer();
             self.grow();
-            self.run_host_timers();
         }
+        self.run_host_timers();
         self.check_stalled_leaders();
         let progress = self.monitor.check_progress(cluster!(self), &self.transactions, &mut self.counters);
         self.check(FailureKind::Availability, progress);
@@ -38,13 +38,15 @@ impl World<'_> {
         }
     }
 
-    /// What the hosts of a managed cluster do periodically.
+    /// What the hosts do periodically.
     fn run_host_timers(&mut self) {
         let now = self.now();
         for machine in 0..self.machines.len() {
             if self.machines[machine].is_working(now) {
-                self.complete_replicas(machine);
-                self.start_copiers(machine);
+                if self.config.is_managed() {
+                    self.complete_replicas(machine);
+                    self.start_copiers(machine);
+                }
                 if now / MONITOR_INTERVAL_US % 10 == machine as u64 % 10 {
                     self.measure_usage(machine);
                 }

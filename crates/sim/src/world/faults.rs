@@ -353,6 +353,7 @@ impl World<'_> {
                 self.timeline.comes_up(node, now);
                 self.check_listed(machine);
                 self.dial_all(machine);
+                self.measure_usage(machine);
                 let (low, high) = self.plan.shape.checkpoint_us;
                 let life = self.machines[machine].life;
                 let pause = between(&mut self.random.host, low, high);

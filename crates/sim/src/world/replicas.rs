@@ -93,9 +93,10 @@ impl World<'_> {
         let Some(Process { meter, requests, .. }) = self.machines[machine].process.as_deref_mut() else { return };
         let measures = meter.measure(now, (&topology, routes.routing().map()), views, requests.take());
         let (mut measures, used_bytes) =
-            (measures.expect("the engine in memory does not fail"), replica_bytes.values().sum());
+            (measures.expect("the engine in memory does not fail"), replica_bytes.values().sum::<u64>());
         measures.data.values_mut().for_each(|measure| measure.amount *= DATA_SCALE);
-        let usage = Usage { quota_bytes: 0, free_bytes: None, used_bytes, replica_bytes, measures };
+        let stored_bytes = used_bytes * self.plan.shape.stored_scale;
+        let usage = Usage { used_bytes, stored_bytes, replica_bytes, measures, ..Usage::default() };
         self.notify(machine, Event::UsageMeasured(usage));
     }
 

@@ -145,6 +145,28 @@ fn nothing_promised_is_lost_in_crashes() {
     met(&counters, &[Counter::WatchEvents, Counter::WatchProgress, Counter::WatchPages, Counter::WatchStreamsLost]);
 }
 
+/// The other members restart meanwhile, so the leader changes too.
+#[test]
+fn an_absent_member_of_a_large_store_catches_up_from_the_log() {
+    let snapshots = |seed, stored_scale| {
+        let mut config = Config { nodes: 3, ..config(seed, Profile::Calm, 15) };
+        let mut plan = sim::plan(&config);
+        (plan.shape.log_retained_bytes, plan.shape.uneven_retention) = (8 * 1024, false);
+        (plan.shape.checkpoint_us, plan.shape.stored_scale) = ((50_000, 200_000), stored_scale);
+        let crash = |(node, at, down_us)| PlannedFault {
+            at,
+            fault: Fault::Crash { node: NodeId(node), power: false, down_us },
+        };
+        plan.faults = [(3, 3_000_000, 11_000_000), (1, 8_000_000, 100_000), (2, 11_000_000, 100_000)].map(crash).into();
+        config.plan = Some(plan);
+        passes(&config).counters.get(Counter::SnapshotsSent)
+    };
+    for seed in 0..3 {
+        assert!(snapshots(seed, 0) > 0, "seed {seed} needs no snapshot anyway");
+        assert_eq!(snapshots(seed, 10_000), 0, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_failing_disk_stops_only_its_node() {
     let (counters, _) = batch(Profile::Disk, 0..6, 20);

@@ -90,6 +90,11 @@ impl GroupLog {
         runs
     }
 
+    /// The size of the record of each entry after the base up to `until`.
+    pub(crate) fn sizes(&self, until: Index) -> Vec<u32> {
+        self.slots.iter().zip(self.first..=until.0).map(|(slot, _)| slot.at.len).collect()
+    }
+
     /// Bytes of entries in `segment`.
     pub(crate) fn live_in(&self, segment: u32) -> u64 {
         self.live.get(&segment).copied().unwrap_or(0)

@@ -93,6 +93,7 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
         commit: log.hard.commit.max(position.index),
         base: log.base,
         runs: Vec::new(),
+        sizes: Vec::new(),
         entries: Vec::new(),
         last: log.last(),
         mark,
@@ -106,7 +107,7 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
         wal.staging.put(&index, group, change, None)?;
         return Ok(Recovered { base: position, last: position.index, ..recovered });
     }
-    let (runs, last) = (log.runs(position.index), log.last());
+    let (runs, sizes, last) = (log.runs(position.index), log.sizes(position.index), log.last());
     drop(index);
     let entries = match wal.reader().load(group, position.index.next(), last.next(), usize::MAX)? {
         Loaded::Entries(entries) => entries,
@@ -114,7 +115,7 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
     };
     let expected = last.0 - position.index.0;
     assert!(entries.len() as u64 == expected, "{group}: {} entries loaded, {expected} indexed", entries.len());
-    Ok(Recovered { runs, entries, ..recovered })
+    Ok(Recovered { runs, sizes, entries, ..recovered })
 }
 
 pub(super) fn open(

@@ -79,6 +79,11 @@ impl Model {
                 if stamps != known.collect::<Vec<_>>() {
                     return Err(format!("{id}: runs {:?} do not describe the entries up to {at}", found.runs));
                 }
+                let payloads = group.entries.range(..=at).map(|(_, entry)| entry.payload.len());
+                let is_size = |(size, payload): (&u32, usize)| (payload..payload + 64).contains(&(*size as usize));
+                if found.sizes.len() != stamps.len() || !found.sizes.iter().zip(payloads).all(is_size) {
+                    return Err(format!("{id}: sizes {:?} do not describe the entries up to {at}", found.sizes));
+                }
             }
         }
         Ok(())
