@@ -352,9 +352,9 @@ impl Node {
         if let kernel::Body::Append { commit, .. } = message.body {
             group.lag.on_commit(commit);
         }
-        // A follower whose state machine cannot keep up drops new entries; the leader resends them.
+        // The windows of many leaders together may exceed the memory for unapplied entries. They resend these.
         let has_entries = matches!(&message.body, kernel::Body::Append { entries, .. } if !entries.is_empty());
-        if has_entries && (turn.load.refuses_entries(group.id) || group.is_behind(2 * turn.config.apply_backlog_max)) {
+        if has_entries && turn.load.refuses_entries(group.id) {
             return;
         }
         // A known replica may send only through its own node. An unknown one may be a member that we have yet to learn.
@@ -525,7 +525,8 @@ impl Node {
         if !ready.records.is_empty() {
             batch.records.push((id, std::mem::take(&mut ready.records)));
         }
-        batch.sends.extend(ready.messages.drain(..).filter_map(|message| {
+        batch.sends.extend(ready.messages.drain(..).filter_map(|mut message| {
+            group.limit_acknowledgement(&mut message, self.turn.load, 2 * self.turn.config.apply_backlog_max);
             let node = group.replica.node_of(message.to)?;
             Some(Effect::Send(node, PeerMessage::Group(message)))
         }));

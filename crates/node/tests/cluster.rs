@@ -215,6 +215,34 @@ fn applied_notifications_may_be_deferred_until_a_request_waits_for_them() {
 }
 
 #[test]
+fn a_follower_that_applies_slowly_is_sent_a_bounded_backlog_and_no_entry_twice() {
+    let mut cluster = Cluster::new(3);
+    let (slow, leader) = (cluster.follower(), cluster.elect());
+    cluster.catch_up();
+    cluster.sent.clear();
+    let last = |cluster: &Cluster, id| cluster.node(id).status(GROUP).unwrap().last.0;
+    let before = last(&cluster, leader);
+    cluster.hosts.get_mut(&slow).unwrap().keeps_word = true;
+    for _ in 0..2_600 {
+        let ticket = cluster.put(leader, "k", "v");
+        cluster.finished(leader, ticket);
+    }
+    cluster.run_for(Duration::from_secs(1));
+    assert!(last(&cluster, slow) < last(&cluster, leader), "the leader was not stopped");
+    let host = cluster.hosts.get_mut(&slow).unwrap();
+    host.keeps_word = false;
+    for event in std::mem::take(&mut host.word) {
+        cluster.event(slow, event);
+    }
+    cluster.catch_up();
+    let entries = |message: &PeerMessage| match message {
+        PeerMessage::Group(kernel::Message { body: kernel::Body::Append { entries, .. }, .. }) => entries.len(),
+        _ => 0,
+    };
+    assert_eq!(cluster.sent.iter().map(entries).sum::<usize>() as u64, 2 * (last(&cluster, leader) - before));
+}
+
+#[test]
 fn a_leader_with_a_stalled_disk_acknowledges_nothing_and_steps_down() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

@@ -109,6 +109,8 @@ pub(crate) struct Group {
     pub(crate) members_at: Index,
     /// Last index handed to the host for apply; `applied <= handed`.
     pub(crate) handed: Index,
+    /// The highest index that this replica has acknowledged to any leader.
+    acknowledged: Index,
     /// Batches handed to the host and not yet applied: their last index and payload bytes.
     backlog: VecDeque<(Index, usize)>,
     backlog_bytes: usize,
@@ -147,6 +149,7 @@ impl Group {
             checkpointed: Index(0),
             members_at: Index(0),
             handed: applied,
+            acknowledged: Index(0),
             backlog: VecDeque::new(),
             backlog_bytes: 0,
         }
