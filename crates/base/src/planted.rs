@@ -144,6 +144,8 @@ defects! {
     TailNotWiped = "S10",
     /// A log segment is released without rewriting the records in it that are still needed.
     LiveRecordsDropped = "S11",
+    /// A slice keeps the tables that cross its bounds as they are, although it drops the deletions above them.
+    CrossingTablesKept = "S12",
     /// A count at a past revision ignores what was written after a transaction that is still open.
     CountStopsAtPrepared = "M1",
     /// No partition is compacted unless all are available.

@@ -182,7 +182,7 @@ pub struct Usage {
     pub free_bytes: Option<u64>,
     /// The same on the disk of the log, which may be another one.
     pub log_free_bytes: Option<u64>,
-    /// The size of the state machines on disk.
+    /// The size of the state machines, without the writes that are not applied yet.
     pub stored_bytes: u64,
     /// An estimate of the size of each replica, including the received part of a snapshot.
     pub replica_bytes: BTreeMap<GroupId, u64>,

@@ -5,6 +5,7 @@ use std::ops::Bound::Unbounded;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use base::planted::{Defect, IS_AVAILABLE, plant};
 use base::{Fault, GroupId, Prng};
 use bytes::Bytes;
 use mvcc::{Batch, Engine, MemEngine, ScanLimit, Space, View};
@@ -95,7 +96,9 @@ fn history(seed: u64) -> Result<usize, usize> {
                 let group = space(1 + prng.below(2));
                 engine.forget(group).expect("a removal");
                 forget(&model, group);
-                assert_eq!(engine.persisted_mark(group), Ok(None));
+                if engine.persisted_mark(group) != Ok(None) {
+                    return Err(step);
+                }
             }
             14 if prng.below(2) == 0 => {
                 engine.flush_all().expect("a flush");
@@ -126,6 +129,14 @@ proptest! {
         let slices = history(seed);
         prop_assert!(slices.is_ok_and(|slices| slices > 0), "{slices:?}");
     }
+}
+
+#[test]
+fn the_model_notices_rows_that_a_slice_revives() {
+    plant(Some(Defect::CrossingTablesKept));
+    let is_noticed = (0..5).any(|seed| history(seed).is_err());
+    plant(None);
+    assert_eq!(is_noticed, IS_AVAILABLE);
 }
 
 #[test]

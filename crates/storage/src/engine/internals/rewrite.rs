@@ -11,6 +11,7 @@
 
 use std::ops::Bound;
 
+use base::planted::{Defect, planted};
 use lsm_tree::config::BloomConstructionPolicy;
 use lsm_tree::merge::Merger;
 use lsm_tree::table::Writer;
@@ -100,7 +101,10 @@ impl Output<'_> {
             let ranges: Vec<_> = ranges.iter().filter(|range| table.overlaps(range)).collect();
             let mut inside = ranges.iter().flat_map(|range| table.0.range(bounds(range)));
             let outside = gaps(table, &ranges).into_iter().map(|gap| table.0.range(gap));
-            if ranges.is_empty() || outside.len() > 0 && !must_clear && inside.next().transpose()?.is_none() {
+            let may_stay = outside.len() > 0 && !must_clear;
+            if ranges.is_empty()
+                || may_stay && (inside.next().transpose()?.is_none() || planted(Defect::CrossingTablesKept))
+            {
                 kept.push(table.clone());
             } else if must_clear {
                 for rows in outside {
