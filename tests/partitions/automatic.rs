@@ -77,6 +77,37 @@ fn data_spreads_over_nodes_that_join_and_merges_after_they_leave_without_a_clien
     });
 }
 
+/// The number of events that each finished split has copied, by the log of the only member.
+fn copied_events(cluster: &Cluster) -> Vec<u64> {
+    let output = cluster.output(0);
+    let switches = output.lines().filter(|line| line.contains("split: switched"));
+    let events = |line: &str| line.split_once("events=")?.1.split(' ').next()?.parse().ok();
+    switches.map(|line| events(line).expect("a number of events")).collect()
+}
+
+#[test]
+fn repeated_keys_divide_a_partition_in_one_copy() {
+    if has_partitions() {
+        return skip("it chooses its own partitions");
+    }
+    run(async {
+        let cluster = Cluster::start(1).await;
+        fill(&cluster.client(0), 100).await;
+        let split = ["split", "--at=data/66", "--at=data/33", "--at=data/99", "--at=data/33"];
+        let checked = partition(&cluster, 0, &[&split[..], &["--dry-run"]].concat()).await.out;
+        assert!(checked.contains("partition 0: split into 4"), "{checked}");
+        for expected in ["has grown to 4 partitions", "already has 4 partitions"] {
+            let out = partition(&cluster, 0, &split).await.out;
+            assert!(out.contains(expected), "{out}");
+        }
+        let middle = [r#"from "data/33" below "data/66""#, r#"from "data/66" below "data/99""#];
+        assert_eq!(ranges(&cluster).await, [r#"below "data/33""#, middle[0], middle[1], r#"from "data/99""#]);
+        let apart = cluster.command(0, &["partition", "split", "--at=data/10", "--at=data/40"]).await;
+        assert!(apart.code == Some(1) && apart.err.contains("in different partitions"), "{apart:?}");
+        assert_eq!((copied_events(&cluster), count(&cluster.client(0)).await), (vec![100], 100));
+    });
+}
+
 #[test]
 fn a_partition_at_80_percent_of_the_quota_is_split_and_merged_without_an_alarm_or_a_client_error() {
     if has_partitions() {

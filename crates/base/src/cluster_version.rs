@@ -77,6 +77,8 @@ impl ClusterVersion {
     pub const EVENTS: Self = Self(4);
     /// Group 0 stores the history ID, that of a standby's source, the failures of copies, and the number of the fence.
     pub const HISTORY_ID: Self = Self(5);
+    /// One split can have several bounds, and nodes report them.
+    pub const SEVERAL_BOUNDS: Self = Self(5);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(5);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

@@ -3862,7 +3862,7 @@ pub struct GrowRequest {
     #[prost(bool, tag = "6")]
     pub dry_run: bool,
     /// What to do.
-    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3, 7, 8, 9, 10")]
+    #[prost(oneof = "grow_request::Action", tags = "1, 2, 3, 7, 8, 9, 10, 11")]
     pub action: ::core::option::Option<grow_request::Action>,
 }
 /// Nested message and enum types in `GrowRequest`.
@@ -3891,7 +3891,17 @@ pub mod grow_request {
         /// Ends automatic splits and merges, and drops the one in progress.
         #[prost(message, tag = "10")]
         AutoOff(super::CancelGrowth),
+        /// Divides one partition at all of these keys, in one split. Needs cluster version 5.
+        #[prost(message, tag = "11")]
+        AtKeys(super::SplitKeys),
     }
+}
+/// Keys of one partition, in any order. Those at which a partition already starts are ignored.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitKeys {
+    /// The first key of each new partition but the lowest.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Two partitions, in any order.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

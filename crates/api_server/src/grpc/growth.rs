@@ -28,7 +28,7 @@ pub(super) enum GrowthRequest {
         factor: Option<Factor>,
     },
     SplitAt {
-        key: Bytes,
+        keys: Vec<Bytes>,
         factor: Option<Factor>,
     },
     Merge([PartitionId; 2]),
@@ -55,8 +55,17 @@ impl GrowthRequest {
             (Some(Action::To(to)), _) => Ok(Self::Grow { to: count(to)?, rules, factor }),
             (Some(Action::Into(into)), [rule]) => Ok(Self::Split { rule: rule.clone(), into: count(into)?, factor }),
             (Some(Action::Into(_)), _) => Err(Error::invalid("sinew: a split needs exactly one rule")),
-            (Some(Action::At(key)), []) => Ok(Self::SplitAt { key, factor }),
-            (Some(Action::At(_)), _) => Err(Error::invalid("sinew: a split at a key takes no rule")),
+            (Some(Action::At(key)), []) => Ok(Self::SplitAt { keys: vec![key], factor }),
+            (Some(Action::AtKeys(pb::SplitKeys { keys })), []) => {
+                count(u32::try_from(keys.len() + 1).unwrap_or(u32::MAX))?;
+                if keys.is_empty() {
+                    return Err(Error::invalid("sinew: a split needs at least one key"));
+                }
+                Ok(Self::SplitAt { keys, factor })
+            }
+            (Some(Action::At(_) | Action::AtKeys(_)), _) => {
+                Err(Error::invalid("sinew: a split at a key takes no rule"))
+            }
             (Some(Action::Merge(pb::MergePartitions { one, other })), []) if factor.is_none() => {
                 let number = |number: u32| {
                     let missing = |_| Error::not_found(format!("sinew: the cluster has no partition {number}"));
@@ -81,9 +90,10 @@ impl GrowthRequest {
         match self {
             Self::Grow { to, .. } => format!("grow to {to} partitions"),
             Self::Split { rule, .. } => format!("split by {rule}"),
-            Self::SplitAt { key, .. } => {
-                format!("split at \"{}\"", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii())
-            }
+            Self::SplitAt { keys, .. } => match &keys[..] {
+                [key] => format!("split at \"{}\"", key[..key.len().min(SHOWN_BYTES_MAX)].escape_ascii()),
+                keys => format!("split at {} keys", keys.len()),
+            },
             Self::Merge([one, other]) => format!("merge partitions {one} and {other}"),
             Self::Auto { settings: Some(_), .. } => String::from("split and merge automatically"),
             Self::Auto { settings: None, .. } => String::from("end automatic splits and merges"),
@@ -92,9 +102,10 @@ impl GrowthRequest {
     }
 
     /// The cluster version that it needs.
-    pub(super) const fn since(&self) -> ClusterVersion {
+    pub(super) fn since(&self) -> ClusterVersion {
         match self {
             Self::Grow { .. } | Self::Split { .. } | Self::Cancel => ClusterVersion::SPLITS,
+            Self::SplitAt { keys, .. } if keys.len() > 1 => ClusterVersion::SEVERAL_BOUNDS,
             Self::SplitAt { .. } | Self::Merge(_) | Self::Auto { .. } => ClusterVersion::KEY_RANGES,
         }
     }
@@ -113,7 +124,7 @@ impl GrowthRequest {
         let next = match self {
             Self::Grow { to, rules, factor } => cluster.grow(map, *to, rules, *factor),
             Self::Split { rule, into, factor } => cluster.split(map, rule, *into, *factor),
-            Self::SplitAt { key, factor } => cluster.split_at(map, key, *factor),
+            Self::SplitAt { keys, factor } => cluster.split_at(map, keys, *factor),
             Self::Merge(pair) => cluster.merge(map, *pair),
             Self::Auto { settings, factor } => {
                 cluster.automate(settings.map(|it| changed(cluster.topology.auto.unwrap_or_default(), it)), *factor)
@@ -132,7 +143,10 @@ impl GrowthRequest {
         };
         // A request that is already fulfilled leaves another one's growth as it is.
         let is_own = |growth: &&placement::Growth| match self {
-            Self::SplitAt { key, .. } => growth.division.bounds() == std::slice::from_ref(key),
+            Self::SplitAt { keys, .. } => {
+                let bounds = growth.division.bounds();
+                !bounds.is_empty() && bounds.iter().all(|bound| keys.contains(bound))
+            }
             Self::Merge(pair) => growth.is_merge() && pair.iter().all(|it| growth.pending.contains(it)),
             Self::Auto { .. } => false,
             Self::Grow { .. } | Self::Split { .. } | Self::Cancel => true,

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::sinew::v1::grow_request::Action;
-use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, MergePartitions, PlannedSplit};
+use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, MergePartitions, PlannedSplit, SplitKeys};
 use clap::{Args, value_parser};
 use connect::client::Kind;
 use connect::{Client, Failure, Format, Settings};
@@ -55,7 +55,8 @@ pub(crate) struct GrowArgs {
 /// Arguments of `partition split`.
 #[derive(Debug, Args)]
 #[command(after_help = "With --at, the partition that holds KEY is replaced by one for its keys below KEY,
-and one for the others. A list, watch or range delete involves only the
+and one for the others. Repeat the flag to divide one partition at several keys,
+which copies it only once. A list, watch or range delete involves only the
 partitions that it overlaps.
 
 With --rule, the keys under the prefix must be in one partition. It is replaced by
@@ -69,12 +70,13 @@ does that.
 
 Examples:
   sinew partition split --at /registry/pods/ --dry-run
+  sinew partition split --at events/ --at orders/ --at users/
   sinew partition split --rule /registry/pods/=3 --into 8
   sinew partition split --rule users/=keys --into 4")]
 pub(crate) struct SplitArgs {
-    /// The first key of the upper partition; it need not exist
+    /// The first key of the upper partition; it need not exist. Repeat the flag for more partitions
     #[arg(long, value_name = "KEY", conflicts_with_all = ["rule", "into"])]
-    at: Option<OsString>,
+    at: Vec<OsString>,
     /// The directory and how to divide it: PREFIX=PARTS or PREFIX=keys
     #[arg(long, value_name = "RULE", value_parser = Rule::from_argument, required_unless_present_any = ["at", "cancel"])]
     rule: Option<Rule>,
@@ -144,10 +146,12 @@ pub(crate) async fn split(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let action = match arguments.into {
+    let action = match (arguments.into, &arguments.at[..]) {
         _ if arguments.cancel => return cancel(arguments.flags.dry_run, settings, streams).await,
-        Some(into) => Action::Into(into),
-        None => Action::At(arguments.at.as_ref().map(bytes_of).unwrap_or_default().into()),
+        (Some(into), _) => Action::Into(into),
+        // Release 0.4 knows only this action.
+        (None, [key]) => Action::At(bytes_of(key).into()),
+        (None, keys) => Action::AtKeys(SplitKeys { keys: keys.iter().map(|key| bytes_of(key).into()).collect() }),
     };
     request(action, arguments.rule.as_slice(), arguments.flags, settings, streams).await
 }
@@ -171,7 +175,8 @@ async fn request(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let (client, is_ordered) = (Client::new(settings), matches!(action, Action::At(_) | Action::Merge(_)));
+    let (client, is_ordered) =
+        (Client::new(settings), matches!(action, Action::At(_) | Action::AtKeys(_) | Action::Merge(_)));
     let request = GrowRequest {
         action: Some(action),
         rules: rules.iter().map(ToString::to_string).collect(),

@@ -2,6 +2,8 @@
 //!
 //! Invariant: repeating a request is safe. It resumes its growth, or changes nothing if that has finished.
 
+use std::collections::BTreeSet;
+
 use base::GroupId;
 use bytes::Bytes;
 
@@ -102,24 +104,25 @@ impl Cluster {
         self.start(Growth::new(goal, vec![source], into + 1, division), factor)
     }
 
-    /// Divides the partition that holds `key` into one for its keys below that, and one for the others. See
-    /// [`Self::grow`] for the other arguments.
-    pub fn split_at(&self, map: &PartitionMap, key: &Bytes, factor: Option<Factor>) -> Result<Topology, Refusal> {
-        match &key[..] {
-            [] | [0] => return Err(Refusal::EmptyBound),
-            key if key.len() > BOUND_BYTES_MAX => return Err(Refusal::LongBound(key.len())),
-            key if key.starts_with(JOBS_PREFIX) => return Err(Refusal::BoundInJobs),
-            _ => {}
+    /// Divides the partition that holds `keys` into one for its keys below them, and one that starts at each. Keys at
+    /// which a partition already starts are ignored. See [`Self::grow`] for the other arguments.
+    pub fn split_at(&self, map: &PartitionMap, keys: &[Bytes], factor: Option<Factor>) -> Result<Topology, Refusal> {
+        keys.iter().try_for_each(|key| check_bound(key))?;
+        let map = map.with_splits(&self.topology.splits)?;
+        let is_new = |key: &&Bytes| map.range_of(map.partition_of(key)).is_none_or(|range| range.start != **key);
+        let bounds: BTreeSet<Bytes> = keys.iter().filter(is_new).cloned().collect();
+        let mut sources = bounds.iter().map(|key| map.partition_of(key));
+        let Some(source) = sources.next() else { return self.set(factor, None) };
+        if let Some(other) = sources.find(|other| *other != source) {
+            return Err(Refusal::BoundsApart(source, other));
         }
-        let (map, division) = (map.with_splits(&self.topology.splits)?, Division::Bounds(vec![key.clone()]));
-        let source = map.partition_of(key);
-        if map.range_of(source).is_some_and(|range| range.start == key) {
-            return self.set(factor, None);
-        }
+        let added = u16::try_from(bounds.len()).unwrap_or(u16::MAX);
+        let division = Division::Bounds(bounds.into_iter().collect());
         if let Some(growth) = &self.topology.growth {
             return self.resume(growth, growth.division == division, factor);
         }
-        self.start(Growth::new(goal_of(&map, 1)?, vec![source], 2, division), factor)
+        let goal = goal_of(&map, added)?;
+        self.start(Growth::new(goal, vec![source], added + 1, division), factor)
     }
 
     /// Replaces two neighbouring ranges, given in any order, by one. See [`Self::grow`] for `map`.
@@ -228,6 +231,15 @@ impl Cluster {
 pub(super) fn abort_if_involved(topology: &mut Topology, group: GroupId, reason: &str) {
     if topology.attempted().is_some_and(|it| it.targets.iter().chain(&it.sources).any(|it| it.group() == group)) {
         topology.abort_attempt(reason);
+    }
+}
+
+fn check_bound(key: &[u8]) -> Result<(), Refusal> {
+    match key {
+        [] | [0] => Err(Refusal::EmptyBound),
+        key if key.len() > BOUND_BYTES_MAX => Err(Refusal::LongBound(key.len())),
+        key if key.starts_with(JOBS_PREFIX) => Err(Refusal::BoundInJobs),
+        _ => Ok(()),
     }
 }
 

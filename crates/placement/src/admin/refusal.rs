@@ -193,6 +193,9 @@ pub enum Refusal {
     /// The bound of a split is among the keys of jobs.
     #[error("the key is under sinew-jobs/, whose keys stay beside the directories of their jobs: choose another key")]
     BoundInJobs,
+    /// The bounds of a split are in these two partitions, and perhaps in others.
+    #[error("the keys are in different partitions, such as {0} and {1}: run one command for each partition")]
+    BoundsApart(PartitionId, PartitionId),
     /// Another growth, to this number of partitions, has not finished.
     #[error(
         "a different growth, to {0} partitions, has not finished: wait for it, repeat its command to resume it, or \
@@ -265,6 +268,7 @@ impl Refusal {
             | Self::EmptyBound
             | Self::LongBound(_)
             | Self::BoundInJobs
+            | Self::BoundsApart(..)
             | Self::BadAuto(_)
             | Self::NotAdjacent(..)
             | Self::Rules(_) => RefusalKind::Invalid,

@@ -90,7 +90,7 @@ impl Ranges {
     }
 
     fn split_at(&mut self, number: u64) {
-        self.fake.change(|cluster| cluster.split_at(&map(1, &[]), &key(number), None));
+        self.fake.change(|cluster| cluster.split_at(&map(1, &[]), &[key(number)], None));
         finish(&mut self.fake);
     }
 

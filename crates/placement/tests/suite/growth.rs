@@ -205,9 +205,9 @@ fn a_split_replaces_the_partition_of_its_prefix() {
 #[test]
 fn a_split_at_a_key_divides_its_partition_once() {
     let (mut fake, founded) = (Fake::settled(&[""; 3], 4, Factor::Three), map(4, &[]));
-    let split = |fake: &Fake| fake.cluster().split_at(&founded, &"a/m".into(), None).unwrap();
+    let split = |fake: &Fake| fake.cluster().split_at(&founded, &["a/m".into()], None).unwrap();
     fake.store(split(&fake));
-    assert_eq!(fake.cluster().split_at(&founded, &"a/n".into(), None), Err(Refusal::Growing(5)));
+    assert_eq!(fake.cluster().split_at(&founded, &["a/n".into()], None), Err(Refusal::Growing(5)));
     finish(&mut fake);
     let grown = founded.with_splits(&fake.topology.splits).unwrap();
     assert_eq!([b"a/l", b"a/m"].map(|key| grown.partition_of(key).0), [5, 6]);
@@ -215,11 +215,38 @@ fn a_split_at_a_key_divides_its_partition_once() {
 }
 
 #[test]
+fn several_keys_of_one_partition_are_the_bounds_of_one_split() {
+    let (mut fake, founded) = (Fake::settled(&[""; 3], 1, Factor::Three), map(1, &[]));
+    let split = |fake: &Fake, keys: &str| {
+        let keys: Vec<_> = keys.split(' ').map(|key| key.to_owned().into()).collect();
+        fake.cluster().split_at(&founded, &keys, None)
+    };
+    let numbers = |count: u32| (1..=count).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    assert_eq!(split(&fake, &numbers(255)).unwrap().growth.unwrap().goal, 256);
+    assert_eq!(split(&fake, &numbers(256)), Err(Refusal::TooManyPartitions(257)));
+    assert!(matches!(split(&fake, &numbers(70_000)), Err(Refusal::TooManyPartitions(_))));
+    assert_eq!(split(&fake, "f sinew-jobs/0/"), Err(Refusal::BoundInJobs));
+
+    fake.store(split(&fake, "t f m f").unwrap());
+    assert_eq!(split(&fake, "f m t").unwrap().growth, fake.topology.growth, "a repetition resumes it");
+    assert_eq!(split(&fake, "f m"), Err(Refusal::Growing(4)));
+    finish(&mut fake);
+    assert_eq!(split(&fake, "f m t").unwrap().growth, None, "a repetition changes nothing");
+    assert_eq!(split(&fake, "g n"), Err(Refusal::BoundsApart(PartitionId(2), PartitionId(3))));
+
+    fake.store(split(&fake, "g h t").unwrap());
+    finish(&mut fake);
+    let grown = founded.with_splits(&fake.topology.splits).unwrap();
+    assert_eq!([b"a", b"f", b"g", b"h", b"m", b"t"].map(|key| grown.partition_of(key).0), [1, 5, 6, 7, 3, 4]);
+    assert_eq!(fake.topology.attempts, 2);
+}
+
+#[test]
 fn a_refusal_says_what_to_do() {
     let (cluster, map) = (Fake::settled(&[""; 3], 4, Factor::Three).cluster(), map(4, &["a/=2", "k/=keys"]));
     let grow = |to, rules: &[&str]| cluster.grow(&map, to, &rules.iter().map(|it| rule(it)).collect::<Vec<_>>(), None);
     let split = |text, into| cluster.split(&map, &rule(text), into, None);
-    let split_at = |key: &str| cluster.split_at(&map, &key.to_owned().into(), None);
+    let split_at = |key: &str| cluster.split_at(&map, &[key.to_owned().into()], None);
     for (result, says) in [
         (split_at(""), "no key is below"),
         (split_at("\0"), "no key is below"),

@@ -134,7 +134,7 @@ impl Grower {
                 let rule = Rule::new(prefix.as_bytes(), Split::Keys).expect("the prefix is a directory");
                 cluster.split(routing.map(), &rule, into, factor)
             }
-            Goal::SplitAt(key) => cluster.split_at(routing.map(), &key.into(), factor),
+            Goal::SplitAt(key) => cluster.split_at(routing.map(), &[key.into()], factor),
             Goal::Merge(nth) => {
                 let pairs: Vec<_> = cluster.topology.neighbours().collect();
                 cluster.merge(routing.map(), pairs[nth % pairs.len()])
