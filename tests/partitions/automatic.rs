@@ -86,6 +86,23 @@ fn copied_events(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[test]
+fn each_key_is_copied_once_however_many_partitions_the_data_needs() {
+    if has_partitions() {
+        return skip("it chooses its own partitions");
+    }
+    run(async {
+        for (value_bytes, partitions_min) in [(800, 2), (8000, 16)] {
+            let cluster = Cluster::start(1).await;
+            fill(&cluster.client(0), value_bytes).await;
+            partition(&cluster, 0, &["auto", "--split-bytes=60kB"]).await;
+            let is_split = |listed: &ListNodesResponse| listed.settled && listed.partitions.len() >= partitions_min;
+            cluster.wait_placement("it splits by size", is_split).await;
+            assert_eq!((copied_events(&cluster), count(&cluster.client(0)).await), (vec![100], 100));
+        }
+    });
+}
+
+#[test]
 fn repeated_keys_divide_a_partition_in_one_copy() {
     if has_partitions() {
         return skip("it chooses its own partitions");

@@ -173,6 +173,9 @@ impl PeerMessage {
             }
             Self::Batch(BatchMessage::Response { .. }) => ClusterVersion::TRANSACTION_BATCHES,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
+            Self::Report(report) if report.measures.as_ref().is_some_and(|it| !it.halvings.is_empty()) => {
+                ClusterVersion::SEVERAL_BOUNDS
+            }
             Self::Report(report) if report.measures.is_some() => ClusterVersion::KEY_RANGES,
             Self::SnapshotChunk { to: Some(_), .. } | Self::Holder(_) | Self::Report(_) => ClusterVersion::TOPOLOGY,
         }

@@ -4,6 +4,7 @@
 //! Invariant: the work of a call is bounded whatever is stored, and without [`placement::Auto`] no key is read. Sizes
 //! come from samples of the local replicas. Load comes from the member's own clients, wherever their keys are.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -12,16 +13,19 @@ use base::{Fault, GroupId, Instant, Prng, Revision};
 use bytes::Bytes;
 use mvcc::{State, View};
 use placement::admin::BOUND_BYTES_MAX;
-use placement::{Auto, Cut, Measure, Measures, PartitionMap, Role, Topology};
+use placement::{Auto, Cut, Halving, Measure, Measures, PARTITIONS_MAX, PartitionMap, Role, Topology};
 
-/// The size of a sample of one partition, and how much is read for it.
-const SAMPLED_KEYS: usize = 128;
-const SAMPLED_BYTES_MAX: u64 = 4 << 20;
-/// The most partitions that one call samples.
+/// The resolution of a sample of one partition: enough for as many ranges as a cluster can have partitions.
+const SAMPLED_RANGES: u64 = 8 * PARTITIONS_MAX as u64;
+/// How much is read for a sample. With less, the error of a size could exceed a tenth.
+const SAMPLED_BYTES_MAX: u64 = 16 << 20;
+/// One call samples no further partition after this many, or after it has read this much.
 const SAMPLES_PER_CALL_MAX: usize = 8;
-/// A partition that is written to is sampled again after this time, or once its number of keys has changed by itself
-/// divided by [`KEYS_CHANGE_DIVISOR`].
+const BYTES_PER_CALL_MAX: u64 = 32 << 20;
+/// A partition that is written to is sampled again after this time for every [`BYTES_PER_AGE`] that a sample reads, or
+/// once its number of keys has changed by itself divided by [`KEYS_CHANGE_DIVISOR`].
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(30);
+const BYTES_PER_AGE: u64 = 4 << 20;
 const KEYS_CHANGE_DIVISOR: u64 = 8;
 /// The most keys in a [`RequestSample`].
 const REQUEST_KEYS_MAX: usize = 32;
@@ -75,6 +79,18 @@ struct Sampled {
     revision: Revision,
     keys: u64,
     measure: Measure,
+    halvings: Vec<Halving>,
+}
+
+impl Sampled {
+    /// About how much was read for it.
+    fn cost_bytes(&self) -> u64 {
+        self.measure.amount.min(SAMPLED_BYTES_MAX)
+    }
+
+    fn age_max(&self) -> Duration {
+        SAMPLE_AGE_MAX * (self.cost_bytes() / BYTES_PER_AGE).max(1) as u32
+    }
 }
 
 /// The measurements of one member.
@@ -115,9 +131,11 @@ impl Meter {
             return Ok(Measures { unused, ..Measures::default() });
         };
         live.retain(|group, _| *group != GroupId::META || !map.has_several());
+        let added_max = usize::from(PARTITIONS_MAX).saturating_sub(map.partitions().len());
         Ok(Measures {
             copy_bytes_per_second: 0,
-            data: self.measure_data(now, &live)?,
+            data: self.measure_data(now, &live, added_max)?,
+            halvings: self.largest_halvings(added_max),
             load: self.measure_load(now, &auto, map, requests),
             unused,
         })
@@ -127,23 +145,41 @@ impl Meter {
         &mut self,
         now: Instant,
         live: &BTreeMap<GroupId, (State, Box<dyn View>)>,
+        halvings_max: usize,
     ) -> Result<BTreeMap<GroupId, Measure>, Fault> {
         self.data.retain(|group, _| live.contains_key(group));
         let is_outdated = |last: &Sampled, state: &State| {
             last.keys.abs_diff(state.keys) > last.keys / KEYS_CHANGE_DIVISOR
-                || last.revision != state.revision && now.since(last.at) >= SAMPLE_AGE_MAX
+                || last.revision != state.revision && now.since(last.at) >= last.age_max()
         };
         let due =
             live.iter().filter(|(group, (state, _))| self.data.get(group).is_none_or(|it| is_outdated(it, state)));
         let mut due: Vec<_> = due.collect();
         due.sort_by_key(|(group, _)| self.data.get(group).map(|last| last.at));
+        let mut read_bytes = 0;
         for (group, (state, view)) in due.into_iter().take(SAMPLES_PER_CALL_MAX) {
-            let sample = mvcc::sample(&**view, SAMPLED_KEYS, SAMPLED_BYTES_MAX)?.into_iter();
-            let sample: Vec<_> = sample.map(|it| (it.key, it.bytes.saturating_mul(it.stands_for))).collect();
+            let sample = mvcc::size_distribution(&**view, SAMPLED_RANGES, SAMPLED_BYTES_MAX)?;
             let measure = Measure { amount: sample.iter().map(|(_, bytes)| bytes).sum(), cut: Cut::of_data(&sample) };
-            self.data.insert(*group, Sampled { at: now, revision: state.revision, keys: state.keys, measure });
+            let halvings = Halving::steps(sample).take(halvings_max).collect();
+            let sampled = Sampled { at: now, revision: state.revision, keys: state.keys, measure, halvings };
+            read_bytes += sampled.cost_bytes();
+            self.data.insert(*group, sampled);
+            if read_bytes >= BYTES_PER_CALL_MAX {
+                break;
+            }
         }
         Ok(self.data.iter().map(|(group, last)| (*group, last.measure.clone())).collect())
+    }
+
+    /// The halvings of the `count` largest ranges. They do not depend on the thresholds or on the number of nodes, so
+    /// the planner has them at once when those change.
+    fn largest_halvings(&self, count: usize) -> BTreeMap<GroupId, Vec<Halving>> {
+        let all = self.data.iter().flat_map(|(group, last)| last.halvings.iter().map(move |step| (*group, step)));
+        let mut all: Vec<_> = all.collect();
+        all.sort_by_key(|(_, step)| Reverse(step.bytes));
+        let mut largest = BTreeMap::<_, Vec<_>>::new();
+        all.into_iter().take(count).for_each(|(group, step)| largest.entry(group).or_default().push(step.clone()));
+        largest
     }
 
     /// The requests are routed again each time, so that a new partition is measured as soon as it exists.

@@ -6,7 +6,7 @@ use base::Fault;
 use bytes::Bytes;
 use node::backup::Layout;
 use placement::admin::BOUND_BYTES_MAX;
-use placement::{Auto, Cut, PARTITIONS_MAX, PartitionMap, ordered_name};
+use placement::{Auto, Halving, PARTITIONS_MAX, PartitionMap};
 
 use crate::input::{Format, Input, read, visit_etcd};
 use crate::progress::Progress;
@@ -38,17 +38,9 @@ impl Sample {
 
     /// Halves the largest range until there are `count_min`, none above `bytes_max`, or none that can be divided.
     fn bounds(self, count_min: usize, bytes_max: u64) -> Vec<Bytes> {
-        let (mut ranges, mut bounds) = (vec![self.keys], Vec::new());
-        while let Some(largest) = ranges.pop()
-            && bounds.len() + 1 < PARTITIONS_MAX.into()
-            && (bounds.len() + 1 < count_min || size(&largest) > bytes_max)
-        {
-            let Cut::At(bound) = Cut::of_data(&largest) else { continue };
-            let (lower, upper) = largest.into_iter().partition(|(key, _)| *ordered_name(key) < *bound);
-            ranges.extend([lower, upper]);
-            ranges.sort_by_cached_key(|range| size(range));
-            bounds.push(bound);
-        }
+        let steps = Halving::steps(self.keys).zip(1..);
+        let needed = steps.take_while(|(step, count)| *count < count_min || step.bytes > bytes_max);
+        let mut bounds: Vec<_> = needed.map(|(step, _)| step.bound).collect();
         bounds.sort_unstable();
         bounds
     }

@@ -1,4 +1,4 @@
-//! Chooses the key at which a split divides a sample of data or of requests.
+//! Chooses the keys at which a split divides a sample of data or of requests.
 //!
 //! Invariant: each side gets between 30 and 70 % of the sample. Within that, the bound is the start of the outermost
 //! directory, so that directories, and with them most lists and transactions, stay in one partition.
@@ -7,6 +7,7 @@ use base::codec;
 use bytes::Bytes;
 
 use crate::lane::ordered_name;
+use crate::partition::PARTITIONS_MAX;
 
 /// The longest key at which a partition can be split.
 pub const BOUND_BYTES_MAX: usize = 1024;
@@ -35,6 +36,17 @@ codec!(enum Cut {
     2 => Appends,
     3 => Unknown,
 });
+
+/// One step in the division of a partition into several ranges: the largest range so far is cut in two.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Halving {
+    /// The size of that range.
+    pub bytes: u64,
+    /// The first key of its upper part.
+    pub bound: Bytes,
+}
+
+codec!(struct Halving { bytes, bound });
 
 impl Cut {
     /// Divides sampled keys, each with the amount that it represents.
@@ -77,6 +89,24 @@ impl Cut {
     }
 }
 
+impl Halving {
+    /// The steps that divide a sample of data, until no range can be divided or there are [`PARTITIONS_MAX`]. Their
+    /// sizes descend, so the steps above any size are those that leave no divisible range above it.
+    pub fn steps(sample: Vec<(Bytes, u64)>) -> impl Iterator<Item = Self> {
+        let sized = |keys: Vec<(Bytes, u64)>| (keys.iter().map(|(_, bytes)| bytes).sum::<u64>(), keys);
+        let mut ranges = vec![sized(sample)];
+        let next = move || loop {
+            let (bytes, largest) = ranges.pop()?;
+            let Cut::At(bound) = Cut::of_data(&largest) else { continue };
+            let (lower, upper) = largest.into_iter().partition(|(key, _)| *ordered_name(key) < *bound);
+            ranges.extend([lower, upper].map(sized));
+            ranges.sort_by_key(|(bytes, _)| *bytes);
+            return Some(Self { bytes, bound });
+        };
+        std::iter::from_fn(next).take(usize::from(PARTITIONS_MAX) - 1)
+    }
+}
+
 fn is_even(part: u128, total: u128, percent_min: u128) -> bool {
     100 * part.min(total - part) >= percent_min * total
 }
@@ -108,6 +138,14 @@ mod tests {
         assert_eq!(check(&[("sinew-jobs/@m%2F/", 50), ("n/", 50)]), Cut::At("n/".into()));
         assert_eq!(check(&[(&"k".repeat(BOUND_BYTES_MAX), 100)]), Cut::OneKey);
         assert_eq!(check(&[]), Cut::Unknown);
+    }
+
+    #[test]
+    fn the_largest_range_that_can_be_divided_is_halved_next() {
+        let sample = [("a", 40), ("b/1", 12), ("b/2", 13), ("c/1", 15), ("c/2", 20)];
+        let steps = Halving::steps(sample.map(|(key, bytes)| (key.into(), bytes)).into());
+        let expected = [(100, "b/"), (60, "c/"), (35, "c/2"), (25, "b/2")];
+        assert_eq!(steps.collect::<Vec<_>>(), expected.map(|(bytes, key)| Halving { bytes, bound: key.into() }));
     }
 
     #[test]

@@ -40,7 +40,7 @@ mod split;
 mod table;
 mod topology;
 
-pub use cut::Cut;
+pub use cut::{Cut, Halving};
 pub use lane::{lane_beside, ordered_name};
 pub use map::{BadRules, PartitionMap, Reach};
 pub use partition::{BadPartitionCount, PARTITIONS_MAX, PartitionCount, PartitionId};

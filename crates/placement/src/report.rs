@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::{Code, DecodeError, GroupId, Index, NodeId, Reader, ReplicaId, codec, put};
 
-use crate::cut::Cut;
+use crate::cut::{Cut, Halving};
 use crate::topology::{NodeRecord, Replica};
 
 /// The state of one node.
@@ -44,6 +44,9 @@ pub struct Measures {
     pub unused: Vec<GroupId>,
     /// The recent rate of the snapshots that it receives, and of the copies that it makes for a split or merge.
     pub copy_bytes_per_second: u64,
+    /// How the largest partitions in `data` would be divided further. Empty below
+    /// [`base::ClusterVersion::SEVERAL_BOUNDS`].
+    pub halvings: BTreeMap<GroupId, Vec<Halving>>,
 }
 
 /// The data or the load of one partition.
@@ -121,7 +124,26 @@ impl Code for Report {
     }
 }
 
-codec!(struct Measures { data, load, unused, copy_bytes_per_second });
+/// The measures end their report, so that they can end before the halvings.
+impl Code for Measures {
+    fn put(&self, out: &mut Vec<u8>) {
+        put!(out, self.data, self.load, self.unused, self.copy_bytes_per_second);
+        if !self.halvings.is_empty() {
+            self.halvings.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        Ok(Self {
+            data: reader.read("data")?,
+            load: reader.read("load")?,
+            unused: reader.read("unused")?,
+            copy_bytes_per_second: reader.read("copy rate")?,
+            halvings: if reader.remaining() > 0 { reader.read("halvings")? } else { BTreeMap::new() },
+        })
+    }
+}
+
 codec!(struct Measure { amount, cut });
 codec!(struct ReplicaReport { partition, id, bytes, last, leadership });
 codec!(struct LeaderReport { membership, missing, requests });

@@ -304,7 +304,7 @@ mod tests {
             let pairs: Vec<_> = (0..count).map(pair).collect();
             let bytes: u64 = pairs.iter().map(|(key, bytes)| (key.len() + bytes) as u64).sum();
             let engine = store_of(pairs.into_iter());
-            // With the first limits, there are more buckets than keys in the sample, as in a store of several gigabytes.
+            // With the first limits, there are more buckets than keys in the sample, as in a large store.
             for (keys_max, bytes_max) in [(120, 16 << 20), (4096, 16 << 20), (4096, 64 << 20)] {
                 let found = sample(&*engine.view(), keys_max, bytes_max).expect("in memory");
                 assert_eq!(sums(&found, "").0, count as u64, "{name}");

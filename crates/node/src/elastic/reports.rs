@@ -74,11 +74,17 @@ impl Reporter {
             used_bytes: self.usage.used_bytes,
             free_bytes: self.usage.free_bytes,
             replicas: turn.groups.iter().filter(is_partition).map(replica).collect(),
-            measures: (turn.groups.supported() >= ClusterVersion::KEY_RANGES).then(|| Measures {
-                copy_bytes_per_second: turn.budget.copy_bytes_per_second(),
-                ..self.usage.measures.clone()
-            }),
+            measures: (turn.groups.supported() >= ClusterVersion::KEY_RANGES).then(|| self.measures(turn)),
         }
+    }
+
+    fn measures(&self, turn: &Turn) -> Measures {
+        let copy_bytes_per_second = turn.budget.copy_bytes_per_second();
+        let mut measures = Measures { copy_bytes_per_second, ..self.usage.measures.clone() };
+        if turn.groups.supported() < ClusterVersion::SEVERAL_BOUNDS {
+            measures.halvings.clear();
+        }
+        measures
     }
 }
 

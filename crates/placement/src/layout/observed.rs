@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, Index, NodeId};
 
+use crate::cut::Halving;
 use crate::report::{LeaderReport, Measure, Measures, Report};
 use crate::topology::{Intent, NodeRecord, Topology};
 
@@ -82,6 +83,15 @@ impl<'a> Observed<'a> {
             *sum = sum.saturating_add(measure.amount);
         }
         combined
+    }
+
+    /// The halvings that belong to these measures of data. Another replica may have been sampled at another time.
+    pub(crate) fn halvings(&self, data: &Combined) -> BTreeMap<GroupId, &'a [Halving]> {
+        let all = self.reports.values().filter_map(|report| report.measures.as_ref()).flat_map(|it| &it.halvings);
+        let belongs = |(partition, steps): &(&GroupId, &Vec<Halving>)| {
+            data.get(partition).zip(steps.first()).is_some_and(|((measure, _), first)| measure.amount == first.bytes)
+        };
+        all.filter(belongs).map(|(partition, steps)| (*partition, &steps[..])).collect()
     }
 
     /// Whether a replica of a group has been seen retired and without a record of a transaction.

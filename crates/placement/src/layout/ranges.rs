@@ -4,13 +4,14 @@
 //! a layout that no longer changes.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::GroupId;
 use bytes::Bytes;
 
 use super::observed::Combined;
 use super::{Observed, is_serving, replica_count};
-use crate::cut::Cut;
+use crate::cut::{Cut, Halving};
 use crate::partition::{PARTITIONS_MAX, PartitionId};
 use crate::split::Division;
 use crate::topology::{Auto, Growth, Role, Topology};
@@ -20,6 +21,9 @@ const HYSTERESIS: u64 = 4;
 /// Splits for the sake of the nodes end at this many partitions for each. Otherwise a queue, whose keys are always at
 /// the end, would leave a trail of empty partitions.
 const SPREAD_PER_NODE_MAX: usize = 2;
+/// A split leaves no range above this part of a threshold. Sizes are estimates, so a new partition that is close to one
+/// could be measured above it, and be copied again.
+const FILL_PERCENT_MAX: u64 = 80;
 
 /// Why a partition should be split.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,6 +43,7 @@ pub(crate) struct Ranges<'a> {
     live: Vec<GroupId>,
     data: Combined<'a>,
     load: Combined<'a>,
+    halvings: BTreeMap<GroupId, &'a [Halving]>,
     bytes: u64,
     rate: u64,
     nodes: usize,
@@ -61,7 +66,8 @@ impl<'a> Ranges<'a> {
         let bytes = data.values().fold(0_u64, |sum, (largest, _)| sum.saturating_add(largest.amount));
         let rate = load.values().fold(0_u64, |sum, (_, rate)| sum.saturating_add(*rate));
         let nodes = topology.nodes.values().filter(|record| is_serving(record) && record.has_started).count();
-        Some(Self { topology, auto, live, data, load, bytes, rate, nodes })
+        let halvings = observed.halvings(&data);
+        Some(Self { topology, auto, live, data, load, halvings, bytes, rate, nodes })
     }
 
     /// The number of live partitions.
@@ -100,10 +106,19 @@ impl<'a> Ranges<'a> {
         found.into_iter().filter_map(numbered).collect()
     }
 
-    /// The request for a split at this key, unless the cluster is at its limit or the key is outside the partition.
+    /// The request for a split at this key, and at all others that the data calls for, so that it is copied only once.
+    /// `None` if the cluster is at its limit or the key is outside the partition.
     pub(crate) fn split(&self, partition: PartitionId, key: &Bytes) -> Option<Growth> {
-        (self.count() < PARTITIONS_MAX && self.topology.can_divide(partition, key))
-            .then(|| Growth::new(self.count() + 1, vec![partition], 2, Division::Bounds(vec![key.clone()])))
+        let added_max = usize::from(PARTITIONS_MAX.saturating_sub(self.count()));
+        let is_inside = |key: &&Bytes| self.topology.can_divide(partition, key);
+        if added_max == 0 || !is_inside(&key) {
+            return None;
+        }
+        let others = self.bounds_for_data(partition.group()).filter(|other| *other != key).filter(is_inside);
+        let bounds: BTreeSet<Bytes> = std::iter::once(key).chain(others).take(added_max).cloned().collect();
+        let added = u16::try_from(bounds.len()).expect("the number of partitions is limited");
+        let division = Division::Bounds(bounds.into_iter().collect());
+        Some(Growth::new(self.count() + added, vec![partition], added + 1, division))
     }
 
     /// The neighbours that are small and idle enough for a merge.
@@ -132,6 +147,29 @@ impl<'a> Ranges<'a> {
         [data, part(rate, self.rate, self.auto.split_rate)]
     }
 
+    /// The bounds that the size of a partition and the number of nodes call for, the most important first. Nodes that
+    /// are still joining count, or each of them could cause another copy.
+    fn bounds_for_data(&self, partition: GroupId) -> impl Iterator<Item = &Bytes> {
+        let filled = |bytes: u64| bytes / 100 * FILL_PERCENT_MAX;
+        let bytes_max = filled(self.auto.split_bytes).max(self.bytes_for_limit());
+        let nodes = self.topology.nodes.values().filter(|record| is_serving(record)).count();
+        let may_spread =
+            self.bytes >= self.auto.spread_bytes && replica_count(self.topology).is_some_and(|factor| nodes > factor);
+        // The larger ranges of other partitions come first in the limited number of splits for spreading.
+        let larger_elsewhere = move |bytes: u64| {
+            let others = self.halvings.iter().filter(|(other, _)| **other != partition);
+            others.flat_map(|(_, steps)| *steps).filter(|step| step.bytes > bytes).count()
+        };
+        let is_needed = move |(nth, step): &(usize, &Halving)| {
+            step.bytes > bytes_max
+                || may_spread
+                    && step.bytes > filled(self.bytes / nodes as u64)
+                    && self.live.len() + nth + larger_elsewhere(step.bytes) < SPREAD_PER_NODE_MAX * nodes
+        };
+        let steps = self.halvings.get(&partition).copied().unwrap_or_default();
+        steps.iter().enumerate().take_while(is_needed).map(|(_, step)| &step.bound)
+    }
+
     /// The size and the requests per second of a partition.
     fn measures(&self, partition: GroupId) -> Option<(u64, u64)> {
         Some((self.data.get(&partition)?.0.amount, self.load.get(&partition).map_or(0, |(_, rate)| *rate)))
@@ -139,7 +177,12 @@ impl<'a> Ranges<'a> {
 
     /// With much data, partitions grow instead of their number.
     fn bytes_max(&self) -> u64 {
-        self.auto.split_bytes.max(self.bytes / u64::from(PARTITIONS_MAX / 2))
+        self.auto.split_bytes.max(self.bytes_for_limit())
+    }
+
+    /// The size at which the data fills half of the partitions that a cluster can have.
+    fn bytes_for_limit(&self) -> u64 {
+        self.bytes / u64::from(PARTITIONS_MAX / 2)
     }
 
     fn rate_max(&self) -> Option<u64> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
 use placement::admin::{Finding, Obstacle, Refusal, Remedy};
-use placement::{Auto, Cut, Factor, Measure, Measures, PartitionId, PartitionMap, Role, WEIGHT};
+use placement::{Auto, Cut, Factor, Halving, Measure, Measures, PartitionId, PartitionMap, Role, WEIGHT};
 
 use crate::fake::{Fake, MIB};
 use crate::growth::{finish, map};
@@ -20,6 +20,10 @@ struct Ranges {
     keys: BTreeMap<Bytes, (u64, u64)>,
     /// Whether requests arrive in the order of their keys.
     are_appends: bool,
+    /// Whether the nodes report halvings, as they do from cluster version 5 on.
+    has_halvings: bool,
+    /// The bytes that splits and merges have copied.
+    copied_bytes: u64,
 }
 
 fn key(number: u64) -> Bytes {
@@ -30,7 +34,8 @@ impl Ranges {
     /// One partition with 1,000 idle keys of this size.
     fn new(nodes: usize, factor: Factor, key_bytes: u64) -> Self {
         let keys = (0..1000).map(|number| (key(number), (key_bytes, 0))).collect();
-        let mut ranges = Self { fake: Fake::settled(&vec![""; nodes], 1, factor), keys, are_appends: false };
+        let fake = Fake::settled(&vec![""; nodes], 1, factor);
+        let mut ranges = Self { fake, keys, are_appends: false, has_halvings: true, copied_bytes: 0 };
         ranges.measure();
         ranges
     }
@@ -38,6 +43,7 @@ impl Ranges {
     fn automatic(nodes: usize, factor: Factor, key_bytes: u64) -> Self {
         let mut ranges = Self::new(nodes, factor, key_bytes);
         ranges.fake.change(|cluster| cluster.automate(Some(AUTO), None));
+        ranges.measure();
         ranges
     }
 
@@ -53,6 +59,7 @@ impl Ranges {
         let (map, mut measures) = (self.map(), Measures::default());
         let mut held: BTreeMap<_, Vec<_>> = map.partitions().map(|partition| (partition.group(), Vec::new())).collect();
         self.keys.iter().for_each(|pair| held.entry(map.partition_of(pair.0).group()).or_default().push(pair));
+        let steps_max = if self.fake.topology.auto.is_some() { 256 / held.len() } else { 0 };
         for (group, keys) in held {
             let data: Vec<_> = keys.iter().map(|(key, (bytes, _))| (Bytes::clone(key), *bytes)).collect();
             let load: Vec<_> = keys.iter().map(|(key, (_, rate))| (Bytes::clone(key), *rate)).collect();
@@ -60,6 +67,9 @@ impl Ranges {
             let cut = Cut::of_requests(&vec![load.clone(); if self.are_appends { 1 } else { 2 }].concat());
             measures.data.insert(group, Measure { amount: sum(&data), cut: Cut::of_data(&data) });
             measures.load.insert(group, Measure { amount: sum(&load), cut });
+            if self.has_halvings {
+                measures.halvings.insert(group, Halving::steps(data).take(steps_max).collect());
+            }
         }
         let topology = &self.fake.topology;
         measures.unused = topology.rows.keys().copied().filter(|it| topology.role(*it) == Role::Retired).collect();
@@ -70,6 +80,9 @@ impl Ranges {
         for _ in 0..seconds {
             self.fake.run(1);
             if let Some(attempt) = self.fake.topology.attempt() {
+                let (sources, map) = (self.fake.topology.attempted().unwrap().sources, self.map());
+                let copied = self.keys.iter().filter(|(key, _)| sources.contains(&map.partition_of(key)));
+                self.copied_bytes += copied.map(|(_, (bytes, _))| bytes).sum::<u64>();
                 self.fake.store(self.fake.topology.switched(attempt.number).unwrap());
             }
             self.measure();
@@ -96,6 +109,11 @@ impl Ranges {
 
     fn merge(&self, pair: [u16; 2]) -> Result<placement::Topology, Refusal> {
         self.fake.cluster().merge(&map(1, &[]), pair.map(PartitionId))
+    }
+
+    /// How often the average byte has been copied.
+    fn copies(&self) -> f64 {
+        self.copied_bytes as f64 / self.keys.values().map(|(bytes, _)| bytes).sum::<u64>() as f64
     }
 
     /// The bytes on each node.
@@ -171,13 +189,13 @@ fn data_spreads_over_nodes_that_join_and_merges_again_when_it_is_deleted() {
     for _ in 0..3 {
         ranges.fake.join("", WEIGHT);
     }
-    ranges.run(2);
+    ranges.fake.run(2);
     assert!(ranges.fake.cluster().may_split_automatically());
     ranges.settle();
     assert!(!ranges.fake.cluster().may_split_automatically());
     let bytes = ranges.bytes();
     assert!(bytes.iter().all(|bytes| (35_000_000..65_000_000).contains(bytes)), "{bytes:?}");
-    assert_eq!(ranges.fake.topology.merges, 0);
+    assert_eq!((ranges.copies(), ranges.fake.topology.merges), (1.0, 0));
 
     ranges.keys.retain(|name, _| *name < key(2));
     ranges.settle();
@@ -185,10 +203,75 @@ fn data_spreads_over_nodes_that_join_and_merges_again_when_it_is_deleted() {
 }
 
 #[test]
-fn partitions_are_split_by_size_at_any_number_of_nodes() {
+fn partitions_are_split_by_size_at_any_number_of_nodes_and_each_key_is_copied_once() {
+    for (key_bytes, count) in [(MIB / 2, 1), (3 * MIB / 2, 4), (15 * MIB, 40)] {
+        let mut ranges = Ranges::automatic(1, Factor::One, key_bytes);
+        ranges.settle();
+        let sizes: Vec<_> = ranges.fake.measures.as_ref().unwrap().data.values().map(|it| it.amount).collect();
+        assert!((count..2 * count).contains(&ranges.count()), "{sizes:?}");
+        assert!(sizes.iter().all(|bytes| *bytes <= AUTO.split_bytes), "{sizes:?}");
+        assert_eq!(ranges.copies(), if count == 1 { 0.0 } else { 1.0 });
+    }
+}
+
+#[test]
+fn a_split_leaves_a_margin_for_estimates_that_are_too_low() {
     let mut ranges = Ranges::automatic(1, Factor::One, 2 * MIB);
+    ranges.run(2);
+    ranges.keys.values_mut().for_each(|(bytes, _)| *bytes += *bytes / 5);
     ranges.settle();
-    assert_eq!(ranges.count(), 4);
+    assert_eq!((ranges.count(), ranges.fake.topology.attempts), (8, 1));
+}
+
+#[test]
+fn a_split_has_bounds_for_the_nodes_that_are_still_joining() {
+    let mut ranges = Ranges::automatic(3, Factor::Three, 100_000);
+    let joining: Vec<_> = (0..9).map(|_| ranges.fake.join("", WEIGHT)).collect();
+    joining[1..].iter().for_each(|node| ranges.fake.node(node.0).is_reporting = false);
+    ranges.run(20);
+    assert_eq!(ranges.copies(), 1.0);
+    joining.iter().for_each(|node| ranges.fake.node(node.0).is_reporting = true);
+    ranges.settle();
+    assert!((12..=24).contains(&ranges.count()), "{}", ranges.count());
+    assert_eq!(ranges.copies(), 1.0);
+}
+
+#[test]
+fn a_split_for_load_also_has_the_bounds_for_size() {
+    let mut ranges = Ranges::automatic(6, Factor::Three, 3 * MIB);
+    ranges.keys.extend([2000, 2001].map(|number| (key(number), (0, 900))));
+    ranges.measure();
+    ranges.settle();
+    assert_ne!(ranges.map().partition_of(&key(2000)), ranges.map().partition_of(&key(2001)));
+    assert_eq!(ranges.copies(), 1.0);
+}
+
+#[test]
+fn without_halvings_in_the_reports_a_split_has_one_bound() {
+    let mut ranges = Ranges { has_halvings: false, ..Ranges::automatic(1, Factor::One, 2 * MIB) };
+    ranges.measure();
+    ranges.settle();
+    assert_eq!((ranges.count(), ranges.copies()), (4, 2.0));
+}
+
+#[test]
+fn a_split_stays_within_its_partition_and_the_limit_of_partitions() {
+    let mut ranges = Ranges::new(1, Factor::One, 1);
+    let bounds: Vec<_> = (1..250).map(key).collect();
+    ranges.fake.change(|cluster| cluster.split_at(&map(1, &[]), &bounds, None));
+    finish(&mut ranges.fake);
+    ranges.keys.values_mut().for_each(|(bytes, _)| *bytes = 10 * MIB);
+    ranges.measure();
+    let measures = ranges.fake.measures.as_mut().unwrap();
+    let bytes = measures.data[&GroupId(250)].amount;
+    let steps = [7, 300, 300].into_iter().chain(400..420).map(|number| Halving { bytes, bound: key(number) });
+    measures.halvings.insert(GroupId(250), steps.collect());
+    ranges.fake.change(|cluster| cluster.automate(Some(AUTO), None));
+    ranges.fake.run(1);
+    let growth = ranges.fake.topology.growth.clone().unwrap();
+    assert!(growth.division.bounds().iter().all(|bound| *bound >= key(300)), "{growth:?}");
+    finish(&mut ranges.fake);
+    assert!((255..=256).contains(&ranges.count()), "{}", ranges.count());
 }
 
 #[test]

@@ -6,7 +6,7 @@ use base::{Code, GroupId, Index, NodeId, Reader, ReplicaId, Revision};
 use bytes::Bytes;
 use fuzz::Fuzz;
 use placement::{
-    Auto, Cut, Division, Factor, Growth, Intent, JoinToken, LeaderReport, Measure, Measures, NodeRecord,
+    Auto, Cut, Division, Factor, Growth, Halving, Intent, JoinToken, LeaderReport, Measure, Measures, NodeRecord,
     PartitionCount, PartitionId, PartitionMap, Recovery, Replica, ReplicaReport, Report, Row, Topology,
 };
 
@@ -71,8 +71,18 @@ fn encoded_report() -> (Report, Vec<u8>) {
 fn measured_report() -> (Report, Vec<u8>) {
     let measure = |amount, cut| [(GroupId(3), Measure { amount, cut })].into();
     let (data, load) = (measure(9, Cut::At("m".into())), measure(5, Cut::Appends));
-    let measures = Some(Measures { data, load, unused: vec![GroupId(2)], copy_bytes_per_second: 7 });
+    let measures =
+        Some(Measures { data, load, unused: vec![GroupId(2)], copy_bytes_per_second: 7, halvings: [].into() });
     let report = Report { measures, ..encoded_report().0 };
+    let mut bytes = Vec::new();
+    report.put(&mut bytes);
+    (report, bytes)
+}
+
+fn report_with_halvings() -> (Report, Vec<u8>) {
+    let mut report = measured_report().0;
+    let steps = [(9, "m"), (5, "t")].map(|(bytes, bound)| Halving { bytes, bound: bound.into() });
+    report.measures.as_mut().unwrap().halvings.insert(GroupId(3), steps.into());
     let mut bytes = Vec::new();
     report.put(&mut bytes);
     (report, bytes)
@@ -152,6 +162,13 @@ fn the_measures_of_a_report_have_golden_bytes() {
 }
 
 #[test]
+fn halvings_follow_the_other_measures() {
+    let (report, bytes) = report_with_halvings();
+    assert_eq!(bytes, [&measured_report().1[..], &[1, 3, 2, 9, 1, b'm', 5, 1, b't']].concat());
+    assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
+}
+
+#[test]
 fn the_founding_table_never_changes() {
     let topology = Topology::founding((1..=6).map(NodeId), PartitionCount::new(8).unwrap(), Factor::Three);
     let digits = |row: &Row| row.holders().iter().fold(0, |digits, node| digits * 10 + node.0);
@@ -173,7 +190,8 @@ fn no_bytes_crash_the_decoder_of_topologies() {
 
 #[test]
 fn no_bytes_crash_the_decoder_of_reports() {
-    Fuzz::new("report", env!("CARGO_MANIFEST_DIR")).seed(encoded_report().1).seed(measured_report().1).run(|bytes| {
+    let fuzz = Fuzz::new("report", env!("CARGO_MANIFEST_DIR")).seed(encoded_report().1).seed(measured_report().1);
+    fuzz.seed(report_with_halvings().1).run(|bytes| {
         if let Ok(report) = Report::read(&mut Reader::new(Bytes::copy_from_slice(bytes)), "report") {
             let mut again = Vec::new();
             report.put(&mut again);

@@ -30,6 +30,8 @@ use crate::settled::Settled;
 const STEP_US: (u64, u64) = (100, 50_000);
 /// The workloads store so little that they would stay below the lowest threshold for a split.
 const DATA_SCALE: u64 = 32;
+/// With that scale, a split could otherwise give almost every key a partition, which makes a run slow.
+const HALVINGS_MAX: usize = 3;
 
 impl World<'_> {
     /// Records the topology in a machine's state of group 0 as committed.
@@ -95,6 +97,10 @@ impl World<'_> {
         let (mut measures, used_bytes) =
             (measures.expect("the engine in memory does not fail"), replica_bytes.values().sum::<u64>());
         measures.data.values_mut().for_each(|measure| measure.amount *= DATA_SCALE);
+        for steps in measures.halvings.values_mut() {
+            steps.truncate(HALVINGS_MAX);
+            steps.iter_mut().for_each(|step| step.bytes *= DATA_SCALE);
+        }
         let stored_bytes = used_bytes * self.plan.shape.stored_scale;
         let usage = Usage { used_bytes, stored_bytes, replica_bytes, measures, ..Usage::default() };
         self.notify(machine, Event::UsageMeasured(usage));
