@@ -1,7 +1,7 @@
 //! Applies later changes to a snapshot, as the steps of an import, and writes the result as another snapshot.
 //!
 //! Invariant: every event must continue the version of its key, as on a standby. No history is kept, so the disk space
-//! that a replay needs depends on the keys and not on the number of changes. At most two copies of them exist at a time.
+//! that a replay needs depends on the keys and not on the number of changes. It holds two copies of them at a time.
 
 use std::collections::BTreeMap;
 use std::path::Path;
