@@ -12,8 +12,6 @@ use lsm_tree::AbstractTree;
 use super::store::Store;
 use crate::disk::DISK_FULL;
 
-/// Runs in level 0 at which a compaction must not be slowed down: twice as many as start one.
-const LEVEL0_RUNS_URGENT: usize = 16;
 /// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 const LEVEL0_RUNS_HIGH: usize = 80;
 const LEVEL0_RUNS_FULL: usize = 144;
@@ -67,7 +65,8 @@ impl Store {
     }
 
     pub(super) fn is_compaction_behind(&self) -> bool {
-        self.level0_runs.load(Ordering::Relaxed) >= LEVEL0_RUNS_URGENT || self.disk_full.is_short()
+        self.level0_runs.load(Ordering::Relaxed) >= self.urgent_runs.load(Ordering::Relaxed)
+            || self.disk_full.is_short()
     }
 
     pub(super) fn is_level0_full(&self) -> bool {

@@ -182,7 +182,7 @@ impl DiskFullState {
         }
     }
 
-    /// Whether the disk has space for another copy of all `bytes` of the tree, which a compaction may need, and for
+    /// Whether the disk has space for another copy of the `bytes` that a compaction may rewrite, and for
     /// what is written meanwhile.
     pub(super) fn has_space_for_a_copy(&self, bytes: u64) -> bool {
         free_beyond(&self.tables).is_none_or(|free| free >= bytes + bytes / 2)

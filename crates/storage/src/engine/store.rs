@@ -24,7 +24,7 @@ use super::arena::SpareChunks;
 use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
 use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
-use super::compaction_strategy::{frugal_strategy, strategy};
+use super::compaction_strategy::{COMPACTED_TABLES_MAX, frugal_strategy, strategy, urgent_runs};
 use super::config::{Caches, Flushes, active_version, fault, open_tree, verify_version};
 use super::disk_full::{DiskFullState, Work};
 use super::foreign;
@@ -102,6 +102,8 @@ pub(super) struct Store {
     /// Runs in level 0 after the last flush or compaction. The tree itself reports this only while neither is
     /// persisting its result, which takes several disk syncs.
     pub(super) level0_runs: AtomicUsize,
+    /// The runs at which compaction is behind, for the size of the tree before the last one.
+    pub(super) urgent_runs: AtomicUsize,
     /// Seeks in level 0 since its last compaction, beyond one for each scan. A scan seeks in every run, and a range at
     /// a past revision scans once or twice for each key that has changed since.
     extra_seeks: AtomicU64,
@@ -182,6 +184,7 @@ impl Store {
             spare,
             doomed: AtomicBool::new(false),
             level0_runs,
+            urgent_runs: AtomicUsize::new(urgent_runs(0, options.table_bytes)),
             extra_seeks: AtomicU64::new(0),
             failed: OnceLock::new(),
             disk_full,
@@ -572,12 +575,13 @@ impl Store {
     }
 
     fn compact_once(&self) -> Result<bool, Fault> {
-        let disk_bytes = self.tree.disk_space();
-        let strategy = if self.disk_full.has_space_for_a_copy(disk_bytes) {
+        let (disk_bytes, table_bytes) = (self.tree.disk_space(), self.options.table_bytes);
+        self.urgent_runs.store(urgent_runs(disk_bytes, table_bytes), Ordering::Relaxed);
+        let strategy = if self.disk_full.has_space_for_a_copy(disk_bytes.min(COMPACTED_TABLES_MAX * table_bytes)) {
             let extra_seeks = self.extra_seeks.load(Ordering::Relaxed);
-            strategy(self.layers().resident.all(), extra_seeks, disk_bytes, self.options.table_bytes)
+            strategy(self.layers().resident.all(), extra_seeks, disk_bytes, table_bytes)
         } else {
-            frugal_strategy(self.options.table_bytes)
+            frugal_strategy(table_bytes)
         };
         let (before, number, oldest) = (Levels::of(&self.tree), version_number(&self.tree), self.oldest_level0_table());
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;

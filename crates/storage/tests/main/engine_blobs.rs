@@ -52,7 +52,9 @@ fn files(engine: &LsmEngine) -> BTreeSet<PathBuf> {
 #[track_caller]
 fn check(engine: &LsmEngine, expected_files: usize, counted_values: u64) {
     while engine.maintain().expect("maintain") {}
-    assert_eq!((files(engine).len(), engine.stats().disk_bytes / VALUE_BYTES), (expected_files, counted_values));
+    assert!(engine.survey());
+    let counted_bytes: u64 = engine.group_sizes().values().map(|size| size.bytes()).sum();
+    assert_eq!((files(engine).len(), counted_bytes / VALUE_BYTES), (expected_files, counted_values));
 }
 
 #[test]

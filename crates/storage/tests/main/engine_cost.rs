@@ -1,6 +1,7 @@
 //! The bytes that an operation reads and writes do not grow with the store. Each test compares two stores, ten times
 //! apart, whose caches are much smaller than their data.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 
 use base::{ClusterVersion, GroupId, Prng, Revision};
@@ -112,33 +113,23 @@ struct Scaled {
 }
 
 impl Scaled {
-    fn restored(rows: u64) -> Self {
+    fn filled(rows: u64) -> Self {
         let directory = memory_directory();
         let engine = LsmEngine::open(directory.path(), SCALED).expect("an engine");
         let mut store = Self { engine, prng: Prng::new(rows), directory };
-        let mut builder = store.engine.builder(Space::FIRST).expect("a builder");
-        for number in 0..rows {
-            builder.ingest([(key(number), store.value())]).expect("a row");
-        }
-        store.engine.install(builder.finish(&mark(1, 1)).expect("a tree")).expect("an installation");
-        // A builder writes at least a megabyte at a time, which is not to scale.
         store.write(Space::FIRST, 0..rows, true);
         store.engine.reclaim_all(Effort::Thorough).expect("a reclamation");
         store
     }
 
-    fn value(&mut self) -> Bytes {
-        let mut value: Vec<u8> = (0..VALUE_BYTES / 2).map(|_| self.prng.next_u64() as u8).collect();
-        value.resize(VALUE_BYTES as usize, b' ');
-        value.into()
-    }
-
     /// Puts or deletes rows, and compacts as a member does.
     fn write(&mut self, space: Space, numbers: impl IntoIterator<Item = u64>, is_put: bool) {
-        for number in numbers {
-            let rows = vec![(space.placed(&key(number)), is_put.then(|| self.value()))];
-            self.engine.write(Batch { rows }).expect("a write");
-            while self.engine.wants_maintenance() && self.engine.maintain().expect("maintenance") {}
+        let numbers: Vec<u64> = numbers.into_iter().collect();
+        for batch in numbers.chunks((TABLE_BYTES / VALUE_BYTES) as usize) {
+            let keys: BTreeSet<Bytes> = batch.iter().map(|number| space.placed(&key(*number))).collect();
+            let rows = keys.into_iter().map(|key| (key, is_put.then(|| half_random(&mut self.prng, VALUE_BYTES))));
+            self.engine.write(Batch { rows: rows.collect() }).expect("a write");
+            while self.engine.maintain().expect("maintenance") {}
         }
     }
 
@@ -165,6 +156,12 @@ impl Scaled {
     }
 }
 
+fn half_random(prng: &mut Prng, bytes: u64) -> Bytes {
+    let mut value: Vec<u8> = (0..bytes / 16).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+    value.resize(bytes as usize, b' ');
+    value.into()
+}
+
 fn written(steps: &[[u64; 2]]) -> u64 {
     steps.iter().map(|[_, written]| written).sum()
 }
@@ -172,9 +169,9 @@ fn written(steps: &[[u64; 2]]) -> u64 {
 #[test]
 fn restored_tables_are_compressed_and_count_as_their_rows() {
     let directory = memory_directory();
-    let (mut source, engine) = (Scaled::restored(0), LsmEngine::open(directory.path(), OPTIONS).expect("an engine"));
+    let (mut prng, engine) = (Prng::new(1), LsmEngine::open(directory.path(), OPTIONS).expect("an engine"));
     let mut builder = engine.builder(Space::FIRST).expect("a builder");
-    builder.ingest((0..2000).map(|number| (key(number), source.value()))).expect("rows");
+    builder.ingest((0..2000).map(|number| (key(number), half_random(&mut prng, VALUE_BYTES)))).expect("rows");
     engine.install(builder.finish(&mark(1, 1)).expect("a tree")).expect("an installation");
     assert!(engine.survey());
     let percent = [engine.stats().disk_bytes, engine.group_sizes()[&Space::FIRST].bytes()].map(|bytes| bytes / 20_000);
@@ -185,7 +182,7 @@ fn restored_tables_are_compressed_and_count_as_their_rows() {
 fn a_deleted_range_is_freed_at_a_cost_that_depends_only_on_itself() {
     const DELETED: Range<u64> = 900..1000;
     for rows in ROWS {
-        let mut store = Scaled::restored(rows);
+        let mut store = Scaled::filled(rows);
         store.write(Space::FIRST, DELETED, false);
         // The garbage is found without any memory of the deletions.
         let store = store.restart();
@@ -199,7 +196,7 @@ fn a_deleted_range_is_freed_at_a_cost_that_depends_only_on_itself() {
 #[test]
 fn a_thorough_reclamation_without_garbage_rewrites_next_to_nothing() {
     for rows in ROWS {
-        let mut store = Scaled::restored(rows);
+        let mut store = Scaled::filled(rows);
         store.write(Space::FIRST, [7], true);
         let steps = store.reclaim(Effort::Thorough);
         assert!(written(&steps) < 3 * TABLE_BYTES, "{steps:?}");
@@ -209,7 +206,7 @@ fn a_thorough_reclamation_without_garbage_rewrites_next_to_nothing() {
 #[test]
 fn scattered_garbage_never_counts_and_is_freed_in_steps_of_a_bounded_size() {
     for rows in ROWS {
-        let mut store = Scaled::restored(rows);
+        let mut store = Scaled::filled(rows);
         let stored_bytes = store.engine.stats().disk_bytes;
         // A sample at regular intervals could see only the deleted rows, or none of them.
         store.write(Space::FIRST, (0..rows).step_by(2), false);
@@ -223,25 +220,50 @@ fn scattered_garbage_never_counts_and_is_freed_in_steps_of_a_bounded_size() {
     }
 }
 
+/// A store of 4 GB with Kubernetes' values and compactions, in which all sizes are divided by 128.
 #[test]
-fn steady_overwrites_take_bounded_space_and_do_not_count() {
-    let rows = ROWS[1] / 2;
-    let mut store = Scaled::restored(rows);
-    let (stored_bytes, mut stored_bytes_max, mut prng) = (store.engine.stats().disk_bytes, 0, Prng::new(1));
-    for _ in 0..40 {
-        store.write(Space::FIRST, (0..rows / 25).map(|_| prng.below(rows)), true);
-        stored_bytes_max = store.engine.stats().disk_bytes.max(stored_bytes_max);
-        store.reclaim(Effort::Routine);
-        let percent = store.counted_bytes() * 100 / (rows * VALUE_BYTES);
-        assert!((95..105).contains(&percent), "{percent} % count");
-    }
-    assert!(stored_bytes_max * 100 / stored_bytes < 160, "{stored_bytes} bytes grew to {stored_bytes_max}");
+fn steady_overwrites_write_little_and_their_garbage_does_not_count() {
+    const KEYS: u64 = 12_500;
+    const LIVE_BYTES: u64 = KEYS * 2500;
+    let options = EngineOptions { memtable_bytes: 48 << 10, table_bytes: 256 << 10, cache_bytes: 512 << 10, ..OPTIONS };
+    let directory = memory_directory();
+    let engine = LsmEngine::open(directory.path(), options).expect("an engine");
+    let mut machine = Machine::open(&engine).expect("a state machine");
+    let mut execute = |command: Command| {
+        let mut apply = machine.begin(engine.view()).expect("a view");
+        apply.execute(&command, false).expect("a command");
+        engine.write(apply.finish(Bytes::new()).0).expect("a write");
+        while engine.wants_maintenance() && engine.flush_sealed().expect("a flush") {
+            while engine.compact().expect("a compaction") {}
+        }
+    };
+    let (mut values, mut numbers) = (Prng::new(1), Prng::new(2));
+    let mut put =
+        |number| Command::Put(Put { key: key(number), value: half_random(&mut values, 2500), ..Put::default() });
+    (0..KEYS).for_each(|number| execute(put(number)));
+
+    let [_, written_bytes] = bytes_moved(|| {
+        for _ in 0..10 {
+            for _ in 0..10 {
+                (0..KEYS / 200).for_each(|_| execute(put(numbers.below(KEYS))));
+                assert!(engine.stats().disk_bytes < LIVE_BYTES, "{:?}", engine.stats());
+                engine.reclaim_all(Effort::Routine).expect("a reclamation");
+            }
+            execute(Command::Compact(Compact { revision: mvcc::state(&*engine.view()).expect("a state").revision }));
+            engine.write(mvcc::sweep(&*engine.view(), usize::MAX).expect("a sweep").batch).expect("a write");
+            engine.reclaim_all(Effort::Routine).expect("a reclamation");
+            let percent = engine.group_sizes()[&Space::FIRST].bytes() * 100 / LIVE_BYTES;
+            assert!((96..105).contains(&percent), "{percent} % count");
+        }
+    });
+    // The log adds one more.
+    assert!(written_bytes < 9 * (LIVE_BYTES / 2), "{written_bytes} bytes were written");
 }
 
 #[test]
 fn a_group_is_removed_without_reading_or_deleting_its_rows() {
     for rows in ROWS {
-        let (mut store, group) = (Scaled::restored(500), Space::of(GroupId(3)).expect("a group"));
+        let (mut store, group) = (Scaled::filled(500), Space::of(GroupId(3)).expect("a group"));
         let stored_bytes = store.engine.stats().disk_bytes;
         store.write(group, 0..rows, true);
         store.counted_bytes();

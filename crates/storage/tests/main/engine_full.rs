@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault};
+use base::{ClusterVersion, Fault, Prng};
 use bytes::Bytes;
 use mvcc::{Batch, Engine};
 use storage::Effort;
@@ -123,8 +123,11 @@ fn fill_and_empty(version: ClusterVersion) {
         }
         engine.write(Batch { rows }).expect("what does not fit the disk stays in memory");
     };
+    // Tables are compressed, so only random values fill the disk.
     let row = |key: u64| {
-        (Bytes::from(format!("c{:06}", key * 7919 % 10_000)), Some(key.to_le_bytes().repeat(2 << 10).into()))
+        let mut prng = Prng::new(key);
+        let value: Vec<u8> = (0..2 << 10).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+        (Bytes::from(format!("c{:06}", key * 7919 % 10_000)), Some(value.into()))
     };
     let expected = |model: &BTreeMap<Bytes, Bytes>| model.clone().into_iter().collect::<Vec<_>>();
 

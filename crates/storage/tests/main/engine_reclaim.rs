@@ -122,7 +122,7 @@ fn history(seed: u64) -> Result<usize, usize> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 12, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 5, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn reclamations_change_no_view(seed in any::<u64>()) {

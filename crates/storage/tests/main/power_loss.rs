@@ -101,7 +101,6 @@ fn check_crashes(honours: impl Fn(&Path) -> bool) -> std::io::Result<Result<usiz
 }
 
 #[test]
-#[expect(clippy::print_stderr, reason = "a skipped test must say so")]
 fn no_crash_during_a_reclamation_loses_or_revives_a_row() {
     match check_crashes(|_| true) {
         Ok(images) => assert!(images.as_ref().is_ok_and(|images| *images > 50), "{images:?}"),
