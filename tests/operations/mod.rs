@@ -9,4 +9,5 @@ mod metrics;
 mod overload;
 mod ready;
 mod scale;
+mod space;
 mod top;
