@@ -45,6 +45,8 @@ pub struct ResponsePermit(Arc<Permit>);
 /// The memory of a response that is being read.
 pub(crate) struct Reservation {
     budget: FairQueue,
+    /// The blocking thread on which the reservation grows does not know whom it works for.
+    requester: Requester,
     permit: Option<Permit>,
     /// The size that the reservation could not cover without waiting.
     lacking: Option<usize>,
@@ -75,7 +77,7 @@ impl Reservation {
     pub(super) fn try_cover(&mut self, bytes: usize) -> bool {
         let units = units(bytes.min(RESPONSE_BYTES_MAX));
         if self.permit.is_none() && units > 0 {
-            self.permit = self.budget.try_acquire(&Requester::current(), units);
+            self.permit = self.budget.try_acquire(&self.requester, units);
         }
         let covers = self.permit.as_mut().map_or(units == 0, |permit| permit.try_grow_to(units));
         self.lacking = (!covers).then_some(bytes);
@@ -214,7 +216,12 @@ impl ReadPermits {
 
     /// An empty reservation.
     pub(super) fn reservation(&self) -> Reservation {
-        Reservation { budget: self.large_responses.clone(), permit: None, lacking: None }
+        Reservation {
+            budget: self.large_responses.clone(),
+            requester: Requester::current(),
+            permit: None,
+            lacking: None,
+        }
     }
 
     /// A permit to request the first pages of remote ranges.
