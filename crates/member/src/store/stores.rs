@@ -30,6 +30,9 @@ use tokio::sync::watch;
 use super::holdings::Holdings;
 use super::{SharedFreshness, SharedRouting};
 
+/// The size of an empty store. That of etcd is never zero, and scripts divide by it.
+const STORED_BYTES_MIN: u64 = 1024;
+
 /// Why the local stores cannot be opened for a read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -306,7 +309,7 @@ impl Stores {
             Role::Retired => size.other_bytes,
             Role::Target => 0,
         });
-        counted.sum()
+        counted.sum::<u64>().max(STORED_BYTES_MIN)
     }
 
     /// The store of each replica, readable or not, that of group 0 first.
