@@ -13,7 +13,7 @@ use crate::support::cli::Cli;
 use crate::support::client::{get_request, put, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, seed, skip};
 
 /// What a client of HTTP/2 says first, with empty settings: a connection that says it stays open.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -226,9 +226,11 @@ fn a_download_keeps_only_the_tables_that_existed_at_its_start() {
     const VALUE_BYTES: u64 = 100_000;
     run(async {
         let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
+        let (client, mut prng) = (cluster.client(0), seed(650));
         for number in 0..VALUES {
-            put(&client, &format!("directory{number}/key"), vec![7; VALUE_BYTES as usize]).await;
+            // Tables are compressed.
+            let value: Vec<u8> = (0..VALUE_BYTES / 8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+            put(&client, &format!("directory{number}/key"), value).await;
         }
         let rewrite = async || client.maintenance().defragment(DefragmentRequest {}).await.expect("a rewrite");
         rewrite().await;

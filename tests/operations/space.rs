@@ -30,10 +30,8 @@ async fn compact_lazily(client: &Client, revision: i64) {
 
 /// Waits until the tables are at most as large as this many values.
 async fn tables_shrink_to(cluster: &Cluster, values: u64) {
-    let tables = cluster.nodes[0].data_dir.join("engine/00000001/tables");
     eventually("free disk space", || async {
-        let files = std::fs::read_dir(&tables).expect("the tables").flatten();
-        let found = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum::<u64>() / VALUE_BYTES;
+        let found = cluster.table_bytes(0) / VALUE_BYTES;
         if found <= values { Ok(()) } else { Err(format!("the tables are as large as {found} values")) }
     })
     .await;

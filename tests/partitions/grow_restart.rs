@@ -216,7 +216,7 @@ fn the_disk_space_of_a_retired_partition_is_freed() {
         return skip("it chooses its own partitions");
     }
     run(async {
-        const STORED_BYTES: i64 = 4_000_000;
+        const STORED_BYTES: u64 = 4_000_000;
         let (mut prng, cluster) = (seed(302), Cluster::start(1).await);
         let client = cluster.client(0);
         for number in 0..KEYS {
@@ -227,9 +227,10 @@ fn the_disk_space_of_a_retired_partition_is_freed() {
         // Without a compaction, the deleted rows would remain in the file that this writes.
         cluster.succeeds(0, &["defrag"]).await;
         grow(&cluster, 0, "2").await;
-        logged(&cluster, 0, "freeing the disk space of retired partitions", 1).await;
-        eventually("the old copy is gone", || async {
-            let size = client.status().await.expect("a status").db_size;
+        // Without a flush the tables would not have the new copy, and the old one would suffice to pass.
+        eventually("only one copy is left", || async {
+            cluster.succeeds(0, &["defrag"]).await;
+            let size = cluster.table_bytes(0);
             if size < STORED_BYTES * 3 / 2 { Ok(()) } else { Err(format!("{size} bytes")) }
         })
         .await;

@@ -166,6 +166,12 @@ impl Cluster {
         Client::new(&self.nodes[at].endpoint())
     }
 
+    /// The size of the table files of a node that has never received a snapshot.
+    pub(crate) fn table_bytes(&self, at: usize) -> u64 {
+        let tables = fs::read_dir(self.nodes[at].data_dir.join("engine/00000001/tables")).expect("the tables");
+        tables.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+    }
+
     /// What clients dial, of all nodes.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(Node::endpoint).collect()

@@ -1,7 +1,7 @@
 //! When the LSM tree compacts level 0, and the size of the tables that it writes.
 //!
-//! The library lets level 1 grow to the size of a table times the runs that start a compaction of level 0. Each of those
-//! compactions rewrites all of level 1, so a large tree collects more runs, and has smaller tables.
+//! The library lets level 1 grow to the size of a table times the runs that start a compaction of level 0. Each such
+//! compaction rewrites all of level 1, so a large tree collects more runs, and has smaller tables.
 
 use std::sync::Arc;
 

@@ -256,8 +256,8 @@ fn steady_overwrites_write_little_and_their_garbage_does_not_count() {
             assert!((96..105).contains(&percent), "{percent} % count");
         }
     });
-    // The log adds one more.
-    assert!(written_bytes < 9 * (LIVE_BYTES / 2), "{written_bytes} bytes were written");
+    // The lists of tables are not scaled down. They add almost as much here as the log does in a member.
+    assert!(written_bytes < 10 * (LIVE_BYTES / 2), "{written_bytes} bytes were written");
 }
 
 #[test]

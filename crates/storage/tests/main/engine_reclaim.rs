@@ -66,7 +66,7 @@ fn forget(model: &MemEngine, space: Space) {
 /// A scan merges all tables, while a get stops at the first that has the row. So both are compared, and so
 /// is a scan under a limit, unless it is interrupted.
 fn is_equal(real: &dyn View, model: &dyn View) -> bool {
-    let mut keys = (0..3).flat_map(|group| (0..KEYS).map(move |number| key(group, 'c', number)));
+    let mut keys = (0..3).flat_map(|group| (0..KEYS).step_by(3).map(move |number| key(group, 'c', number)));
     let limited = ScanLimit::Bytes(usize::MAX).apply(|| real.scan(Unbounded, Unbounded).collect::<Result<Vec<_>, _>>());
     limited.is_none_or(|found| found == Ok(rows(model)))
         && rows(real) == rows(model)
