@@ -1,5 +1,5 @@
 //! Maintenance of the engine in the background: flushes, and the removal of compacted history. Other threads
-//! request that here, and also the work of the [compaction thread](super::compaction).
+//! request that here, and also the work of the compaction thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
