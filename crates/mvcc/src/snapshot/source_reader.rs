@@ -25,8 +25,9 @@ use crate::model::split::{SplitOpening, SplitSource};
 use crate::read::history::{EventBudget, put_pair};
 use crate::read::scan;
 use crate::store::engine::View;
+use crate::store::keys::{self, Rank};
+use crate::store::rows;
 use crate::store::state::{State, state};
-use crate::store::{keys, rows};
 
 /// The ends of recent pages that a reader remembers, so that it can repeat pages without searching for their start.
 const BOOKMARKS_MAX: usize = 256;
@@ -200,8 +201,11 @@ impl<'a> PageBuilder<'a> {
             let ((revision, sub), event) = (keys::read_event(&row_key)?, rows::read_event(&row)?);
             self.position = self.position.max(ImportCursor::after(Revision(revision.0 - 1)));
             let load = || match event.kind {
-                EventKind::Put => put_pair(view, revision, &event.key).map(ImportEvent::Put),
-                EventKind::Delete => Ok(ImportEvent::Delete(event.key.clone(), revision)),
+                EventKind::Put => Ok((ImportEvent::Put(put_pair(view, revision, &event.key)?), 0)),
+                EventKind::Delete => {
+                    let deleted = view.get(&keys::history(&event.key, event.replaced, Rank::Version))?;
+                    Ok((ImportEvent::Delete(event.key.clone(), revision), deleted.map_or(0, |row| row.len())))
+                }
             };
             if !self.take(&event.key, load)? {
                 return Ok(Some(Next::Event(revision, sub)));
@@ -219,7 +223,8 @@ impl<'a> PageBuilder<'a> {
         scan::visit(view, &span, Some(source.floor.0), &mut |key, row| {
             let header = rows::read_header(&row)?;
             let has_event = source.has_floor_events && header.modified == source.floor.0;
-            if has_event || self.take(&key, || Ok(ImportEvent::Put(rows::key_value(key.clone(), &header, &row))))? {
+            let load = || Ok((ImportEvent::Put(rows::key_value(key.clone(), &header, &row)), 0));
+            if has_event || self.take(&key, load)? {
                 return Ok(ControlFlow::Continue(()));
             }
             rest = Some(key);
@@ -230,7 +235,10 @@ impl<'a> PageBuilder<'a> {
     }
 
     /// Passes the next pair or event, and adds it if its target lacks it. Returns false if the page is full instead.
-    fn take(&mut self, key: &[u8], load: impl FnOnce() -> Result<ImportEvent, Fault>) -> Result<bool, Fault> {
+    ///
+    /// `load` also returns the size of the version that the event deletes. The target has to move that to its history,
+    /// so pages that did not count it could keep the target's members busy for seconds.
+    fn take(&mut self, key: &[u8], load: impl FnOnce() -> Result<(ImportEvent, usize), Fault>) -> Result<bool, Fault> {
         let is_skipped = self.position < self.start;
         let left = if is_skipped { &mut self.skips_left } else { &mut self.events_left };
         let Some(fewer) = left.checked_sub(1) else { return Ok(false) };
@@ -239,11 +247,12 @@ impl<'a> PageBuilder<'a> {
             && let Some(changes) = self.changes.get_mut(&(self.place)(key))
             && changes.from <= self.position
         {
-            let event = load()?;
-            if self.bytes > 0 && self.bytes + event.bytes() > self.bytes_max {
+            let (event, deleted_bytes) = load()?;
+            let bytes = event.bytes() + deleted_bytes;
+            if self.bytes > 0 && self.bytes + bytes > self.bytes_max {
                 return Ok(false);
             }
-            self.bytes += event.bytes();
+            self.bytes += bytes;
             changes.events.push(event);
         }
         self.position.events =

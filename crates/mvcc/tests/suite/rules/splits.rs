@@ -251,6 +251,16 @@ fn huge_revisions_and_values_are_copied_in_bounded_pages() {
 }
 
 #[test]
+fn a_page_of_deletes_is_bounded_by_the_values_that_the_targets_have_to_move() {
+    let (mut source, value) = (store(0), "v".repeat(IMPORT_BATCH_BYTES / 10));
+    (0..27).for_each(|number| drop(source.apply(&put(&format!("k{number:02}"), &value))));
+    source.apply(&delete("k", "l"));
+    seal(&mut source, 1);
+    let events = |page: &SourcePage| page.changes.values().map(|changes| changes.events.len()).sum::<usize>();
+    assert_eq!(copy(&source).1.iter().map(events).collect::<Vec<_>>(), [9; 6]);
+}
+
+#[test]
 fn a_target_inherits_rules_and_lease_numbers() {
     let mut source = store(1);
     source.apply(&add_rule(1));
