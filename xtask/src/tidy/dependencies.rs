@@ -51,7 +51,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "fuzz",
         ],
     ),
-    ("offline", &["base", "kernel", "mvcc", "node", "placement", "jobs", "storage", "api", "etcd_files", "member"]),
+    (
+        "offline",
+        &["base", "kernel", "mvcc", "node", "placement", "jobs", "durable", "storage", "api", "etcd_files", "member"],
+    ),
     ("edge", &["base", "mvcc", "node", "watch_hub", "storage", "api", "tls", "connect", "member", "api_server"]),
     ("server", &["base", "kernel", "mvcc", "node", "placement", "storage", "member", "api_server", "offline"]),
     ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "watch_hub", "jobs", "storage", "check"]),
