@@ -107,7 +107,8 @@ impl Directory {
         let (path, owner) = (self.root.join(name), self.owner);
         let mut draft = blocking("write to", &path, move |path| create_draft(path, owner)).await?;
         while let Some(piece) = source.next_piece(PIECE_BYTES as usize).await? {
-            draft = blocking("write to", &path, move |_| draft.as_file().write_all(&piece).map(|()| draft)).await?;
+            let append = move |_: &Path| durable::append(draft.as_file(), &piece).map(|()| draft);
+            draft = blocking("write to", &path, append).await?;
         }
         // A snapshot with the same name has the same revision, and serves as well.
         blocking("write to", &path, move |path| publish(draft, path)).await.map(drop)

@@ -3,7 +3,6 @@
 //! Invariant: memory does not grow with the size of a snapshot, and no error contains a secret.
 
 use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt as _;
@@ -155,9 +154,9 @@ impl Archive {
     /// It is missing, or the store or the file failed.
     pub async fn download(&self, name: SnapshotName, path: &Path, progress: &dyn Fn(u64, u64)) -> Result<(), Error> {
         let unwritable = |error| Error::Unavailable(format!("cannot write {}: {error}", path.display()));
-        let (mut file, mut written) = (File::create(path).map_err(unwritable)?, 0);
+        let (file, mut written) = (File::create(path).map_err(unwritable)?, 0);
         let mut append = |piece: &[u8], size| {
-            file.write_all(piece).map_err(unwritable)?;
+            durable::append(&file, piece).map_err(unwritable)?;
             written += piece.len() as u64;
             progress(written, size);
             Ok(())

@@ -4,9 +4,12 @@
 //! its name before it is complete. The crate has no dependencies, so that `storage` and `tls` can both use it.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Seek as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+
+/// A large file is synced whenever it has grown by this much.
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 
 /// Gives the complete file `draft` the name `target`, and replaces any file of that name. If `draft` is a directory,
 /// its contents must be durable already.
@@ -34,6 +37,15 @@ pub fn write(target: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
     publish(&draft, target)
 }
 
+/// Writes the next piece of a large file, and syncs the file regularly. Writing back gigabytes at once would stall the
+/// log of a member on the same disk for seconds, and cause an election.
+///
+/// # Errors
+/// The write or the sync failed.
+pub fn append(file: &File, piece: &[u8]) -> io::Result<()> {
+    append_with(file, piece, File::sync_data)
+}
+
 /// Creates a directory and all that are missing above it, with the permissions `mode` less the umask. Each is durable
 /// before the next is created in it, because a lost directory takes everything below it along.
 ///
@@ -49,6 +61,11 @@ pub fn create_directories(path: &Path, mode: u32) -> io::Result<()> {
 /// Its directory cannot be synced.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     sync(directory_of(path))
+}
+
+fn append_with(mut file: &File, piece: &[u8], sync: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+    file.write_all(piece)?;
+    if file.stream_position()? % SYNC_INTERVAL_BYTES < piece.len() as u64 { sync(file) } else { Ok(()) }
 }
 
 fn publish_with(draft: &Path, target: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
@@ -101,6 +118,15 @@ mod tests {
         };
         publish_with(&draft, &target, record).unwrap();
         assert_eq!(synced, [(draft, false), (root.path().to_owned(), true)]);
+    }
+
+    #[test]
+    fn a_large_file_is_synced_while_it_grows() {
+        let (file, piece, mut synced_at) = (tempfile::tempfile().unwrap(), vec![0; 3 << 20], Vec::new());
+        for _ in 0..8 {
+            append_with(&file, &piece, |file| file.metadata().map(|it| synced_at.push(it.len() >> 20))).unwrap();
+        }
+        assert_eq!(synced_at, [9, 18, 24]);
     }
 
     #[test]

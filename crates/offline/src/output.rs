@@ -3,7 +3,6 @@
 //! Invariant: a file gets its name only when it is complete, durable and verified.
 
 use std::fs::File;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use base::Fault;
@@ -25,13 +24,13 @@ pub(crate) fn write_snapshot(
     let mut part = file.to_owned().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);
-    let mut output = File::create(&part).map_err(|error| io("create", &part, &error))?;
+    let output = File::create(&part).map_err(|error| io("create", &part, &error))?;
     let (mut reader, mut frames) =
         (SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value), SnapshotFrames::default());
     let mut complete = || {
         let mut written_bytes = 0;
         while let Some(chunk) = reader.next_chunk()? {
-            output.write_all(&frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;
+            durable::append(&output, &frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;
             written_bytes += chunk.bytes.len() as u64;
             progress.report("Writing", written_bytes, estimated_bytes)?;
         }
