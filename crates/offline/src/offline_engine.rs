@@ -18,7 +18,8 @@ pub(crate) struct OfflineEngine(LsmEngine);
 impl OfflineEngine {
     /// Opens or creates the engine in the directory `root`.
     pub(crate) fn open(root: impl Into<PathBuf>) -> Result<Self, Fault> {
-        LsmEngine::open(root, EngineOptions { memtable_bytes: MEMTABLE_BYTES, ..EngineOptions::default() }).map(Self)
+        let options = EngineOptions { memtable_bytes: MEMTABLE_BYTES, pauses_flushes: false, ..Default::default() };
+        LsmEngine::open(root, options).map(Self)
     }
 }
 

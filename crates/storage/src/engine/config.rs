@@ -34,6 +34,8 @@ pub struct EngineOptions {
     pub table_bytes: u64,
     /// Current and history rows with larger values get files of their own, see [`super::LsmEngine::raise_format`].
     pub inline_bytes_max: usize,
+    /// Whether a flush that is not urgent pauses regularly, so that it does not delay the syncs of a log.
+    pub pauses_flushes: bool,
 }
 
 impl Default for EngineOptions {
@@ -44,6 +46,7 @@ impl Default for EngineOptions {
             sealed_max: 2,
             table_bytes: 32 << 20,
             inline_bytes_max: 128 << 10,
+            pauses_flushes: true,
         }
     }
 }

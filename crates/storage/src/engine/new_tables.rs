@@ -36,7 +36,8 @@ impl<'a> NewTables<'a> {
         });
         let mut writeback = EarlyWriteback::new(&store.path);
         let stored = stored.inspect(|row| {
-            writeback.written_gently(row_bytes(row), || store.pressure() > Pressure::None);
+            let is_urgent = || !store.options.pauses_flushes || store.pressure() > Pressure::None;
+            writeback.written_gently(row_bytes(row), is_urgent);
         });
         let written = write_tables(store.tree(), stored);
         complete?;

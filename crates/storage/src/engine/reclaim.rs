@@ -33,6 +33,15 @@ pub struct Reclamation {
     effort: Effort,
     horizon: SeqNo,
     has_begun: bool,
+    bytes_left: u64,
+}
+
+impl Reclamation {
+    /// An estimate of the bytes that the remaining steps read, as of the last step.
+    #[must_use]
+    pub const fn bytes_left(self) -> u64 {
+        self.bytes_left
+    }
 }
 
 impl Store {
@@ -70,7 +79,7 @@ impl Store {
             let _one = self.flusher.lock();
             self.run_maintenance(Work::Reclamation, || self.flush_once(LEVEL0_RUNS_STORABLE))?;
         }
-        Ok(Reclamation { effort, horizon, has_begun: false })
+        Ok(Reclamation { effort, horizon, has_begun: false, bytes_left: 0 })
     }
 
     /// Whether the write buffers delete enough of the tables and blobs. An idle member would never flush them.
@@ -117,10 +126,11 @@ impl Store {
         let mut slices = worthwhile(survey.tables(), Goal { effort, horizon, table_bytes, free_bytes });
         if !std::mem::replace(&mut reclamation.has_begun, true) && effort == Effort::Thorough {
             let whole = whole(&survey);
-            if (1..=SMALL_TREE_TABLES * table_bytes).contains(&(whole.freed_bytes + whole.written_bytes)) {
+            if (1..=SMALL_TREE_TABLES * table_bytes).contains(&whole.read_bytes()) {
                 slices.insert(0, whole);
             }
         }
+        reclamation.bytes_left = slices.iter().map(Slice::read_bytes).sum();
         match slices.iter().map(|slice| slice.needed_bytes).min() {
             Some(needed) if needed > free_bytes => Err(no_space(OPERATION, &self.path, free_bytes, needed)),
             _ => Ok(slices.into_iter().find(|slice| slice.needed_bytes <= free_bytes)),

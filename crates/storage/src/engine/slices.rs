@@ -58,6 +58,10 @@ impl Slice {
         let (written_bytes, needed_bytes) = written.fold((0, 0), add);
         Self { range, freed_bytes, written_bytes, needed_bytes }
     }
+
+    pub(super) const fn read_bytes(&self) -> u64 {
+        self.freed_bytes + self.written_bytes
+    }
 }
 
 /// The least garbage that is worth a rewrite of some tables.
@@ -200,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_slice_is_bounded_by_the_size_of_tables_and_by_the_free_space() {
-        let largest = |goal| check(goal, 'c', every(2)).iter().map(|it| it.freed_bytes + it.written_bytes).max();
+        let largest = |goal| check(goal, 'c', every(2)).iter().map(Slice::read_bytes).max();
         assert!((Some(7 * 6400)..=Some(10 * 6400)).contains(&largest(GOAL)));
         assert!((Some(6400)..=Some(4 * 6400)).contains(&largest(Goal { free_bytes: 2 * 6400, ..GOAL })));
     }

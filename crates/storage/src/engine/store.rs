@@ -40,15 +40,15 @@ use super::survey::{Ledger, Survey};
 use super::{EngineOptions, EngineStats, MARK_KEY};
 use crate::disk::{io_fault, is_full};
 
-/// In a tree above this size, a compaction waits for the views of the tables that it has replaced, so that it deletes
-/// them itself.
-const SLOW_DELETION_BYTES: u64 = 256 << 20;
+/// In a tree above this size, a compaction waits for the views of the tables that it has replaced, so that they are
+/// deleted before the next one needs disk space.
+const LARGE_TREE_BYTES: u64 = 256 << 20;
 /// How long it waits, and how often it checks. Most views are open for less than a millisecond.
 const OLDER_VIEWS_TIMEOUT: Duration = Duration::from_secs(1);
 const OLDER_VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Rows are not loaded into memory from more tables than this. They may be mostly garbage, and flushes would wait.
-const RESIDENT_SCAN_BYTES_MAX: u64 = 512 << 20;
+/// Rows are not loaded into memory from more full tables than this. They may be mostly garbage, and flushes would wait.
+const RESIDENT_SCAN_TABLES_MAX: u64 = 16;
 
 /// Longest row key: the tree stores the length in 16 bits.
 pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
@@ -107,6 +107,8 @@ pub(super) struct Store {
     /// Seeks in level 0 since its last compaction, beyond one for each scan. A scan seeks in every run, and a range at
     /// a past revision scans once or twice for each key that has changed since.
     extra_seeks: AtomicU64,
+    /// The tables before each compaction, until the views below the number are closed.
+    replaced: Mutex<Vec<(SeqNo, Levels)>>,
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
     pub(super) disk_full: DiskFullState,
@@ -186,6 +188,7 @@ impl Store {
             level0_runs,
             urgent_runs: AtomicUsize::new(urgent_runs(0, options.table_bytes)),
             extra_seeks: AtomicU64::new(0),
+            replaced: Mutex::default(),
             failed: OnceLock::new(),
             disk_full,
             survey: Mutex::default(),
@@ -339,8 +342,7 @@ impl Store {
     pub(super) fn flush_once(&self, runs_max: usize) -> Result<bool, Fault> {
         let sealed = self.layers().sealed.clone();
         if sealed.is_empty() {
-            // A view that was open when a compaction ended has kept the replaced tables on disk. A store that refuses
-            // writes for lack of space has no later flush or compaction that would remove them.
+            // A full disk may have prevented that, and a store that refuses writes has no later flush.
             if self.tree.version_free_list_len() > 0 {
                 self.remove_versions()?;
             }
@@ -468,7 +470,7 @@ impl Store {
             }
             let range = Bytes::from(vec![*tags.start()])..Bytes::from(vec![*tags.end() + 1]);
             let scanned = Levels::of(&self.tree).tables().filter(|it| it.overlaps(&range)).map(TableFile::bytes).sum();
-            if RESIDENT_SCAN_BYTES_MAX < scanned {
+            if RESIDENT_SCAN_TABLES_MAX * self.options.table_bytes < scanned {
                 continue;
             }
             let rows = self.tree.range(range, SeqNo::MAX, None).map(Guard::into_inner);
@@ -515,24 +517,29 @@ impl Store {
     }
 
     /// Lets new views see the version of the tree that a compaction has made, and deletes the tables that it replaced.
-    ///
-    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. The handles in
-    /// `before` outlive those of the tree, which drops its own under a lock that every read needs.
     pub(super) fn settle_versions(&self, before: Levels) -> Result<(), Fault> {
         self.disk_full.learn(Levels::of(&self.tree).table_numbers());
         let version = version_number(&self.tree);
         let writer = self.writer.lock();
         let published = self.publish(version).published;
         drop(writer);
-        if self.tree.disk_space() > SLOW_DELETION_BYTES {
+        if self.tree.disk_space() > LARGE_TREE_BYTES {
             let deadline = Instant::now() + OLDER_VIEWS_TIMEOUT;
             while self.watermark() < published && Instant::now() < deadline {
                 std::thread::sleep(OLDER_VIEWS_POLL_INTERVAL);
             }
         }
-        let removed = self.remove_versions();
-        drop(before);
-        removed
+        self.replaced.lock().push((published, before));
+        self.remove_versions()?;
+        self.remove_replaced_tables()
+    }
+
+    /// A table's file is deleted with its last handle, and deleting gigabytes takes seconds. So the handles in
+    /// `replaced` outlive those of the views, and of the tree, which drops its own under a lock that every read needs.
+    fn remove_replaced_tables(&self) -> Result<(), Fault> {
+        let watermark = self.watermark();
+        let unused: Vec<_> = self.replaced.lock().extract_if(.., |(published, _)| *published <= watermark).collect();
+        if unused.is_empty() { Ok(()) } else { self.remove_versions() }
     }
 
     /// Removes the versions of the tree that no view needs, and the tables that only they contain. On some file systems
@@ -563,14 +570,11 @@ impl Store {
         self.extra_seeks.fetch_add(extra_runs as u64, Ordering::Relaxed);
     }
 
-    /// Only a compaction of level 0 changes this, or the first flush after one.
-    fn oldest_level0_table(&self) -> Option<u64> {
-        Levels::of(&self.tree).level0().map(TableFile::number).min()
-    }
-
     /// Performs one compaction if one is due. Returns whether it did.
     pub(super) fn compact(&self) -> Result<bool, Fault> {
         self.remove_blobs();
+        self.check_usable()?;
+        self.remove_replaced_tables()?;
         self.run_maintenance(Work::Compaction, || self.compact_once())
     }
 
@@ -583,15 +587,16 @@ impl Store {
         } else {
             frugal_strategy(table_bytes)
         };
-        let (before, number, oldest) = (Levels::of(&self.tree), version_number(&self.tree), self.oldest_level0_table());
+        let (before, number) = (Levels::of(&self.tree), version_number(&self.tree));
         self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
         let worked = version_number(&self.tree) != number;
         if worked {
-            self.settle_versions(before)?;
             // Deeper levels may be compacted first, which saves scans nothing.
-            if self.oldest_level0_table() != oldest {
+            let oldest_in_level0 = |levels: &Levels| levels.level0().map(TableFile::number).min();
+            if oldest_in_level0(&Levels::of(&self.tree)) != oldest_in_level0(&before) {
                 self.extra_seeks.store(0, Ordering::Relaxed);
             }
+            self.settle_versions(before)?;
         }
         Ok(worked)
     }

@@ -367,7 +367,7 @@ fn level_0_is_compacted_early_only_after_many_scans() {
 }
 
 #[test]
-fn tables_that_a_view_kept_through_a_compaction_are_removed_without_another_write() {
+fn tables_that_a_view_kept_through_a_compaction_are_deleted_by_the_compaction_thread() {
     let root = tempfile::tempdir().expect("temporary directory");
     let store = store(root.path());
     let files = || std::fs::read_dir(store.path.join("tables")).expect("the tables").count();
@@ -381,5 +381,7 @@ fn tables_that_a_view_kept_through_a_compaction_are_removed_without_another_writ
     assert!(files() > store.tree.table_count(), "the view needs the old tables");
     drop(view);
     assert_eq!(store.flush(), Ok(false));
+    assert!(files() > store.tree.table_count(), "reads and writes would wait for a flush that deletes them");
+    assert_eq!(store.compact(), Ok(false));
     assert_eq!(files(), store.tree.table_count());
 }

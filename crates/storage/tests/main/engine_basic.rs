@@ -18,6 +18,7 @@ pub(crate) const TINY: EngineOptions = EngineOptions {
     sealed_max: 2,
     table_bytes: 32 << 20,
     inline_bytes_max: 280,
+    pauses_flushes: true,
 };
 
 /// Opens an engine that uses the formats of the latest cluster version.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mvcc::{
     Batch, Command, Compact, DeleteRange, Engine as _, Machine, Put, RangeRequest, ScanLimit, SortOrder, Space,
 };
-use storage::{Effort, EngineOptions, LsmEngine};
+use storage::{Effort, EngineOptions, LsmEngine, Pressure};
 
 use crate::engine_reclaim::memory_directory;
 use crate::wal_basic::mark;
@@ -20,6 +20,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     sealed_max: 2,
     table_bytes: 32 << 20,
     inline_bytes_max: 128 << 10,
+    pauses_flushes: false,
 };
 
 /// The bytes that this thread reads from files during `work`, and those that it writes.
@@ -218,6 +219,42 @@ fn scattered_garbage_never_counts_and_is_freed_in_steps_of_a_bounded_size() {
         let percent = [store.engine.stats().disk_bytes, written(&steps)].map(|bytes| bytes * 100 / stored_bytes);
         assert!(percent[0] < 60 && percent[1] < 100, "{percent:?} % are stored and were written");
     }
+}
+
+#[test]
+fn level_0_is_compacted_during_a_long_reclamation() {
+    let mut store = Scaled::filled(ROWS[1]);
+    store.write(Space::FIRST, (0..ROWS[1]).step_by(8), true);
+    let (mut reclamation, mut runs) = (store.engine.begin_reclamation(Effort::Thorough).expect("a flush"), 0);
+    let (mut has_more, mut bytes_left) = (true, Vec::new());
+    while has_more {
+        let [_, written] = bytes_moved(|| has_more = store.engine.reclaim(&mut reclamation).expect("a step"));
+        bytes_left.push(reclamation.bytes_left());
+        // Clients write during the step, and fill a buffer in the time in which it writes two.
+        for _ in 0..written / (2 * SCALED.memtable_bytes) {
+            let rows = [0, ROWS[1]].map(|number| (key(number), Some(Bytes::new())));
+            store.engine.write(Batch { rows: rows.into() }).expect("a write");
+            store.engine.flush_all().expect("a flush");
+            assert_eq!(store.engine.write_stall(), Pressure::None, "after {runs} runs");
+            runs += 1;
+        }
+        store.engine.compact().expect("a compaction");
+    }
+    assert!(runs > 150, "{runs} runs would fit into level 0");
+    let first = bytes_left.iter().copied().find(|bytes| *bytes > 0).unwrap_or(0);
+    assert!(first > ROWS[1] * VALUE_BYTES / 2 && bytes_left.last() == Some(&0), "{bytes_left:?}");
+}
+
+#[test]
+fn a_flush_does_not_search_many_deleted_rows_for_those_to_keep_in_memory() {
+    let mut store = Scaled::filled(ROWS[1]);
+    store.write(Space::FIRST, 0..ROWS[1], false);
+    let store = store.restart();
+    let bytes = bytes_read(|| store.engine.flush_all().expect("a flush"));
+    assert!(bytes < TABLE_BYTES, "{bytes} bytes");
+    store.reclaim(Effort::Routine);
+    store.engine.flush_all().expect("a flush");
+    assert!(store.engine.stats().resident_bytes.is_some(), "{:?}", store.engine.stats());
 }
 
 /// A store of 4 GB with Kubernetes' values and compactions, in which all sizes are divided by 128.

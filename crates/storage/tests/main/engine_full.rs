@@ -22,6 +22,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     sealed_max: 2,
     table_bytes: 32 << 20,
     inline_bytes_max: 8 << 10,
+    pauses_flushes: true,
 };
 const RESERVE_BYTES: u64 = 8 << 20;
 

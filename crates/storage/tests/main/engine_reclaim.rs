@@ -22,6 +22,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     sealed_max: 2,
     table_bytes: 2 << 10,
     inline_bytes_max: 280,
+    pauses_flushes: true,
 };
 const KEYS: u64 = 200;
 
