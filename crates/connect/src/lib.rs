@@ -27,5 +27,5 @@ pub use failure::Failure;
 pub use fan_out::for_each;
 pub use follow::Follow;
 pub use output::{Format, Style, abridged, grouped};
-pub use progress_bar::progress_bar;
+pub use progress_bar::{begin_step, progress_bar, set_progress, step_bar};
 pub use settings::{Globals, Settings};

@@ -322,6 +322,7 @@ mod tests {
         let caller = Caller { address: "10.0.0.1".into(), connections: 2, calls_per_second: 20.0, watches: 3 };
         TopResponse {
             member_id: 1,
+            reclamation_bytes_left: 0,
             reads_per_second: reads,
             writes_per_second: 0.5,
             prefixes: vec![found],

@@ -1158,6 +1158,9 @@ pub struct TopResponse {
     /// The busiest clients by calls, by bytes and by waiting time, whether or not they are still connected.
     #[prost(message, repeated, tag = "8")]
     pub clients: ::prost::alloc::vec::Vec<ClientLoad>,
+    /// An estimate of the bytes that a running defragmentation or physical compaction has yet to read.
+    #[prost(uint64, tag = "9")]
+    pub reclamation_bytes_left: u64,
 }
 /// Statistics of the keys with a common prefix.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -33,7 +33,8 @@ impl pb::insight_server::Insight for InsightService {
             limit => ENTRIES_MAX.min(limit as usize),
         };
         let found = self.inspector.report(limit, request.clients_only).await?;
-        Ok(Response::new(top_response(self.state.me.0, found, limit)))
+        let reclamation_bytes_left = self.state.maintenance.reclamation_bytes_left();
+        Ok(Response::new(pb::TopResponse { reclamation_bytes_left, ..top_response(self.state.me.0, found, limit) }))
     }
 }
 
@@ -63,5 +64,6 @@ fn top_response(member_id: u64, found: Insight, limit: usize) -> pb::TopResponse
         connections: connections as u64,
         callers,
         clients,
+        ..Default::default()
     }
 }

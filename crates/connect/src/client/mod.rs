@@ -26,7 +26,7 @@ use api::sinew::v1::{
 use base::{Ack, Consistency};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Extensions, Request, Status};
@@ -35,15 +35,17 @@ use crate::identity::Identity;
 use crate::security::Security;
 use crate::server_error::{ServerError, has_etcd_prefix};
 use crate::transport::{self, Dialler, TlsRejection};
-use crate::{Failure, Settings};
+use crate::{Failure, Settings, progress_bar, set_progress};
 
 pub use api::methods::UnaryRequest;
 pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
 pub use retry::Kind;
 pub use session::{Session, WatchStream};
 
-/// The maximum number of keys per request when a range is deleted in parts.
-const PART_KEYS_MAX: i64 = 10_000;
+/// The maximum number of keys per request when a range is deleted in parts. Other writes wait while one is applied.
+const PART_KEYS_MAX: i64 = 1000;
+/// How often a member is polled while it reclaims disk space.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A client of a cluster, with one user's credentials.
 #[derive(Debug, Clone)]
@@ -154,11 +156,16 @@ impl Client {
         let DeleteRangeRequest { mut key, range_end, prev_kv } = request;
         let mut keys_max = PART_KEYS_MAX;
         let mut all = DeleteRangeResponse::default();
+        let bar = progress_bar(0, "Deleting keys [{bar:30}] {human_pos} of {human_len}, {eta} left");
         loop {
             let (from, to) = (key.clone(), range_end.clone());
             let part =
                 RangeRequest { key: from, range_end: to, limit: keys_max, keys_only: true, ..Default::default() };
             let part = self.range(part).await?;
+            // The first part of a small range is the whole, and needs no bar.
+            if part.more {
+                set_progress(&bar, all.deleted.unsigned_abs(), (all.deleted + part.count).unsigned_abs());
+            }
             let next = part.kvs.last().filter(|_| part.more).map(|last| [&last.key[..], &[0]].concat().into());
             let range_end = next.clone().unwrap_or_else(|| range_end.clone());
             match self.delete(DeleteRangeRequest { key: key.clone(), range_end, prev_kv }).await {
@@ -192,7 +199,7 @@ impl Client {
     /// Compacts the history.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Failure> {
         match request.physical {
-            true => self.call_long(Kind::Write, request).await,
+            true => self.show_reclamation(self.call_long(Kind::Write, request)).await,
             false => self.call_for_data(Kind::Write, request).await,
         }
     }
@@ -311,7 +318,29 @@ impl Client {
 
     /// Reclaims the disk space of deleted data on one member.
     pub async fn defragment(&self) -> Result<(), Failure> {
-        self.call_long(Kind::Read, DefragmentRequest {}).await.map(drop)
+        self.show_reclamation(self.call_long(Kind::Read, DefragmentRequest {})).await.map(drop)
+    }
+
+    /// Shows on a terminal how far the member has got while `call` waits for it to reclaim disk space.
+    async fn show_reclamation<T>(&self, call: impl Future<Output = T>) -> T {
+        let bar = progress_bar(0, "Reclaiming disk space [{bar:30}] {percent:>3}% {elapsed}, {eta} left");
+        let show = async {
+            let mut total = 0;
+            while !bar.is_hidden() {
+                sleep(PROGRESS_INTERVAL).await;
+                // etcd has no such call, and only root may use it. A failure that matters also ends `call`.
+                let Ok(top) = self.call(Kind::Read, TopRequest { limit: 1, clients_only: true }).await else { break };
+                total = top.reclamation_bytes_left.max(total);
+                if top.reclamation_bytes_left > 0 {
+                    set_progress(&bar, total - top.reclamation_bytes_left, total);
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = call => result,
+            never = show => never,
+        }
     }
 
     /// Validates, starts or cancels a downgrade.

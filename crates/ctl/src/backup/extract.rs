@@ -11,7 +11,7 @@ use archive::{Archive, Damage, Plan, Segment, SnapshotName, Target, time};
 use base::limits::IMPORT_LEASES_MAX;
 use base::{LeaseId, Revision};
 use connect::follow::revision_of;
-use connect::{Failure, progress_bar, signals};
+use connect::{Failure, begin_step, signals, step_bar};
 use futures_util::StreamExt as _;
 use indicatif::ProgressBar;
 use mvcc::{Import, ImportBatcher, ImportCursor, ImportLeases, LeaseGrant};
@@ -76,14 +76,6 @@ async fn fetch_snapshot(
     verify_file(name, file, snapshots, bar.clone()).await
 }
 
-/// Returns the function that receives the bytes so far, and the size.
-fn begin_step(bar: ProgressBar, step: &'static str) -> impl Fn(u64, u64) {
-    bar.set_position(0);
-    bar.reset_eta();
-    bar.set_message(step);
-    move |done, total| bar.update(|state| (state.set_pos(done), state.set_len(total)).0)
-}
-
 async fn verify_file(
     name: SnapshotName,
     file: &Path,
@@ -133,7 +125,7 @@ impl Extraction<'_> {
             }
             _ => {}
         }
-        let bar = progress_bar(1, "{msg:9} [{bar:30}] {percent:>3}% {elapsed}, {eta} left in this step");
+        let bar = step_bar();
         for name in plan.snapshots.clone() {
             match fetch_snapshot(self.archive, name, file, self.snapshots, &bar).await {
                 Ok(()) => return Ok((plan, name, survey.revision_max())),

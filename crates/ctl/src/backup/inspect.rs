@@ -5,7 +5,7 @@
 use std::io::Write;
 
 use archive::{Archive, Catalog, Damage, Gap, Mark, Range, Segment, Survey, time};
-use connect::{Failure, progress_bar, signals};
+use connect::{Failure, begin_step, progress_bar, signals};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
@@ -53,8 +53,9 @@ async fn read_all(
     catalog: &Catalog,
     snapshots: &'static dyn SnapshotFiles,
 ) -> Result<Vec<Damage>, Error> {
-    let objects = catalog.segments.len() + catalog.snapshots.len();
-    let bar = progress_bar(objects as u64, "Verifying [{bar:40}] {pos} of {len} objects, {elapsed}");
+    // Segments and snapshots differ too much in size for one estimate.
+    let template = "Verifying {msg} [{bar:30}] {human_pos} of {human_len}, {eta} left";
+    let bar = progress_bar(catalog.segments.len() as u64, template).with_message("segments");
     let mut damage = Vec::new();
     let mut record = |result: Result<(), archive::Error>| {
         bar.inc(1);
@@ -73,6 +74,7 @@ async fn read_all(
             Ok(previous.map_or(Ok(()), |expected| stored.check_continues(&expected))?)
         }))?;
     }
+    begin_step(bar.clone(), "snapshots")(0, catalog.snapshots.len() as u64);
     for name in &catalog.snapshots {
         record(verify_snapshot(archive, *name, snapshots).await)?;
     }

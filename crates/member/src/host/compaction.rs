@@ -76,7 +76,10 @@ impl Reclaimer<'_> {
             self.running = ignore_disk_full(self.engine.begin_reclamation(effort).map(Some))?;
         }
         let has_more = self.running.as_mut().map(|running| ignore_disk_full(self.engine.reclaim(running)));
-        if has_more.transpose()? == Some(true) {
+        let has_more = has_more.transpose()? == Some(true);
+        let requested_one = self.running.filter(|_| has_more && self.requested > done);
+        self.maintenance.set_reclamation_bytes_left(requested_one.map_or(0, Reclamation::bytes_left));
+        if has_more {
             return Ok(true);
         }
         (self.running, self.ended_at) = (None, Instant::now());

@@ -35,6 +35,8 @@ struct Requests {
     floor: Revision,
     /// Thorough reclamations requested so far.
     reclamations: u64,
+    /// What the running one of those has yet to read.
+    reclamation_bytes_left: u64,
     /// The retired groups whose keys the engine is to discard, and whether it has done so.
     discards: BTreeMap<GroupId, bool>,
     /// Flush all write buffers, not only those that are full.
@@ -137,6 +139,15 @@ impl Maintenance {
     /// How many reclamations were requested, and how many of those are done.
     pub(super) fn reclamations(&self) -> (u64, u64) {
         (self.requests.lock().reclamations, *self.reclaimed.borrow())
+    }
+
+    /// An estimate of the bytes that a requested reclamation has yet to read; zero if none is running.
+    pub fn reclamation_bytes_left(&self) -> u64 {
+        self.requests.lock().reclamation_bytes_left
+    }
+
+    pub(super) fn set_reclamation_bytes_left(&self, bytes: u64) {
+        self.requests.lock().reclamation_bytes_left = bytes;
     }
 
     /// Records that the reclamations up to this number are done.

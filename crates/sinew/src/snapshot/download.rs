@@ -3,16 +3,18 @@
 //! Invariant: if several endpoints are given, only a member that has every previously acknowledged write qualifies. A
 //! member that may be out of date is used only if it is the sole endpoint, and then with a warning.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::maintenance_client::MaintenanceClient;
 use api::etcdserverpb::{RangeRequest, SnapshotRequest};
 use bytes::Bytes;
 use connect::client::describe;
-use connect::{Client, Failure, Settings, for_each, private_files};
-use offline::Summary;
+use connect::{Client, Failure, Settings, begin_step, for_each, private_files};
+use indicatif::ProgressBar;
+use offline::{Input, InputOptions, Summary};
 use storage::disk::publish;
+
+use super::task::Observer;
 
 /// The state of the member at an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,13 +204,13 @@ enum DownloadError {
 }
 
 /// Downloads from the first member of the plan that delivers a complete snapshot.
-pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result<Taken, Failure> {
+pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: ProgressBar) -> Result<Taken, Failure> {
     let client = Client::new(settings);
     let is_alone = settings.endpoints.len() == 1;
     let mut warnings = Vec::new();
     for from in plan.choices {
         let Choice { endpoint, member } = &from;
-        let summary = match receive(&client.only(endpoint), &part.0).await {
+        let summary = match receive(&client.only(endpoint), &part.0, bar.clone()).await {
             // One address may be a load balancer for several members. A member without a leader may have reported a
             // revision of the oracle that no write has.
             Ok(summary) if summary.revision < member.revision && member.stale_reason.is_none() => {
@@ -240,23 +242,28 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part) -> Result
     Err(Failure::Request(warnings.join("; ")))
 }
 
-/// Receives a snapshot and verifies it.
-async fn receive(client: &Client, part: &Path) -> Result<Summary, DownloadError> {
+/// Receives a snapshot and verifies it. The file is not used on this thread, where `backup run` copies changes.
+async fn receive(client: &Client, part: &Path, bar: ProgressBar) -> Result<Summary, DownloadError> {
     let refused = |status: tonic::Status| DownloadError::Remote(describe(&status));
     let connected = client.connected(SnapshotRequest {}).await;
     let (channel, request) = connected.map_err(|failure| DownloadError::Remote(message_of(failure)))?;
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
     let mut output = private_files::create(part).map_err(DownloadError::Local)?;
+    let (progress, mut received) = (begin_step(bar.clone(), "Downloading"), 0);
     while let Some(piece) = pieces.message().await.map_err(refused)? {
-        output.write_all(&piece.blob).map_err(DownloadError::Local)?;
+        received += piece.blob.len() as u64;
+        progress(received, received.saturating_add(piece.remaining_bytes));
+        let written = tokio::task::spawn_blocking(move || durable::append(&output, &piece.blob).map(|()| output));
+        output = written.await.expect("writing a file does not panic").map_err(DownloadError::Local)?;
     }
     let part = part.to_owned();
-    // Not on this thread, where `backup run` copies changes meanwhile.
     let verified = tokio::task::spawn_blocking(move || {
         output.sync_all().map_err(DownloadError::Local)?;
         // Verify the file on disk, because that is what will be restored.
-        offline::summary(&part).map_err(|fault| DownloadError::Remote(fault.to_string()))
+        let progress = &Observer::new(bar);
+        let summary = Input::open(&part, &InputOptions::default(), progress).and_then(|input| input.summary(progress));
+        summary.map_err(|fault| DownloadError::Remote(fault.to_string()))
     });
     verified.await.expect("reading a snapshot does not panic")
 }
@@ -334,7 +341,9 @@ mod tests {
             Settings { endpoints: endpoints.clone(), ..Globals::default().settings().expect("the defaults") };
         let folder = tempfile::tempdir().expect("a temporary folder");
         let part = Part::new(folder.path().join("part")).expect("nothing is in the way");
-        let taken = take(&settings, Plan { cluster: 1, choices }, &part).await.expect("the third is whole");
+        let taken = take(&settings, Plan { cluster: 1, choices }, &part, ProgressBar::hidden())
+            .await
+            .expect("the third is whole");
         assert_eq!(taken.from.endpoint, endpoints[2]);
         let reasons = [(&endpoints[0], "going down"), (&endpoints[1], "truncated")];
         assert_eq!(taken.warnings.len(), reasons.len());

@@ -14,11 +14,12 @@ use api::mvccpb::Event;
 use api::sinew::v1::ImportUsersRequest;
 use base::{Fault, Revision};
 use bytes::Bytes;
-use connect::{Failure, Settings, private_files};
+use connect::{Failure, Settings, private_files, step_bar};
 use ctl::{
     InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary,
     Streams,
 };
+use indicatif::ProgressBar;
 use node::backup::Layout;
 use offline::Progress;
 use offline::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
@@ -56,7 +57,7 @@ impl SnapshotFiles for LocalSnapshots {
     fn download<'a>(&self, path: &'a Path, settings: &'a Settings) -> Operation<'a, (u64, i64)> {
         Box::pin(async move {
             let (part, plan) = (Part::new(path.with_extension("part"))?, download::plan(settings).await?);
-            let (cluster, taken) = (plan.cluster, download::take(settings, plan, &part).await?);
+            let (cluster, taken) = (plan.cluster, download::take(settings, plan, &part, ProgressBar::hidden()).await?);
             part.complete(path).map(|()| (cluster, taken.summary.revision))
         })
     }
@@ -236,7 +237,7 @@ async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Re
     let mut part = file.to_owned().into_os_string();
     part.push(".part");
     let part = Part::new(part.into())?;
-    let taken = download::take(settings, download::plan(settings).await?, &part).await?;
+    let taken = download::take(settings, download::plan(settings).await?, &part, step_bar()).await?;
     part.complete(file)?;
     warn(&taken.warnings, streams)?;
     writeln!(streams.out, "Snapshot saved at {shown}")?;

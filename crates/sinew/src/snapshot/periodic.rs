@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use connect::signals::stop;
 use connect::{Failure, Settings};
+use indicatif::ProgressBar;
 use jiff::Timestamp;
 use tokio::time::sleep;
 
@@ -149,7 +150,7 @@ async fn save_if_due(directory: &Path, every: Duration, keep: usize, settings: &
         return Ok(wait);
     }
     let part = Part::new(directory.join(format!("sinew-{cluster:016x}.part")))?;
-    let taken = download::take(settings, plan, &part).await?;
+    let taken = download::take(settings, plan, &part, ProgressBar::hidden()).await?;
     let new = Name { time_s: began.as_secs(), revision: taken.summary.revision, cluster };
     let file = directory.join(new.to_string());
     part.complete(&file)?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::Fault;
-use connect::{Failure, progress_bar, signals};
+use connect::{Failure, begin_step, set_progress, signals, step_bar};
 use indicatif::ProgressBar;
 use offline::Progress;
 use tokio::sync::oneshot;
@@ -29,9 +29,9 @@ pub(super) async fn run<T: Send + 'static>(
     leaves: Leaves,
     operation: impl FnOnce(&dyn Progress) -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    let bar = progress_bar(BAR_STEPS, "{msg:9} [{bar:30}] {pos:>3}% {elapsed}, {eta} left in this step");
-    let is_cancelled = Arc::new(AtomicBool::new(false));
-    let observer = Observer { bar: bar.clone(), shown: Cell::default(), is_cancelled: Arc::clone(&is_cancelled) };
+    let bar = step_bar();
+    let observer = Observer::new(bar.clone());
+    let is_cancelled = Arc::clone(&observer.is_cancelled);
     // Not a blocking task of the runtime, which would wait for it before it shuts down.
     let mut result = std::pin::pin!(async {
         let (sender, receiver) = oneshot::channel();
@@ -56,11 +56,18 @@ pub(super) async fn run<T: Send + 'static>(
     outcome.unwrap_or(Err(Failure::Exit(signals::EXIT_INTERRUPTED)))
 }
 
-struct Observer {
+/// Shows the progress of an operation on a [`step_bar`].
+pub(super) struct Observer {
     bar: ProgressBar,
     /// The step and the position that the bar has.
     shown: Cell<(&'static str, u64)>,
     is_cancelled: Arc<AtomicBool>,
+}
+
+impl Observer {
+    pub(super) fn new(bar: ProgressBar) -> Self {
+        Self { bar, shown: Cell::default(), is_cancelled: Arc::default() }
+    }
 }
 
 impl Progress for Observer {
@@ -70,12 +77,10 @@ impl Progress for Observer {
         }
         let position = done.saturating_mul(BAR_STEPS).checked_div(total).unwrap_or(0).min(BAR_STEPS);
         let before = self.shown.replace((step, position));
-        if before != (step, position) {
-            self.bar.set_position(position);
-        }
         if before.0 != step {
-            self.bar.reset_eta();
-            self.bar.set_message(step);
+            begin_step(self.bar.clone(), step)(position, BAR_STEPS);
+        } else if before.1 != position {
+            set_progress(&self.bar, position, BAR_STEPS);
         }
         Ok(())
     }
