@@ -157,6 +157,8 @@ fn a_restored_cluster_must_adopt_the_archive_and_a_history_id_does_so_only_once(
         site.back_up(1, &site.is_refused(&adopt).await).await;
         site.cluster = restored;
         assert_eq!(site.is_refused(&adopt).await, "--adopt");
+        let other_id = format!("backup run ARCHIVE --adopt=0123456789abcdef {}", endpoints(&site.cluster));
+        site.archive.check(2, &other_id, "the given 0123456789abcdef is not this cluster's history ID").await;
         site.archive.check(2, "backup run ARCHIVE --adopt=yes", "16 hexadecimal digits").await;
     });
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::mvccpb::KeyValue;
 use archive::{
-    Admission, Difference, Encoded, End, Gap, Mark, Observation, Policy, Segment, Stored, is_implausible, time,
+    Admission, Adopt, Difference, Encoded, End, Gap, Mark, Observation, Policy, Segment, Stored, is_implausible, time,
 };
 use base::HistoryId;
 use bytes::Bytes;
@@ -132,10 +132,16 @@ impl<'a> Recorder<'a> {
             Some(history_id) => format!("add --adopt={history_id}"),
             None => "run the command once with --adopt".to_owned(),
         };
+        let mismatch = match self.process.arguments.adopt {
+            Adopt::History(given) if Some(given) != cluster.history_id => {
+                format!(", and the given {given} is not this cluster's history ID")
+            }
+            Adopt::History(_) | Adopt::Any | Adopt::No => String::new(),
+        };
         Error::Fatal(Failure::Usage(format!(
-            "{} is the backup of another cluster: {difference}. If this cluster has lost its data, restore it first, \
-             with `sinew backup extract` and `sinew snapshot restore`. If it has the right data, after a restore or a \
-             switch, {adopt}. Otherwise use another archive, and run `sinew backup forget` for this one",
+            "{} is the backup of another cluster: {difference}{mismatch}. If this cluster has lost its data, restore \
+             it first, with `sinew backup extract` and `sinew snapshot restore`. If it has the right data, after a \
+             restore or a switch, {adopt}. Otherwise use another archive, and run `sinew backup forget` for this one",
             self.process.archive.location()
         )))
     }
