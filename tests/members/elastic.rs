@@ -8,18 +8,18 @@ use crate::support::client::{Client, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::judge::Judge;
 use crate::support::placement::{assert_even, listed};
-use crate::support::scenario::{eventually, run, seed};
+use crate::support::scenario::{eventually, random_value, run, seed};
 use crate::support::watch::{assert_complete, watch_everything};
 
 /// The zone of each node, by its position modulo three.
 const ZONES: [&str; 3] = ["--zone=a", "--zone=b", "--zone=c"];
 /// The number of large values, which is enough to put some in every partition.
 const BALLAST_KEYS: usize = 64;
-const BALLAST_VALUE_BYTES: usize = 32 * 1024;
+const BALLAST_VALUE_BYTES: u64 = 32 * 1024;
 
 async fn write_ballast(client: &Client, prng: &mut base::Prng) {
     for number in 0..BALLAST_KEYS {
-        let value: Vec<u8> = (0..BALLAST_VALUE_BYTES / 8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+        let value = random_value(prng, BALLAST_VALUE_BYTES);
         put(client, &format!("ballast{number}/key"), value).await;
     }
 }
@@ -28,7 +28,7 @@ async fn assert_ballast(cluster: &Cluster) {
     for at in cluster.running() {
         let read = cluster.client(at).range(prefix_request("ballast")).await.expect("a read");
         let sizes: Vec<usize> = read.kvs.iter().map(|pair| pair.value.len()).collect();
-        assert_eq!(sizes, [BALLAST_VALUE_BYTES; BALLAST_KEYS], "at node {at}");
+        assert_eq!(sizes, [BALLAST_VALUE_BYTES as usize; BALLAST_KEYS], "at node {at}");
     }
 }
 
@@ -75,7 +75,7 @@ fn a_cluster_grows_to_six_nodes_and_shrinks_to_three_without_a_client_error() {
         cluster
             .wait_placement("the drained node deletes its data", |placement| {
                 let node = listed(placement, leader);
-                node.reachable && node.replicas == 0 && node.bytes < BALLAST_VALUE_BYTES as u64 * 4
+                node.reachable && node.replicas == 0 && node.bytes < BALLAST_VALUE_BYTES * 4
             })
             .await;
         judge.verdict_without_errors().await;

@@ -13,7 +13,7 @@ use crate::support::cli::Cli;
 use crate::support::client::{get_request, put, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
-use crate::support::scenario::{eventually, run, seed, skip};
+use crate::support::scenario::{eventually, random_value, run, seed, skip};
 
 /// What a client of HTTP/2 says first, with empty settings: a connection that says it stays open.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -229,7 +229,7 @@ fn a_download_keeps_only_the_tables_that_existed_at_its_start() {
         let (client, mut prng) = (cluster.client(0), seed(650));
         for number in 0..VALUES {
             // Tables are compressed.
-            let value: Vec<u8> = (0..VALUE_BYTES / 8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+            let value = random_value(&mut prng, VALUE_BYTES);
             put(&client, &format!("directory{number}/key"), value).await;
         }
         let rewrite = async || client.maintenance().defragment(DefragmentRequest {}).await.expect("a rewrite");

@@ -9,7 +9,7 @@ use base::Prng;
 use crate::support::client::{Client, put};
 use crate::support::cluster::Cluster;
 use crate::support::commands::done_at;
-use crate::support::scenario::{eventually, run, seed};
+use crate::support::scenario::{eventually, random_value, run, seed};
 
 const VALUE_BYTES: u64 = 50_000;
 
@@ -17,7 +17,7 @@ const VALUE_BYTES: u64 = 50_000;
 async fn fill(client: &Client, prefix: &str, numbers: Range<u64>, prng: &mut Prng) -> i64 {
     let mut last = 0;
     for number in numbers {
-        let value: Vec<u8> = (0..VALUE_BYTES / 8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+        let value = random_value(prng, VALUE_BYTES);
         last = put(client, &format!("{prefix}{number:04}"), value).await;
     }
     last

@@ -14,14 +14,14 @@ use crate::support::environment::has_partitions;
 use crate::support::http;
 use crate::support::judge::Judge;
 use crate::support::partitions::{partition, partition_of, wait_for_removal};
-use crate::support::scenario::{eventually, run, seed, skip};
+use crate::support::scenario::{eventually, random_value, run, seed, skip};
 use crate::support::watch::{assert_complete, watch_everything};
 
 /// Writes 100 values that do not compress.
 async fn fill(client: &Client, value_bytes: usize) {
     let mut prng = seed(310);
     for number in 0..100 {
-        let value: Vec<u8> = (0..value_bytes / 8).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+        let value = random_value(&mut prng, value_bytes as u64);
         put(client, &format!("data/{number:02}"), value).await;
     }
 }

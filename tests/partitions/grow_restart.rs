@@ -11,7 +11,7 @@ use crate::support::environment::has_partitions;
 use crate::support::judge::Judge;
 use crate::support::metrics::wait_log_compacted;
 use crate::support::partitions::{partition, partition_of, wait_for_removal};
-use crate::support::scenario::{TIMEOUT, eventually, run, seed, skip};
+use crate::support::scenario::{TIMEOUT, eventually, random_value, run, seed, skip};
 
 const KEYS: usize = 40;
 const LEASE: i64 = 7;
@@ -220,8 +220,7 @@ fn the_disk_space_of_a_retired_partition_is_freed() {
         let (mut prng, cluster) = (seed(302), Cluster::start(1).await);
         let client = cluster.client(0);
         for number in 0..KEYS {
-            let words = 0..STORED_BYTES as usize / KEYS / 8;
-            let value: Vec<u8> = words.flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+            let value = random_value(&mut prng, STORED_BYTES / KEYS as u64);
             put(&client, &format!("kept{number}/key"), value).await;
         }
         // Without a compaction, the deleted rows would remain in the file that this writes.

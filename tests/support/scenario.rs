@@ -63,6 +63,11 @@ pub(crate) fn seed(scenario: u64) -> base::Prng {
     base::Prng::new(chosen.unwrap_or(20_261_121).wrapping_add(scenario))
 }
 
+/// A value that cannot be compressed.
+pub(crate) fn random_value(prng: &mut base::Prng, bytes: u64) -> Vec<u8> {
+    (0..bytes / 8).flat_map(|_| prng.next_u64().to_le_bytes()).collect()
+}
+
 /// A random duration between two numbers of milliseconds.
 pub(crate) fn between(prng: &mut base::Prng, least_ms: u64, most_ms: u64) -> Duration {
     Duration::from_millis(least_ms + prng.below(most_ms - least_ms))

@@ -8,7 +8,7 @@ use base::ClusterVersion;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::cli::Cli;
-use crate::support::client::{prefix_request, put};
+use crate::support::client::{compact, prefix_request, put};
 use crate::support::cluster::{Cluster, Node};
 use crate::support::commands::{apply, check, status_shows};
 use crate::support::history_id::{history_id, replication_status};
@@ -22,7 +22,7 @@ use crate::support::ports::unused_url;
 use crate::support::releases::{
     check_error_texts, check_tools, check_unknown_outcomes, program, start_as, start_with_release,
 };
-use crate::support::scenario::{eventually, run, seed};
+use crate::support::scenario::{eventually, random_value, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
 use crate::support::watch::{assert_complete, watch_everything};
 
@@ -109,7 +109,7 @@ fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
         let partitions = cluster.settled().await.partitions.len();
         let (client, mut prng) = (cluster.client(3), seed(45));
         for number in 0..100 {
-            let value: Vec<u8> = (0..2_000).flat_map(|_| prng.next_u64().to_le_bytes()).collect();
+            let value = random_value(&mut prng, 16_000);
             put(&client, &format!("data/{number:02}"), value).await;
         }
         cluster.wait_placement("the data is split", |listed| listed.partitions.len() > partitions).await;
@@ -167,6 +167,33 @@ fn a_standby_shows_what_it_cannot_copy_and_keeps_following_while_both_clusters_a
         .await;
         check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;
         check(0, &verify(&source, &target), "1 user").await;
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
+fn a_member_is_rolled_back_after_it_has_rewritten_and_compressed_its_tables() {
+    run(async {
+        let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
+        start_as(&mut cluster, 0, None).await;
+        let (client, mut prng) = (cluster.client(0), seed(47));
+        for number in 0..300 {
+            let value = [random_value(&mut prng, 25_000), vec![0; 25_000]].concat();
+            put(&client, &format!("{}/{number:03}", number % 3), value).await;
+        }
+        apply(&cluster, "del --prefix 1/").await;
+        compact(&client, mark(&cluster, "deleted").await).await;
+        assert!(cluster.table_bytes(0) < 200 * 30_000, "{} bytes", cluster.table_bytes(0));
+        let split = format!("partition split --at 1/ --at 2/ --endpoints={}", cluster.nodes[0].endpoint());
+        check(1, &split, "cluster version 5").await;
+
+        start_as(&mut cluster, 0, Some(PREVIOUS)).await;
+        let revision = mark(&cluster, "rolled back").await;
+        let hash = async |at| {
+            let attempt = || async { cluster.client(at).hash(revision).await.map_err(|status| status.to_string()) };
+            eventually("a hash", attempt).await.hash
+        };
+        assert_eq!(hash(0).await, hash(1).await);
     });
 }
 
