@@ -218,6 +218,8 @@ fn get_keys(store: &mut Store) -> Result<(), String> {
         check_signal()?;
         store.check_keys(&store.client().call("kv/range", &json!({ "key": store.encoded_key(number) }))?, &[number])
     };
+    // A member samples its tables after a start.
+    wait_until_idle()?;
     let costs = store.serving(|store| (0..GETS).try_for_each(|_| get(store, store.data.random_number())))?;
     let kilobytes = format_number(costs.counters.read_bytes as f64 / GETS as f64 / 1e3);
     store.report("get", &costs, &format!("{kilobytes} kB read per get"))
