@@ -3,7 +3,7 @@
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { createServer } from "node:net";
+import { createServer } from "node:http";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -121,12 +121,14 @@ export class Cluster {
   }
 }
 
+/** Each port is tried with a request, because `fetch` and browsers refuse some free ports, such as 10080. */
 function freeUrl() {
   return eventually(async () => {
     const port = PORT_MIN + (portsTried++ % (PORT_END - PORT_MIN));
-    const server = createServer().listen(port, "127.0.0.1");
-    await once(server, "listening");
-    await once(server.close(), "close");
-    return `http://127.0.0.1:${port}`;
+    const url = `http://127.0.0.1:${port}`;
+    const server = createServer((_, response) => response.setHeader("connection", "close").end());
+    await once(server.listen(port, "127.0.0.1"), "listening");
+    await fetch(url).finally(() => once(server.close(), "close"));
+    return url;
   });
 }
