@@ -79,6 +79,10 @@ impl ClusterVersion {
     pub const HISTORY_ID: Self = Self(5);
     /// One split can have several bounds, and nodes report them.
     pub const SEVERAL_BOUNDS: Self = Self(5);
+    /// A member sets a damaged engine aside, and requests snapshots for its replicas.
+    pub const REPAIRS: Self = Self(5);
+    /// The reach in a pong counts all members, and also decides who leads group 0.
+    pub const REACH_OF_ALL: Self = Self(5);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(5);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

@@ -3,7 +3,8 @@
 use thiserror::Error;
 
 /// An error after which the node cannot continue. It is returned to the host, which stops, and is never retried: after
-/// a failed fsync, for example, the page cache cannot be trusted. Errors for clients are values, not faults.
+/// a failed fsync, for example, the page cache cannot be trusted. Only damage to the engine's files may be repaired.
+/// Errors for clients are values, not faults.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Fault {
     /// A disk operation failed.
@@ -27,4 +28,17 @@ pub enum Fault {
     /// The node's own configuration or identity does not allow it to run.
     #[error("{0}")]
     Refused(String),
+}
+
+impl Fault {
+    /// What is wrong, without the advice that follows a semicolon.
+    #[must_use]
+    pub fn finding(&self) -> String {
+        match self {
+            Self::Corrupt { place, detail } => {
+                format!("{place}: {}", detail.split_once("; ").map_or(&**detail, |it| it.0))
+            }
+            Self::Io { .. } | Self::Refused(_) => self.to_string(),
+        }
+    }
 }

@@ -96,6 +96,12 @@ defects! {
     TicksWaitForDisk = "C22",
     /// A replica whose leader refuses connections campaigns without a pre-vote.
     RefusalForcesElection = "C26",
+    /// A replica that has lost its state machine goes on applying entries.
+    AppliesWithoutState = "C27",
+    /// A broken link between two learners of group 0 moves no leader.
+    ReachOfVotersOnly = "C28",
+    /// Group 0 stays with a leader that some members cannot reach.
+    OracleIgnoresReach = "C29",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.
@@ -368,6 +374,8 @@ defects! {
     LostDelegationRetried = "X27",
     /// A batch uses parallel commit although its partitions have different voters.
     BatchDecidedInPartitions = "X28",
+    /// The requests of an aborted batch all run alone, however many of them conflict.
+    ReturnedRequestsPileUp = "X29",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

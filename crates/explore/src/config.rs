@@ -31,6 +31,8 @@ pub struct Bounds {
     pub transfers: u8,
     /// Logs compacted, with the state machine made durable before.
     pub compactions: u8,
+    /// Requests for a snapshot, from the hosts in [`Config::crash_prone`].
+    pub snapshot_requests: u8,
     /// Messages in flight. If one more is sent, any one of them is lost.
     pub in_flight: usize,
 }
@@ -89,6 +91,8 @@ pub struct Config {
     /// The hosts that may crash, and have slow disks if `slow_disks` is set; all if empty. For a host that never
     /// crashes, a slow disk is the same as a slow network.
     pub crash_prone: Vec<u64>,
+    /// A crash destroys the state machine, and leaves the log.
+    pub crashes_lose_state: bool,
     /// Commands are so large that each travels alone.
     pub large_commands: bool,
     /// Where a change of membership leads.
@@ -117,6 +121,7 @@ impl Config {
             stickiness: false,
             slow_disks: false,
             crash_prone: Vec::new(),
+            crashes_lose_state: false,
             large_commands: false,
             target: Target::default(),
             bounds: Bounds { rounds: 2, in_flight: 3, ..Bounds::default() },

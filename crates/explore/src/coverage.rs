@@ -83,6 +83,10 @@ situations! {
     HandoverExpired,
     /// a log was compacted
     Compacted,
+    /// a snapshot replaced a lost state machine, and committed entries followed it
+    RepairedBehindCommit,
+    /// a replica without a state machine was elected
+    LedWithoutState,
     /// a snapshot was installed
     SnapshotInstalled,
     /// a snapshot came too late to be of use

@@ -16,6 +16,8 @@ pub(crate) struct Disk {
     batches: VecDeque<Vec<Record>>,
     /// The state machine as last made durable.
     pub(crate) flushed: Mark,
+    /// Only the mark of the state machine is left.
+    pub(crate) lacks_state: bool,
 }
 
 impl Disk {
@@ -61,6 +63,6 @@ impl Disk {
 
     /// What a starting replica is given.
     pub(crate) fn recover(&self) -> Recovered {
-        self.durable.recover(self.flushed.clone())
+        Recovered { lacks_state: self.lacks_state, ..self.durable.recover(self.flushed.clone()) }
     }
 }

@@ -83,6 +83,10 @@ pub(crate) enum Input {
     },
     /// The state machine becomes durable and the log before it is discarded.
     Compact,
+    /// A request for a snapshot arrives. It may be late, so this can happen in any state.
+    RequestSnapshot {
+        from: u64,
+    },
 }
 
 /// A committed entry was handed out.
@@ -291,8 +295,10 @@ impl Turn<'_> {
                     Situation::SnapshotRefused
                 });
                 if wanted {
-                    disk.flushed = mark.clone();
-                    replica.snapshot_installed(NOW, *ballot, mark.clone());
+                    let is_rewound = mark.position.index < replica.commit_index();
+                    self.transition.situations.add_if(disk.lacks_state && is_rewound, Situation::RepairedBehindCommit);
+                    (disk.flushed, disk.lacks_state) = (replica.mark_to_install(mark.clone()), false);
+                    replica.snapshot_installed(NOW, *ballot, disk.flushed.clone());
                 }
             }
         }
@@ -347,6 +353,7 @@ impl Turn<'_> {
                 let _ = replica.transfer_leadership(NOW, ReplicaId(to));
             }
             Input::Transfer { .. } => {}
+            Input::RequestSnapshot { from } => replica.snapshot_requested(NOW, ReplicaId(from)),
             Input::Compact => {
                 disk.flushed = replica.mark().clone();
                 if replica.compact(disk.flushed.position.index) && replica.has_ready() {
@@ -398,6 +405,7 @@ impl Turn<'_> {
         situations.add_if(!atomic && kept > 0 && kept < unsynced, Situation::Torn);
         situations.add_if(lost.is_empty(), Situation::Restarted);
         host.incarnation += u64::from(self.config.bounds.reads > 0);
+        host.disk.lacks_state |= self.config.crashes_lose_state;
         self.lsn = Lsn(0);
         self.led = None;
         self.transition.events.push(Event::Restarted);
@@ -429,6 +437,7 @@ impl Turn<'_> {
         let leads = self.transition.host.leads();
         if let Some(ballot) = leads.filter(|_| leads != self.led) {
             self.transition.situations.add(Situation::Elected);
+            self.transition.situations.add_if(self.transition.host.disk.lacks_state, Situation::LedWithoutState);
             self.transition.events.push(Event::Led(ballot));
             self.led = leads;
         }
@@ -452,6 +461,10 @@ impl Turn<'_> {
             notice_message(&mut self.transition.situations, &message);
             self.transition.round = self.transition.round.max(message.ballot.round);
             self.transition.sent.push(Packet::Message(message));
+        }
+        if self.transition.host.disk.lacks_state && !(ready.committed.is_empty() && ready.snapshots_to_send.is_empty())
+        {
+            self.violation("uses a state machine that it has lost (I12)".to_owned());
         }
         for committed in &ready.committed {
             committed.entries.iter().for_each(|entry| self.hand_out(entry, committed.effective));

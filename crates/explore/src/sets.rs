@@ -110,6 +110,22 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
             bounds: Bounds { campaigns: 1, proposals: 1, compactions: 1, ..bounds(2) },
             ..challenged("snapshots", &[S::Compacted, S::SnapshotInstalled, S::SnapshotRefused])
         },
+        Config {
+            crash_prone: vec![3],
+            crashes_lose_state: true,
+            bounds: Bounds { campaigns: 1, proposals: 1, crashes: 1, snapshot_requests: 1, ..bounds(1) },
+            ..challenged("repair", &[S::RepairedBehindCommit, S::SnapshotRefused])
+        },
+        Config {
+            pre_votes: true,
+            crash_prone: vec![1],
+            crashes_lose_state: true,
+            bounds: Bounds { campaigns: 1, proposals: 1, crashes: 1, heartbeats: 1, ..bounds(1) },
+            ..challenged(
+                "stateless-leader",
+                if protocol == Protocol::Raft { &[S::LedWithoutState, S::HandedOver] } else { &[] },
+            )
+        },
     ]
 }
 
@@ -231,6 +247,7 @@ pub fn bounded(protocol: Protocol, states: usize) -> Config {
             changes: 1,
             transfers: 1,
             compactions: 1,
+            snapshot_requests: 0,
             in_flight: 3,
         },
         limits: Limits { states, depth: usize::MAX },
@@ -256,6 +273,12 @@ pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
             Config { slow_disks: true, bounds: Bounds { campaigns: 1, ..bounds }, ..base }
         }
         Defect::ForgottenVote => Config { bounds: Bounds { campaigns: 2, crashes: 1, ..bounds }, ..base },
+        Defect::AppliesWithoutState => Config {
+            leader: 1,
+            crashes_lose_state: true,
+            bounds: Bounds { crashes: 1, heartbeats: 1, ..bounds },
+            ..base
+        },
         Defect::TruncateMatching => Config { leader: 1, bounds: Bounds { proposals: 2, ..bounds }, ..base },
         // The second of three appends is lost: the third is refused, and the refusal names the first, which is written
         // and not durable.

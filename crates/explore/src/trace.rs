@@ -35,6 +35,7 @@ pub(crate) fn describe(
         Input::Read { id } => format!("is asked for read {id}"),
         Input::Change => "is asked to change the membership".to_owned(),
         Input::Transfer { to } => format!("is asked to hand over to host {to}"),
+        Input::RequestSnapshot { from } => format!("receives a request for a snapshot from {from}"),
         Input::Compact => "makes its state durable and compacts its log".to_owned(),
     };
     let mut lines = vec![format!("host {number} {what}")];

@@ -34,6 +34,7 @@ enum Bounded {
     Changes,
     Transfers,
     Compactions,
+    SnapshotRequests,
 }
 
 impl Spent {
@@ -54,6 +55,7 @@ impl Spent {
             Bounded::Changes => bounds.changes,
             Bounded::Transfers => bounds.transfers,
             Bounded::Compactions => bounds.compactions,
+            Bounded::SnapshotRequests => bounds.snapshot_requests,
         };
         self.get(kind) < most
     }
@@ -273,6 +275,9 @@ impl World {
         if allows(Bounded::Compactions) {
             add(Input::Compact);
         }
+        if leads && allows(Bounded::SnapshotRequests) {
+            config.crash_prone.iter().for_each(|from| add(Input::RequestSnapshot { from: *from }));
+        }
     }
 
     /// The assumptions under which a packet may arrive.
@@ -427,6 +432,7 @@ fn spend(spent: &mut Spent, input: Input, stays: bool) {
         Input::Change => Bounded::Changes,
         Input::Transfer { .. } => Bounded::Transfers,
         Input::Compact => Bounded::Compactions,
+        Input::RequestSnapshot { .. } => Bounded::SnapshotRequests,
     };
     spent.0[kind as usize] += 1;
 }

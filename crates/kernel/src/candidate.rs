@@ -88,10 +88,14 @@ impl Replica {
         Ballot::new(self.promised.max(self.learnt).round + 1, self.config.node)
     }
 
+    pub(crate) fn may_campaign(&self) -> bool {
+        !self.lacks_state && self.is_electable()
+    }
+
     /// Only voters campaign, and only with a disk that writes: a leader that cannot persist is of no use. A voter whose
     /// removal is in its log but not known to be committed still campaigns, without a vote of its own: those that
     /// stay may all lack entries that only it has (thesis 4.2.2).
-    pub(crate) fn may_campaign(&self) -> bool {
+    pub(crate) fn is_electable(&self) -> bool {
         self.removed.is_none() && self.votes_in_own_log() && !self.is_disk_stalled()
     }
 
@@ -105,6 +109,9 @@ impl Replica {
     fn may_replace(&self, candidate: ReplicaId, membership: Index) -> bool {
         let is_promoted = !self.votes_in_own_log() && membership > self.timeline.effective().index;
         let is_idle = !self.is_sticky(candidate) && !matches!(self.role, RoleState::Candidate(_));
+        if self.lacks_state {
+            return is_idle && self.may_pass_on_log();
+        }
         is_promoted && is_idle && self.config.protocol.elects_laggards() && !self.is_disk_stalled()
     }
 
@@ -433,7 +440,7 @@ impl Replica {
     fn notify_if_removed(&mut self, from: ReplicaId, ballot: Ballot, membership: Index) -> bool {
         let committed = self.timeline.at(self.commit);
         let index = committed.index;
-        let removed = index >= membership && !committed.contains(from);
+        let removed = index >= membership && !committed.contains(from) && !self.lacks_state;
         if removed {
             self.send(from, ballot, Body::Removed { index });
         }

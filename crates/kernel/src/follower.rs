@@ -162,7 +162,7 @@ impl Replica {
         if confirm_seq == NO_REPLY {
             return;
         }
-        let (promised, priority) = (self.promised, self.config.leader_priority);
+        let (promised, priority) = (self.promised, self.priority());
         let reply = |matched| Body::AppendReply { ok: true, matched, hint, promised, confirm_seq, priority };
         let promise_is_durable = self.durable.promised() == self.promised;
         if planted(Defect::EarlyAppendAck) || (planted(Defect::EarlySyncAck) && is_sync) {
@@ -175,7 +175,7 @@ impl Replica {
     }
 
     fn reject_append(&mut self, append: &Append, hint: Position) {
-        let (promised, confirm_seq, priority) = (self.promised, append.confirm_seq, self.config.leader_priority);
+        let (promised, confirm_seq, priority) = (self.promised, append.confirm_seq, self.priority());
         let body = Body::AppendReply { ok: false, matched: Index(0), hint, promised, confirm_seq, priority };
         self.send_promise(append.from, append.ballot, body);
     }

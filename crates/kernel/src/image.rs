@@ -85,6 +85,7 @@ impl LogImage {
             entries: self.log.values().filter(|entry| entry.index > applied).cloned().collect(),
             last: self.last(),
             mark,
+            lacks_state: false,
         }
     }
 }

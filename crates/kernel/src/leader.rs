@@ -85,7 +85,7 @@ impl Replica {
         self.advance(now);
         let RoleState::Leader(leadership) = &self.role else { return Err(self.not_leader()) };
         let phase = if self.commit < leadership.epoch_start { LeaderPhase::Syncing } else { LeaderPhase::Active };
-        if leadership.transfer.is_some() || !self.config.protocol.accepts_proposals(phase) {
+        if leadership.transfer.is_some() || self.lacks_state || !self.config.protocol.accepts_proposals(phase) {
             return Err(Refusal::NotReady);
         }
         if payload.len() > ENTRY_BYTES_MAX {
@@ -214,6 +214,9 @@ impl Replica {
         if let Some(transfer) = &mut leadership.transfer {
             transfer.is_notified = false;
         }
+        if self.lacks_state {
+            return self.pass_on_leadership();
+        }
         self.maybe_hand_over();
         self.prefer_another();
         // A change of membership may have left the round without anyone to wait for.
@@ -304,7 +307,7 @@ impl Replica {
         let (own, persisted) = (self.id(), self.log.persisted());
         let membership = self.timeline.effective();
         let ahead = leadership.peers.iter().filter(|(_, peer)| peer.matched > self.commit).count();
-        if !may_be_quorum(membership, ahead + usize::from(persisted > self.commit)) {
+        if self.lacks_state || !may_be_quorum(membership, ahead + usize::from(persisted > self.commit)) {
             return;
         }
         let matched = |replica: ReplicaId| {
@@ -333,6 +336,9 @@ impl Replica {
         }
         if to == self.config.replica || !self.timeline.effective().voters.contains(&to) {
             return Err(Refusal::BadMembership);
+        }
+        if leadership.peers.get(to).is_some_and(|peer| peer.lacks_state) {
+            return Err(Refusal::NotReady);
         }
         if leadership.transfer.is_none() {
             let deadline = self.now + self.config.election_timeout;

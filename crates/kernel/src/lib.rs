@@ -43,6 +43,7 @@ mod quiescence;
 mod quorum;
 mod read;
 mod remains;
+mod repair;
 mod replica;
 mod replicate;
 mod snapshot;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use base::limits::APPLY_BYTES_MAX;
+use base::planted::{Defect, planted};
 use base::{Ballot, Index, Instant, Lsn, ReplicaId, Synced};
 
 use crate::config::Weigh;
@@ -124,6 +125,7 @@ impl Replica {
     fn may_hand_out(&self) -> bool {
         self.commit > self.timeline.mark().position.index
             && !self.installing
+            && (!self.lacks_state || planted(Defect::AppliesWithoutState))
             && self.applying_bytes < APPLYING_BYTES_MAX
             && self.applying.len() < APPLYING_BATCHES_MAX
     }

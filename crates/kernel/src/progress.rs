@@ -52,6 +52,8 @@ pub(crate) struct Progress {
     pub(crate) last_contact: Instant,
     /// It accepted an offer to quiesce, and has sent nothing since.
     pub(crate) is_quiesced: bool,
+    /// It has requested a snapshot that it has not installed yet, see `repair`.
+    pub(crate) lacks_state: bool,
     /// Its leader priority.
     pub(crate) priority: u8,
     /// Highest confirmation number it echoed.
@@ -83,6 +85,7 @@ impl Progress {
             mode: Mode::Probe { waiting: false },
             last_contact: now,
             is_quiesced: false,
+            lacks_state: false,
             priority: 0,
             confirmed: 0,
             commit_sent: Index(0),

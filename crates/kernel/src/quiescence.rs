@@ -46,6 +46,7 @@ impl Replica {
             && self.promised == ballot
             && self.durable.promised() == ballot
             && self.removed.is_none()
+            && !self.lacks_state
             // The message with the commit index may have been lost, or the offer may be late.
             && self.commit == commit
             && self.log.last() == commit;
@@ -137,5 +138,9 @@ impl Replica {
 }
 
 fn has_everything(peer: &Progress, commit: Index) -> bool {
-    peer.mode == Mode::Replicate && peer.matched == commit && peer.commit_sent == commit && !peer.confirm_due
+    peer.mode == Mode::Replicate
+        && peer.matched == commit
+        && peer.commit_sent == commit
+        && !peer.confirm_due
+        && !peer.lacks_state
 }

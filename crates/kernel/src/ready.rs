@@ -78,6 +78,9 @@ pub struct Recovered {
     pub last: Index,
     /// The mark stored with the state machine; for a fresh replica the initial membership at position zero.
     pub mark: Mark,
+    /// The state machine is lost, and only a snapshot at or after `mark` can replace it. If the mark is lost too, it is
+    /// the base of the log, without a membership.
+    pub lacks_state: bool,
 }
 
 /// Names a read request; unique for the replica's lifetime, chosen by the caller.

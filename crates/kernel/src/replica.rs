@@ -50,6 +50,8 @@ pub struct Replica {
     pub(crate) applying_bytes: usize,
     /// The host replaces the state machine by a snapshot: nothing is handed out meanwhile.
     pub(crate) installing: bool,
+    /// The state machine is lost, see `repair`.
+    pub(crate) lacks_state: bool,
     pub(crate) role: RoleState,
     /// The leader of the ballot `promised`, if known.
     pub(crate) leader: Option<ReplicaId>,
@@ -67,6 +69,8 @@ pub struct Replica {
     pub(crate) is_quiesced: bool,
     /// Highest leader priority among the voters, as last heard of a leader.
     pub(crate) preferred: u8,
+    /// This replica reports no priority to its leader.
+    pub(crate) is_priority_suspended: bool,
     /// The index of the membership that removed this replica.
     pub(crate) removed: Option<Index>,
     /// The nodes of recent senders outside the membership.
@@ -146,6 +150,7 @@ impl Replica {
             applying: VecDeque::new(),
             applying_bytes: 0,
             installing: false,
+            lacks_state: recovered.lacks_state,
             role: RoleState::Follower,
             leader: None,
             voted_for: None,
@@ -155,6 +160,7 @@ impl Replica {
             election_deadline: now,
             is_quiesced: false,
             preferred: 0,
+            is_priority_suspended: false,
             removed: None,
             contacts: Contacts::default(),
             staged: None,
@@ -281,6 +287,16 @@ impl Replica {
     /// Stops preferring this replica as the leader. Returns whether it had a priority.
     pub fn clear_leader_priority(&mut self) -> bool {
         std::mem::take(&mut self.config.leader_priority) > 0
+    }
+
+    /// Stops or resumes claiming the leadership for this replica's priority.
+    pub const fn suspend_leader_priority(&mut self, is_suspended: bool) {
+        self.is_priority_suspended = is_suspended;
+    }
+
+    /// The priority that this replica reports to its leader.
+    pub(crate) const fn priority(&self) -> u8 {
+        if self.lacks_state || self.is_priority_suspended { 0 } else { self.config.leader_priority }
     }
 
     /// Whether this replica knows that it was removed.

@@ -17,7 +17,8 @@ impl Replica {
     /// just before installing it, since the log may have overtaken it.
     #[must_use]
     pub fn wants_snapshot(&self, mark: &Mark) -> bool {
-        let is_news = mark.position.index > self.commit || planted(Defect::SnapshotRollback);
+        let is_repair = self.lacks_state && mark.position.index >= self.timeline.mark().position.index;
+        let is_news = mark.position.index > self.commit || is_repair || planted(Defect::SnapshotRollback);
         self.removed.is_none() && is_news && mark.membership.is_sound()
     }
 
@@ -41,13 +42,17 @@ impl Replica {
         self.installing = installing;
     }
 
-    /// The host has durably replaced the state machine by a snapshot at `mark` that came from the leader of ballot
-    /// `leader`. Entries after it stay if they connect.
+    /// The host has durably replaced the state machine by a snapshot that came from the leader of ballot `leader`, and
+    /// stored [`mark`](Self::mark_to_install) with it. Entries after it stay if they connect.
     pub fn snapshot_installed(&mut self, now: Instant, leader: Ballot, mark: Mark) {
         self.advance(now);
         self.installing = false;
         let position = mark.position;
-        if position.index > self.timeline.mark().position.index {
+        let is_repair = std::mem::take(&mut self.lacks_state);
+        if is_repair && self.is_leader() {
+            self.step_down();
+        }
+        if is_repair || position.index > self.timeline.mark().position.index {
             self.restart_log_at(leader, mark);
         }
         let sender = self.timeline.all().find_map(|membership| {

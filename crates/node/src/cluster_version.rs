@@ -172,6 +172,7 @@ impl PeerMessage {
                 parts.iter().map(|(_, part)| part_since(part)).fold(ClusterVersion::TRANSACTION_BATCHES, Ord::max)
             }
             Self::Batch(BatchMessage::Response { .. }) => ClusterVersion::TRANSACTION_BATCHES,
+            Self::SnapshotRequest { .. } => ClusterVersion::REPAIRS,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
             Self::Report(report) if report.measures.as_ref().is_some_and(|it| !it.halvings.is_empty()) => {
                 ClusterVersion::SEVERAL_BOUNDS

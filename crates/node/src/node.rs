@@ -300,6 +300,7 @@ impl Node {
             }
             (PeerMessage::SnapshotAck { id, next }, _) => self.snapshots.on_ack(turn, from, id, next),
             (PeerMessage::SnapshotRefused { id }, _) => self.snapshots.on_refused(turn, from, id),
+            (PeerMessage::SnapshotRequest { group, replica }, _) => snapshot::on_request(turn, from, group, replica),
             (PeerMessage::Report(report), _) => self.elastic.on_report(turn, from, *report),
             // The host has already handled it.
             (PeerMessage::Host(_), _) => {}
@@ -442,7 +443,7 @@ impl Node {
             partitioned.colocation.reconcile(&mut self.turn);
         }
         self.elastic.poll(&mut self.turn);
-        self.snapshots.on_poll();
+        self.snapshots.on_poll(&mut self.turn);
         self.log_retention.on_poll(self.turn.now, &self.turn.groups);
     }
 
@@ -704,6 +705,21 @@ impl Node {
     #[must_use]
     pub fn lease_deadline(&self, group: GroupId, lease: LeaseId) -> Option<Instant> {
         self.leases.deadline(lease).filter(|_| group == GroupId::META)
+    }
+
+    /// The members to which this node has no connection, or that do not respond to its pings.
+    pub fn unreachable_members(&self) -> impl Iterator<Item = NodeId> {
+        let is_silent = |node| self.partitioned.as_ref().is_some_and(|it| it.pings.unresponsive().contains(&node));
+        let members =
+            self.replica(GroupId::META).into_iter().flat_map(|meta| meta.membership().nodes.values().copied());
+        members.filter(move |node| {
+            *node != self.turn.config.id && (!self.turn.peers.is_connected(*node) || is_silent(*node))
+        })
+    }
+
+    /// The groups whose replicas wait for a snapshot because they have lost their state.
+    pub fn groups_without_state(&self) -> impl Iterator<Item = GroupId> {
+        self.turn.groups.awake().filter(|group| group.replica.lacks_state()).map(|group| group.id)
     }
 
     /// The counters of cross-partition transactions; `None` with one partition.

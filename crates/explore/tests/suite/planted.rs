@@ -45,6 +45,11 @@ fn c2_early_vote_is_found() {
 }
 
 #[test]
+fn c27_applying_without_a_state_is_found() {
+    must_find(Defect::AppliesWithoutState, &["I12"]);
+}
+
+#[test]
 fn c3_forgotten_vote_is_found() {
     must_find(Defect::ForgottenVote, &AGREEMENT);
 }

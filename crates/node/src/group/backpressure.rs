@@ -52,7 +52,14 @@ impl Group {
         let Body::AppendReply { ok: true, matched, .. } = &mut message.body else { return };
         // Entries that are not committed may be waiting for this very acknowledgement.
         let is_full = self.applied < self.handed && self.replica.unapplied_bytes() > limits::APPLY_BACKLOG_BYTES_MAX;
-        if is_full || self.is_behind(entries_max) || load.is_backlogged(self.id) {
+        // A replica that waits for its state applies nothing, and there may be many.
+        let waiting_bytes =
+            if self.replica.lacks_state() { self.replica.unapplied_bytes().max(load.pending_bytes) } else { 0 };
+        if is_full
+            || waiting_bytes > limits::APPLY_BACKLOG_BYTES_MAX
+            || self.is_behind(entries_max)
+            || load.is_backlogged(self.id)
+        {
             *matched = self.acknowledged.max(self.applied).min(*matched);
         }
         self.acknowledged = self.acknowledged.max(*matched);

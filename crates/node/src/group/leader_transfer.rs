@@ -15,7 +15,7 @@ impl Group {
         let successor = peers.into_iter().find(|(replica, matched, is_alive)| {
             let has_log = *matched >= required && matched.0 + LAG_MAX >= commit.0;
             let is_eligible = membership.nodes.get(replica).is_some_and(|node| is_eligible(*node));
-            is_eligible && *is_alive && has_log && membership.voters.contains(replica)
+            is_eligible && *is_alive && has_log && self.can_lead(*replica)
         });
         successor.map(|(replica, ..)| replica)
     }
@@ -33,8 +33,12 @@ impl Group {
         let is_connected = |replica| membership.nodes.get(replica).is_some_and(|node| is_connected(*node));
         peers
             .iter()
-            .filter(|(replica, _, alive)| *alive && is_connected(replica) && membership.voters.contains(replica))
+            .filter(|(replica, _, alive)| *alive && is_connected(replica) && self.can_lead(*replica))
             .max_by_key(|(_, matched, _)| *matched)
             .map(|(replica, ..)| *replica)
+    }
+
+    fn can_lead(&self, follower: ReplicaId) -> bool {
+        self.replica.membership().voters.contains(&follower) && !self.replica.awaits_snapshot(follower)
     }
 }

@@ -325,7 +325,8 @@ impl Group {
             && self.reads.is_empty()
             && self.transfers.is_empty()
             && self.outgoing.is_empty()
-            && self.incoming.is_none())
+            && self.incoming.is_none()
+            && !self.replica.lacks_state())
     }
 
     /// Whether so much is committed and not yet applied that more would only pile up in memory.

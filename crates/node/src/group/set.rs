@@ -8,7 +8,7 @@
 //! A turn walks the awake groups a dozen times, so they are kept as positions in a vector, which need no search. Groups
 //! are always visited in ascending order.
 
-use base::{ClusterVersion, Fault, GroupId, Instant, NodeId};
+use base::{ClusterVersion, Fault, GroupId, Index, Instant, NodeId};
 use kernel::Replica;
 
 use super::{Group, LogSizes};
@@ -46,7 +46,9 @@ impl Groups {
     pub(crate) fn add(&mut self, starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<(), Fault> {
         let retained_bytes = log_retained_bytes / (self.all.len() + starts.len()).max(1) as u64;
         for GroupStart { config, recovered } in starts {
-            let (id, applied) = (config.group, recovered.mark.position.index);
+            // No read may be served from a state that is lost.
+            let (id, applied) =
+                (config.group, if recovered.lacks_state { Index(0) } else { recovered.mark.position.index });
             let log_sizes = LogSizes::new(retained_bytes, recovered.base.index, &recovered.sizes);
             let mut group = Group::new(id, Replica::new(config, recovered, now)?, applied, log_sizes);
             group.supported = self.supported;

@@ -66,6 +66,13 @@ pub enum PeerMessage {
         /// The snapshot transfer.
         id: SnapshotId,
     },
+    /// The sender's replica has lost its state machine, and needs a snapshot from the leader.
+    SnapshotRequest {
+        /// The group.
+        group: GroupId,
+        /// The sender's replica.
+        replica: ReplicaId,
+    },
     /// A client's lease request, forwarded to the leader's node.
     LeaseRequest {
         /// Unique for the sender's lifetime, like the id of a [`PeerMessage::Forward`].
@@ -190,6 +197,7 @@ const PONG: u8 = 17;
 const HOLDER: u8 = 18;
 const REPORT: u8 = 19;
 const SNAPSHOT_CHUNK_TO: u8 = 20;
+const SNAPSHOT_REQUEST: u8 = 21;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -217,6 +225,7 @@ codec!(enum PeerMessage {
     PONG => Pong { reach },
     HOLDER => Holder(message),
     REPORT => Report(report),
+    SNAPSHOT_REQUEST => SnapshotRequest { group, replica },
 } put(out) {
     Self::Group(message) => {
         out.push(GROUP);
@@ -428,6 +437,7 @@ mod tests {
         check(PeerMessage::Host(300), &value);
         check(PeerMessage::Ping, &[PING]);
         check(PeerMessage::Pong { reach: 3 }, &[PONG, 3]);
+        check(PeerMessage::SnapshotRequest { group: GroupId(2), replica: ReplicaId(7) }, &[21, 2, 7]);
         for (kind, code) in [(LeaseRequestKind::KeepAlive, 1), (LeaseRequestKind::TimeToLive, 2)] {
             let message = PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind };
             check(message, &[LEASE_REQUEST, 0xac, 0x02, 0, 3, code]);

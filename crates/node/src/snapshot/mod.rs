@@ -3,6 +3,7 @@
 //! - `send`: passes the host's chunks to the peer.
 //! - `queue`: which replica gets the next snapshot.
 //! - `receive`: passes the peer's chunks to the host, and installs the result.
+//! - `repair`: requests snapshots for replicas that have lost their state.
 //! - `rate`: their share of the budget for background work.
 //!
 //! Invariant: a node sends at most [`SNAPSHOTS_SENDING_MAX`](base::limits::SNAPSHOTS_SENDING_MAX) snapshots at a time,
@@ -15,6 +16,7 @@
 mod queue;
 mod rate;
 mod receive;
+mod repair;
 mod send;
 
 use base::{GroupId, NodeId, ReplicaId};
@@ -27,6 +29,8 @@ use crate::protocol::{Effect, SnapshotId};
 use crate::turn::Turn;
 use rate::RateLimit;
 use receive::Receiver;
+use repair::Repairs;
+pub(crate) use repair::on_request;
 use send::Sender;
 
 /// The snapshot transfers of a node, for metrics.
@@ -45,6 +49,7 @@ pub struct SnapshotCounts {
 pub(crate) struct Transfers {
     sender: Sender,
     receiver: Receiver,
+    repairs: Repairs,
     rate: RateLimit,
     /// Whether [`Transfers::advance`] may have work. Most turns have none, and must not visit every group.
     is_due: bool,
@@ -56,6 +61,7 @@ impl Transfers {
         Self {
             sender: Sender::new(seed),
             receiver: Receiver::default(),
+            repairs: Repairs::default(),
             rate: RateLimit::default(),
             is_due: false,
             counts: SnapshotCounts::default(),
@@ -135,8 +141,9 @@ impl Transfers {
     }
 
     /// Time has passed, so timeouts and backoffs may have expired.
-    pub(crate) const fn on_poll(&mut self) {
+    pub(crate) fn on_poll(&mut self, turn: &mut Turn) {
         self.is_due = true;
+        self.repairs.on_poll(turn);
     }
 
     /// Continues, ends and starts transfers, as far as the limits allow.

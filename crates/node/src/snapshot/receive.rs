@@ -112,6 +112,7 @@ pub(super) fn advance(turn: &mut Turn, may_continue: bool) {
             return;
         }
         assert!(!incoming.installing, "a snapshot of {} is installed twice", group.id);
+        incoming.mark = group.replica.mark_to_install(incoming.mark.clone());
         let (id, mark) = (incoming.id, &incoming.mark);
         if mark.position.index > group.handed && group.replica.wants_snapshot(mark) {
             turn.effects.push(Effect::SnapshotInstall { group: group.id, id, mark: mark.clone() });

@@ -20,6 +20,7 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             format!("snapshot {:x} at {} chunk {sequence}{end}", id.0, mark.position.index)
         }
         PeerMessage::SnapshotAck { id, next } => format!("snapshot {:x} requests chunk {next}", id.0),
+        PeerMessage::SnapshotRequest { group, replica } => format!("{replica} of {group} requests a snapshot"),
         PeerMessage::SnapshotRefused { id } => format!("snapshot {:x} refused", id.0),
         PeerMessage::LeaseRequest { id, lease, kind, .. } => {
             format!("request {id:x} for lease {:x}: {kind:?}", lease.0)

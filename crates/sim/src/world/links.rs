@@ -39,6 +39,7 @@ impl World<'_> {
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotAck { .. }
             | PeerMessage::SnapshotRefused { .. }
+            | PeerMessage::SnapshotRequest { .. }
             | PeerMessage::LeaseRequest { .. }
             | PeerMessage::LeaseReply { .. }
             | PeerMessage::Oracle { .. }

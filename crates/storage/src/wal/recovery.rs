@@ -97,6 +97,7 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
         entries: Vec::new(),
         last: log.last(),
         mark,
+        lacks_state: false,
     };
     // An applied entry is chosen: the log may hold it under a higher stamp (accepted again), never under a lower one.
     // A lower one is a different entry that a snapshot has overtaken.

@@ -1,0 +1,61 @@
+//! A replica that has lost its state machine but not its log, as after damage to the host's storage engine.
+//!
+//! Its promises and entries are intact, so it votes and acknowledges like any other replica. It hands out nothing until
+//! it has installed a snapshot, which its host requests from the leader.
+//!
+//! Invariant: such a replica commits nothing as a leader, and accepts no proposal. It campaigns only after it has
+//! refused a candidate whose log is shorter, because the group may have no other way to get those entries. It then
+//! leads until a voter has them.
+
+use base::{Instant, ReplicaId};
+
+use crate::entry::Mark;
+use crate::message::Body;
+use crate::replica::{Replica, RoleState};
+
+impl Replica {
+    /// Whether this replica waits for a snapshot, see [`Recovered::lacks_state`](crate::Recovered::lacks_state).
+    #[must_use]
+    pub const fn lacks_state(&self) -> bool {
+        self.lacks_state
+    }
+
+    /// The follower `from` lacks its state. It gets a snapshot while replication continues.
+    pub fn snapshot_requested(&mut self, now: Instant, from: ReplicaId) {
+        self.advance(now);
+        self.wake_leader();
+        let is_sent = self.awaits_snapshot(from);
+        let RoleState::Leader(leadership) = &mut self.role else { return };
+        let Some(peer) = leadership.peers.get_mut(from) else { return };
+        peer.lacks_state = true;
+        if !is_sent {
+            self.out.snapshots_to_send.push(from);
+        }
+    }
+
+    /// The mark that the host must store with a snapshot. If the snapshot ends at a committed entry of this log, it has
+    /// the stamp of that entry here. With a higher one, a restart would discard the acknowledged entries after it.
+    #[must_use]
+    pub fn mark_to_install(&self, mut mark: Mark) -> Mark {
+        if let Some(own) = self.log.position(mark.position.index).filter(|own| own.index <= self.commit) {
+            mark.position = own;
+        }
+        mark
+    }
+
+    /// Whether a replica without state may campaign in place of a candidate that it has refused. It needs to know the
+    /// membership, which may have been lost with the state.
+    pub(crate) fn may_pass_on_log(&self) -> bool {
+        self.lacks_state && self.timeline.mark().membership.contains(self.id()) && self.is_electable()
+    }
+
+    /// Tells the voters that have the whole log to campaign. Those that lack their state ignore this.
+    pub(crate) fn pass_on_leadership(&mut self) {
+        let last = self.log.last_position();
+        let voters = self.timeline.effective().all_voters();
+        let successors: Vec<_> = voters.filter(|voter| self.matched(*voter) == Some(last.index)).collect();
+        for to in successors {
+            self.send(to, self.promised, Body::TimeoutNow { last });
+        }
+    }
+}
