@@ -188,12 +188,35 @@ impl Scenario {
     /// # Errors
     /// A check of the simulator fails.
     pub fn recovery(&self, outage: Outage) -> Result<Duration, Failure> {
-        let (mut scenario, follower) = (self.clone(), self.follower());
+        let follower = self.follower();
+        self.pause(self.outage(follower, outage), Some(follower))
+    }
+
+    /// How long after a link breaks a request at any node can still be late. The link stays broken to the end of the
+    /// run. It leads to a node that leads keys, from the leader of group 0 or else from a learner there.
+    ///
+    /// # Errors
+    /// A check fails, or there is no such learner.
+    pub fn recovery_from_broken_link(&self, is_from_leader: bool) -> Result<Duration, Failure> {
+        let is_learner = |node: &NodeId| !self.voters.contains(node);
+        let to = self.leaders_of_keys().find(is_learner).unwrap_or_else(|| self.follower());
+        let learner = (1..=self.config.nodes).map(NodeId).find(|node| *node != to && is_learner(node));
+        let from = if is_from_leader { Some(self.leader) } else { learner };
+        let from = from.ok_or_else(|| unavailable("no learner".to_owned()))?;
+        self.pause(
+            Fault::Cut { links: [(from, to)].into(), for_us: self.fault.end - self.fault.start + MARGIN_US },
+            None,
+        )
+    }
+
+    /// The time from the start of a fault to the last late request at any node but `faulty`.
+    fn pause(&self, fault: Fault, faulty: Option<NodeId>) -> Result<Duration, Failure> {
+        let mut scenario = self.clone();
         // A request that was forwarded to the faulty member gets no response; its client must not wait for longer.
         let timeout_us = micros(Self::ELECTION_TIMEOUT);
         scenario.plan.operations.iter_mut().for_each(|operation| operation.timeout_us = timeout_us);
-        let report = scenario.play(follower, outage)?;
-        let late = report.history.iter().filter(|operation| operation.node != follower).filter(is_late);
+        let report = scenario.play_fault(fault)?;
+        let late = report.history.iter().filter(|operation| Some(operation.node) != faulty).filter(is_late);
         // When the outage ends, the transactions that piled up on the faulty member compete for the few keys.
         let calls = late.map(|operation| operation.called_at).filter(|at| at + timeout_us <= START_US + self.fault.end);
         let last = calls.max().unwrap_or_default();
@@ -244,7 +267,14 @@ impl Scenario {
     }
 
     fn play(&self, node: NodeId, outage: Outage) -> Result<Report, Failure> {
-        let fault = outage.fault(node, self.leader, self.config.nodes, self.fault.end - self.fault.start);
+        self.play_fault(self.outage(node, outage))
+    }
+
+    fn outage(&self, node: NodeId, outage: Outage) -> Fault {
+        outage.fault(node, self.leader, self.config.nodes, self.fault.end - self.fault.start)
+    }
+
+    fn play_fault(&self, fault: Fault) -> Result<Report, Failure> {
         passed(&self.config, Plan { faults: vec![PlannedFault { at: self.fault.start, fault }], ..self.plan.clone() })
     }
 }

@@ -1,9 +1,10 @@
 //! Spreads the leaders of the partitions over the voters, without a coordinator.
 //!
 //! Each partition ranks its voters in an order that follows from its row in the topology. Each node has a *reach*: the
-//! number of voters of group 0 that respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers
-//! its partition to the voter with the highest reach, and among those to the first in the order, once that voter has
-//! kept up for a while.
+//! number of members that respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers its
+//! partition to the voter with the highest reach, and among those to the first in the order, once that voter has kept
+//! up for a while. Group 0 has no order, and moves only to a higher reach. So the ends of a broken link lead nothing
+//! that another node can lead, and every node keeps its direct link to each leader.
 //!
 //! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
 //! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
@@ -12,12 +13,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{Ballot, GroupId, Index, Instant, NodeId};
+use base::planted::{Defect, planted};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId};
 use kernel::Membership;
 use placement::{Intent, Row, Topology};
 
 use crate::group::Group;
-use crate::peer_liveness::Peers;
+use crate::peer_liveness::{PEERS_PER_ROUND, Peers};
 use crate::protocol::Condition;
 use crate::turn::Turn;
 
@@ -31,6 +33,8 @@ const RETRY_TIMEOUTS: u32 = 5;
 pub(crate) struct Balance {
     condition: Condition,
     own: Report,
+    /// The reach for which this node has given up group 0. Its leader priority counts again once it has a higher one.
+    yielded_at: Option<u64>,
     reports: BTreeMap<NodeId, Report>,
     tenures: BTreeMap<GroupId, Tenure>,
     /// The peers that may be better leaders of a partition.
@@ -97,46 +101,69 @@ impl Balance {
         let responds = |node: NodeId| node == turn.config.id || turn.peers.is_responsive(turn.now, node);
         let record = turn.config.topology.nodes.get(&turn.config.id);
         let is_removed = meta.is_removed() || record.is_some_and(|record| record.intent == Intent::Remove);
-        let may_lead = self.condition == Condition::Healthy && !is_removed && meta.leader().is_some_and(responds);
-        if may_lead { voters(meta.membership()).filter(|node| responds(*node)).count() as u64 } else { 0 }
+        let is_repairing = turn.groups.awake().any(|group| group.replica.lacks_state());
+        let may_lead =
+            self.condition == Condition::Healthy && !is_repairing && !is_removed && meta.leader().is_some_and(responds);
+        // In a large cluster, a learner is not pinged in every round.
+        let is_reached = |node: &NodeId| {
+            responds(*node)
+                || counts_all_members(turn)
+                    && turn.peers.last_response(*node).is_some()
+                    && !turn.peers.is_unresponsive(turn.now, *node, turn.peers.silence_max)
+        };
+        if may_lead { counted(turn).filter(is_reached).count() as u64 } else { 0 }
     }
 
-    /// Transfers those of the partitions `led` that have a better leader.
+    /// Transfers those of the groups `led` that have a better leader.
     pub(super) fn rebalance(&mut self, turn: &mut Turn, led: &[GroupId]) {
         let (now, me, reach) = (turn.now, turn.config.id, self.reach(turn));
         let since = if reach == self.own.reach { self.own.since } else { now };
         self.own = Report { reach, since, last: now };
         self.candidates.clear();
-        let reach_max = turn.groups.get(GroupId::META).map_or(0, |meta| meta.replica.membership().voters.len() as u64);
+        let reach_max = counted(turn).count() as u64;
+        // Other rules take group 0 from a node that must not lead.
+        let balances_group_0 = reach > 0 && counts_all_members(turn) && !planted(Defect::OracleIgnoresReach);
         let tenures = std::mem::take(&mut self.tenures);
-        for id in led {
+        for id in led.iter().filter(|id| **id != GroupId::META || balances_group_0) {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
             let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers);
-            let order = self.order(*id, group.replica.membership());
+            let mut order = self.order(*id, group.replica.membership());
+            if *id == GroupId::META {
+                order.sort_by_key(|node| *node != me);
+            }
             let own_rank = order.iter().position(|node| *node == me).unwrap_or(order.len());
             // No voter has a higher reach than one that reaches all.
             let rivals = if reach < reach_max { &order[..] } else { &order[..own_rank] };
             self.candidates.extend(rivals.iter().filter(|node| **node != me));
             let mut better: Vec<_> = (rivals.iter().enumerate())
-                .filter_map(|(rank, node)| Some((self.settled_reach(*node, &turn.peers)?, Reverse(rank), *node)))
+                .filter_map(|(rank, node)| {
+                    Some((self.settled_reach(*node, reach_max, &turn.peers)?, Reverse(rank), *node))
+                })
                 .filter(|(other, rank, _)| (*other, *rank) > (reach, Reverse(own_rank)) && now >= tenure.transfer_at)
                 .collect();
             better.sort_unstable();
             if better.iter().rev().any(|(.., node)| tenure.try_transfer(group, now, *node)) {
                 tenure.transfer_at = now + RETRY_TIMEOUTS * turn.peers.silence_max;
                 turn.groups.mark_dirty(*id);
+                self.yielded_at = if *id == GroupId::META { Some(reach) } else { self.yielded_at };
             }
             self.tenures.insert(*id, tenure);
+        }
+        self.yielded_at.take_if(|yielded_at| reach > *yielded_at || reach == reach_max);
+        if let Some(meta) = turn.groups.get_mut(GroupId::META) {
+            meta.replica.suspend_leader_priority(self.yielded_at.is_some());
         }
     }
 
     /// The reach of a peer that may lead, if neither it nor this node's has changed recently. Nodes notice a failure at
     /// different times, so their reaches differ for a moment. The worse this node is as a leader, the less it waits.
-    fn settled_reach(&self, node: NodeId, peers: &Peers) -> Option<u64> {
+    fn settled_reach(&self, node: NodeId, reach_max: u64, peers: &Peers) -> Option<u64> {
         let (now, report) = (self.own.last, self.reports.get(&node)?);
         let validity = REPORT_HEARTBEATS * peers.heartbeat_interval;
         let delay = match self.own.reach {
             0 => validity,
+            // The members of a large cluster take turns for two election timeouts, see `pings`.
+            own if own < report.reach && reach_max > PEERS_PER_ROUND as u64 + 1 => 3 * peers.silence_max,
             own if own < report.reach => peers.silence_max,
             _ => 2 * peers.silence_max,
         };
@@ -181,6 +208,20 @@ fn placed_preferences(topology: &Topology) -> BTreeMap<GroupId, Vec<NodeId>> {
         (*partition, order)
     };
     topology.rows.iter().map(order).collect()
+}
+
+/// Release 0.4 counts only voters, and all nodes must use the same measure.
+fn counts_all_members(turn: &Turn) -> bool {
+    turn.groups.supported() >= ClusterVersion::REACH_OF_ALL && !planted(Defect::ReachOfVotersOnly)
+}
+
+/// The members that count towards the reach.
+fn counted(turn: &Turn) -> impl Iterator<Item = NodeId> {
+    let (meta, counts_all) = (turn.groups.get(GroupId::META), counts_all_members(turn));
+    meta.map(|meta| meta.replica.membership()).into_iter().flat_map(move |members| {
+        let nodes = members.nodes.iter().filter(move |(replica, _)| counts_all || members.voters.contains(replica));
+        nodes.map(|(_, node)| *node)
+    })
 }
 
 fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {

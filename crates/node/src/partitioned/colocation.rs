@@ -88,14 +88,14 @@ impl Colocation {
         }
     }
 
-    /// Balances the partitions that this node leads, except those that are changing their members.
+    /// Balances the groups that this node leads, except those that are changing their members.
     fn rebalance(&mut self, turn: &mut Turn) {
         let is_balanced = |group: &&Group| {
             let members = group.replica.membership();
             let is_changing = members.is_joint() || members.index > group.applied;
             group.leading().is_some() && !is_changing
         };
-        let led: Vec<GroupId> = turn.groups.partitions().filter(is_balanced).map(|group| group.id).collect();
+        let led: Vec<GroupId> = turn.groups.iter().filter(is_balanced).map(|group| group.id).collect();
         self.balance.rebalance(turn, &led);
     }
 

@@ -97,7 +97,7 @@ pub(super) fn has_pings(turn: &Turn) -> bool {
     turn.placement.is_some() || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
 }
 
-/// Under a placement table, every node reports how many voters of group 0 it reaches, and any member may
+/// Under a placement table, every node reports how many members it reaches, and any member may
 /// coordinate a transaction here without sharing a partition with this node.
 const fn monitors_all(turn: &Turn) -> bool {
     turn.placement.is_some()

@@ -8,6 +8,7 @@ mod chaos;
 mod finishes;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod links;
 mod moves;
 mod replicas;
 mod splits;

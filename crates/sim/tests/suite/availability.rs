@@ -47,6 +47,21 @@ fn with_three_replicas_on_six_nodes_the_other_holders_take_over_from_a_faulty_me
     }
 }
 
+#[test]
+fn all_nodes_serve_within_five_seconds_after_a_link_breaks_for_good() {
+    let recovery = |defect, is_from_leader| {
+        let scenario = scenario(Config { defect, ..Config::new(1) }.with_partitions(4).with_placement());
+        scenario.recovery_from_broken_link(is_from_leader).unwrap_or_else(|failure| panic!("{defect:?}: {failure}"))
+    };
+    for (defect, is_from_leader) in [(Defect::ReachOfVotersOnly, false), (Defect::OracleIgnoresReach, true)] {
+        let (correct, planted) = (recovery(None, is_from_leader), recovery(Some(defect), is_from_leader));
+        assert!(
+            correct < Duration::from_secs(5) && planted > Duration::from_secs(5),
+            "{correct:?}, {defect:?} {planted:?}"
+        );
+    }
+}
+
 fn services(seed: u64, defect: Option<Defect>) -> Services {
     let config = Config { defect, ..Config::new(seed) };
     Services::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
