@@ -214,6 +214,27 @@ fn a_blocked_request_delays_the_others_of_its_batch_for_a_second() {
     assert_eq!(["blocked", "free"].map(|key| version(&mut cluster, key)), [0, 1]);
 }
 
+/// How many of 300 transactions on one key run in batches, if a partition ignores them for longer than a batch waits.
+fn batched_after_a_pause() -> u64 {
+    let mut cluster = busy();
+    cluster.deaf = Some(partition(2));
+    let tickets: Vec<_> =
+        (0..300).map(|_| cluster.transact(GATEWAY, CommitProtocol::Parallel, "hot", &[1, 2])).collect();
+    cluster.run_for(seconds(6) / 5);
+    cluster.deaf = None;
+    tickets.into_iter().for_each(|ticket| _ = committed(&mut cluster, ticket));
+    assert_eq!(version(&mut cluster, "hot"), 305);
+    cluster.node(GATEWAY).transaction_counts().unwrap().batched
+}
+
+#[test]
+fn conflicting_requests_of_an_aborted_batch_run_in_the_next_one() {
+    let batched = batched_after_a_pause();
+    assert!(batched > 280, "{batched}");
+    plant(Some(Defect::ReturnedRequestsPileUp));
+    assert_eq!(batched_after_a_pause(), 1);
+}
+
 /// The response to a transaction whose result is lost, and how often it was applied.
 fn with_lost_result(disconnects: bool) -> (Completion, i64) {
     let mut cluster = busy();

@@ -94,18 +94,24 @@ impl Batches {
 
     /// Decodes a transaction, if it can run in a batch now.
     pub(super) fn admit(&mut self, turn: &Turn, parts: &[(GroupId, Bytes)]) -> Option<Vec<RequestPart>> {
-        let is_ready = |id: GroupId| {
+        let is_ready = |id| turn.is_absent(id) || turn.groups.leader(id).is_some() && !turn.load.refuses_writes(id);
+        let are_ready = parts.iter().map(|(group, _)| *group).chain([GroupId::META]).all(is_ready);
+        if are_ready { self.decode(turn, parts) } else { None }
+    }
+
+    /// Decodes a transaction, if it can run in a batch once its partitions are ready.
+    pub(super) fn decode(&mut self, turn: &Turn, parts: &[(GroupId, Bytes)]) -> Option<Vec<RequestPart>> {
+        let is_supported = |id: GroupId| {
             if turn.is_absent(id) {
                 return can_group_0_decide(turn);
             }
-            let is_supported = turn.groups.get(id).is_some_and(|it| it.version >= ClusterVersion::TRANSACTION_BATCHES);
-            is_supported && turn.groups.leader(id).is_some() && !turn.load.refuses_writes(id)
+            turn.groups.get(id).is_some_and(|group| group.version >= ClusterVersion::TRANSACTION_BATCHES)
         };
         let is_admitted = (can_group_0_decide(turn) || self.is_uniform(turn))
             && parts.iter().map(|(_, operations)| operations.len()).sum::<usize>() <= REQUEST_BYTES_MAX
             && parts.first().is_some_and(|(group, _)| *group != GroupId::META)
             && parts.is_sorted_by(|one, next| one.0 < next.0)
-            && parts.iter().map(|(group, _)| *group).chain([GroupId::META]).all(is_ready);
+            && parts.iter().map(|(group, _)| *group).chain([GroupId::META]).all(is_supported);
         let decode = |(group, operations): &(GroupId, Bytes)| {
             let (authorization, encoded) = Authorization::split(operations);
             // Any change of users outdates a batch.

@@ -1,14 +1,19 @@
 //! On a client's node: chooses the transactions that run in [batches](super::batches), and waits for their results.
 //!
+//! A transaction that cannot join a batch runs alone, but not behind many others that need the same keys. It waits for
+//! the next batch instead. Otherwise the requests of one aborted batch would form a queue for locks that outlasts the
+//! timeout of the next batch, whose requests would refill it.
+//!
 //! Invariant: a delegated transaction runs again only after its batch has returned it as not applied.
 
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId, Threshold};
+use bytes::Bytes;
 
 use super::Transactions;
-use super::coordinators::{ABORT_TIMEOUT, Action, Client};
+use super::coordinators::{ABORT_TIMEOUT, Action, Client, Requester};
 use crate::forward::{Forwarded, Forwards};
 use crate::protocol::{BatchMessage, BatchResult, PeerMessage, Response, Uncertainty};
 use crate::turn::Turn;
@@ -16,21 +21,27 @@ use crate::turn::Turn;
 /// How long a node keeps delegating after it had many transactions. The clients of a batch get their responses
 /// together, so the count often drops to zero under a steady load.
 const BUSY_PERIOD: Duration = Duration::from_millis(500);
+/// A node starts no transaction alone that conflicts with this many of its undecided ones.
+const CONFLICTS_MAX: usize = 4;
+/// How many of the newest undecided transactions are searched for conflicts.
+const COMPARED_MAX: usize = 128;
 
 /// The transactions of local clients that wait for a batch, here or on another node.
 #[derive(Debug)]
 pub(super) struct Delegation {
     clients: Forwards<Client>,
+    /// Those that are delegated again at the next poll. They are not applied.
+    deferred: Vec<Client>,
     busy_until: Instant,
 }
 
 impl Delegation {
     pub(super) fn new(seed: u64) -> Self {
-        Self { clients: Forwards::new(seed), busy_until: Instant::default() }
+        Self { clients: Forwards::new(seed), deferred: Vec::new(), busy_until: Instant::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.clients.is_empty()
+        self.clients.is_empty() && self.deferred.is_empty()
     }
 }
 
@@ -48,7 +59,7 @@ impl Transactions {
         let is_reachable = |node: &NodeId| *node == self.me || turn.peers.is_alive(turn.now, *node);
         let leader = turn.groups.leader(GroupId::META).filter(is_reachable);
         let Some(node) = leader.filter(|_| turn.now < self.delegation.busy_until) else { return Some(client) };
-        let parts: Vec<_> = client.transact.parts.iter().map(|(id, part)| (*id, part.operations.clone())).collect();
+        let parts = operations(&client);
         if self.batches.admit(turn, &parts).is_none() {
             return Some(client);
         }
@@ -56,6 +67,25 @@ impl Transactions {
         let forwarded = Forwarded { group: GroupId::META, node, deadline, bytes: 0, request: client };
         let id = self.delegation.clients.add(forwarded);
         self.send_batch_message(turn, node, BatchMessage::Request { id, protocol, parts });
+        None
+    }
+
+    /// Keeps a transaction for a later batch, or returns it if it may start alone.
+    pub(super) fn maybe_defer(&mut self, turn: &Turn, client: Client) -> Option<Client> {
+        let conflicts = |other: &&Client| {
+            let shared =
+                client.transact.parts.iter().filter_map(|(id, own)| Some((own, other.transact.parts.get(id)?)));
+            matches!(other.requester, Requester::Client(_))
+                && shared.into_iter().any(|(own, other)| own.footprint.conflicts(&other.footprint))
+        };
+        let is_deferred = client.transact.may_batch
+            && self.coordinators.undecided().take(COMPARED_MAX).filter(conflicts).nth(CONFLICTS_MAX - 1).is_some()
+            && self.batches.decode(turn, &operations(&client)).is_some()
+            && !planted(Defect::ReturnedRequestsPileUp);
+        if !is_deferred {
+            return Some(client);
+        }
+        self.delegation.deferred.push(client);
         None
     }
 
@@ -97,7 +127,14 @@ impl Transactions {
         }
     }
 
-    pub(super) fn expire_delegated(&mut self, turn: &mut Turn) {
+    /// Times out delegated transactions, and retries the deferred ones.
+    pub(super) fn poll_delegated(&mut self, turn: &mut Turn) {
+        for client in std::mem::take(&mut self.delegation.deferred) {
+            let kept = if turn.now < client.deadline { self.maybe_delegate(turn, client) } else { Some(client) };
+            if let Some(client) = kept {
+                self.run_alone(turn, client);
+            }
+        }
         for Forwarded { request: client, .. } in self.delegation.clients.expire(turn.now) {
             self.respond(turn, &client, Response::Unknown(Uncertainty::Timeout));
         }
@@ -116,4 +153,8 @@ impl Transactions {
         self.coordinators.counts.count(&reply);
         self.run_actions(turn, vec![reply]);
     }
+}
+
+fn operations(client: &Client) -> Vec<(GroupId, Bytes)> {
+    client.transact.parts.iter().map(|(id, part)| (*id, part.operations.clone())).collect()
 }

@@ -69,7 +69,11 @@ impl Transactions {
                 actions.push(Action::Reply(client.requester, Response::Aborted { evaluations }));
             }
             Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
-            Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
+            Ok(txn) => {
+                if let Some(client) = self.maybe_defer(turn, client) {
+                    self.coordinators.begin(turn.now, txn, client, &mut actions);
+                }
+            }
             Err(_) => actions.push(Action::Reply(client.requester, Response::Refused(Refusal::TooLarge))),
         }
         self.run_actions(turn, actions);
