@@ -317,6 +317,11 @@ impl Freshness {
         if groups.len() > 1 {
             self.acknowledged_across = self.acknowledged_across.max(revision);
         }
+        self.acknowledge_absent(groups, revision);
+    }
+
+    /// Like [`Self::acknowledge`], for those of the groups that have no replica here.
+    pub(crate) fn acknowledge_absent(&mut self, groups: &[GroupId], revision: Revision) {
         for group in groups.iter().filter(|group| !self.partitions.contains_key(group)) {
             let acknowledged = self.acknowledged_elsewhere.entry(*group).or_default();
             *acknowledged = revision.max(*acknowledged);

@@ -129,7 +129,7 @@ pub(super) fn stored_lease<H: Host>(host: &H, id: LeaseId) -> Result<Option<Leas
 }
 
 /// A lease, and the partitions that may have its keys. An import notes them only when it is finished.
-fn with_partitions<H: Host>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
+pub(super) fn with_partitions<H: Host>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
     let (is_importing, lease) = (host.is_importing(), stored_lease(host, id)?);
     let noted = lease.iter().flat_map(|lease| &lease.noted).map(|(partition, _)| *partition);
     let partitions = if is_importing { host.partitions() } else { noted.collect() };

@@ -12,8 +12,8 @@ use super::leases::seal;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
 use super::{AttachedKeys, Host, RuleRefusal, add_rule, attached_keys, authorize_leases};
-use crate::member::Failure;
 use crate::member::test_cluster::Error;
+use crate::member::{Failure, Member as _};
 use crate::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
@@ -75,6 +75,15 @@ fn holders_make_and_renew_the_lease_copies_of_a_transaction() {
         run(&cluster, member, &transaction(&cluster)).unwrap();
         assert_eq!(cluster.committed.get(), 2);
     }
+}
+
+#[test]
+fn a_revocation_is_acknowledged_for_the_absent_partitions_of_its_lease() {
+    let cluster = with_leased_keys();
+    let (member, revoke) = (cluster.member(1), Command::LeaseRevoke(LeaseRevoke { id: LEASE }));
+    let outcome = now(write(&member, &revoke, None, &Authorization::at(Index(0)))).unwrap();
+    assert!(outcome.revision > Revision(1));
+    assert_eq!(member.freshness(|known| known.acknowledged(&PARTITIONS[1..])), outcome.revision);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::compaction::compact;
 use super::host::Host;
 use super::import::{finish_import, import_changes, is_standby};
 use super::lease_copies::LeaseCopies;
-use super::leases::revoke;
+use super::leases::{revoke, with_partitions};
 use super::partition_write::write_partition;
 use super::query::{Query, Response};
 use super::reroute::Reroute;
@@ -127,6 +127,8 @@ async fn write_metadata<H: Host>(
     let any_partition = if has_table { Vec::new() } else { routing.groups(&routing.map().partitions_of(b"", b"")) };
     let (revision, outcome) = match command {
         Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {
+            // The partitions are forgotten with the lease, so they are read first.
+            let (_, partitions) = with_partitions(host, *id)?;
             let outcome = revoke(host, *id, payload).await?;
             if outcome.result != OutcomeResult::LeaseRevoke {
                 return Ok(outcome);
@@ -134,7 +136,11 @@ async fn write_metadata<H: Host>(
             // Read the revision afterwards, so that it covers the deletion of the lease's keys.
             match current_revision(host, any_partition).await {
                 Err(_) if host.needs_exact_revision() => return Err(Failure::Incomplete.into()),
-                revision => (revision, outcome),
+                revision => {
+                    // The local replicas have applied the end, but a holder that serves an eventual read may lag.
+                    host.freshness(|known| revision.iter().for_each(|at| known.acknowledge_absent(&partitions, *at)));
+                    (revision, outcome)
+                }
             }
         }
         _ => {
