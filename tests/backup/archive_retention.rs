@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use archive::{Archive, Location, SnapshotName};
 
@@ -183,14 +182,14 @@ fn an_archive_of_release_0_4_keeps_its_span_and_everything_if_continuity_is_unpr
 
 #[test]
 fn a_process_with_a_wrong_clock_deletes_nothing_and_records_the_right_times() {
-    let Ok(library) = Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output() else {
+    let Some(library) = crate::support::environment::faketime_library() else {
         return skip("faketime is not installed");
     };
     run(async {
         let mut site = Site::new("").await;
         let oldest = site.redate([-6, -5, -1], true).await;
         site.archive.variables = vec![
-            ("LD_PRELOAD", String::from_utf8_lossy(&library.stdout).trim().to_owned()),
+            ("LD_PRELOAD", library),
             ("FAKETIME", "+3d".to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
         ];

@@ -1,5 +1,6 @@
 //! Jobs with real workers.
 
+mod clock_jumps;
 mod commands;
 mod edge_cases;
 mod workers;

@@ -21,3 +21,10 @@ pub(crate) fn is_reference() -> bool {
 pub(crate) fn has_partitions() -> bool {
     std::env::var("SINEW_TEST_FLAGS").is_ok_and(|flags| flags.contains("--partitions"))
 }
+
+/// The library that gives a process another wall clock, if it is installed.
+pub(crate) fn faketime_library() -> Option<String> {
+    let output =
+        std::process::Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output().ok()?;
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

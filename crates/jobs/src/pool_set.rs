@@ -136,6 +136,11 @@ impl PoolSet {
         self.pools.iter().map(WorkerPool::wake_ms).min().unwrap_or(u64::MAX)
     }
 
+    /// See [`WorkerPool::set_wall_clock`].
+    pub fn set_wall_clock(&mut self, ahead_ms: i64) {
+        self.pools.iter_mut().for_each(|pool| pool.set_wall_clock(ahead_ms));
+    }
+
     /// Returns the actions that are due, each with its pool. [`Effect::Ended`] is returned once all pools have ended.
     pub fn poll(&mut self, now_ms: u64) -> Vec<(usize, Effect)> {
         if self.pools.len() > 1 {

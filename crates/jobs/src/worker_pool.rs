@@ -109,6 +109,8 @@ pub struct WorkerPool {
     scanned_ms: Option<u64>,
     scan_pause_ms: u64,
     next_due_ms: Option<u64>,
+    /// See [`Self::set_wall_clock`].
+    wall_ahead_ms: i64,
     blocked_from: Bytes,
     is_woken: bool,
     resume_ms: u64,
@@ -148,6 +150,7 @@ impl WorkerPool {
             scanned_ms: None,
             scan_pause_ms: *SCAN_PAUSE_MS.start(),
             next_due_ms: None,
+            wall_ahead_ms: 0,
             blocked_from: Bytes::new(),
             is_woken: false,
             resume_ms: 0,
@@ -266,6 +269,16 @@ impl WorkerPool {
         matches!(&self.session, Session::Open(open) if open == id)
     }
 
+    /// Says how far the time of day is ahead of the monotonic time that all other methods take. Only the times that are
+    /// stored with tasks use it.
+    pub const fn set_wall_clock(&mut self, ahead_ms: i64) {
+        self.wall_ahead_ms = ahead_ms;
+    }
+
+    const fn unix_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_add_signed(self.wall_ahead_ms)
+    }
+
     /// The session expired or could not be created. Runs continue, and count unless they have been reclaimed.
     pub fn session_lost(&mut self, now_ms: u64) {
         self.session = Session::Closed;
@@ -317,7 +330,10 @@ impl WorkerPool {
             }
             if self.wants_tasks() {
                 let is_urgent = self.is_woken || self.has_more && !self.is_full;
-                let due = self.next_due_ms.unwrap_or(u64::MAX).max(last_scan_ms + self.scan_pause_ms);
+                let due = self
+                    .next_due_ms
+                    .map_or(u64::MAX, |due| due.saturating_sub_signed(self.wall_ahead_ms))
+                    .max(last_scan_ms + self.scan_pause_ms);
                 next = next
                     .min(due)
                     .min(last_scan_ms + if is_urgent { self.scan_pause_ms } else { self.poll_interval_ms });

@@ -1,6 +1,7 @@
 //! The server's source of time and non-cryptographic random numbers.
 
 use std::hash::{BuildHasher as _, Hasher as _};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use base::Instant;
 use jiff::Timestamp;
@@ -20,13 +21,13 @@ pub fn random() -> u64 {
 
 /// The wall-clock time in seconds since the Unix epoch, for display and for token expiry.
 pub(crate) fn unix_seconds() -> u64 {
-    u64::try_from(clock_gettime(ClockId::Realtime).tv_sec).unwrap_or(0)
+    unix_ms() / 1000
 }
 
 /// The wall-clock time in milliseconds since the Unix epoch.
 pub fn unix_ms() -> u64 {
-    let time = clock_gettime(ClockId::Realtime);
-    u64::try_from(time.tv_sec).unwrap_or(0) * 1_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000_000
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats a Unix time as RFC 3339 in UTC. Saturates at the end of the supported range, in the year 9999.

@@ -87,6 +87,11 @@ pub(super) struct WorkerPoolHost {
     background: Vec<JoinHandle<()>>,
 }
 
+/// The monotonic time of the pools.
+fn now_ms() -> u64 {
+    member::clock::now().0 / 1000
+}
+
 impl Drop for WorkerPoolHost {
     fn drop(&mut self) {
         self.background.iter().for_each(JoinHandle::abort);
@@ -116,7 +121,8 @@ impl WorkerPoolHost {
         self.listen();
         loop {
             self.lose_orphans();
-            let effects = self.pools.poll(unix_ms());
+            self.pools.set_wall_clock(unix_ms().wrapping_sub(now_ms()).cast_signed());
+            let effects = self.pools.poll(now_ms());
             effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
             if self.failure.is_some() || self.had_workers && self.workers.is_empty() && self.pools.is_done() {
                 // A worker that joins at this moment receives a retryable error, and then gets a new host.
@@ -129,7 +135,7 @@ impl WorkerPoolHost {
                 break;
             }
             let orphans = self.orphans.values().min().copied().unwrap_or(u64::MAX);
-            let wake = self.pools.wake_ms().min(orphans).saturating_sub(unix_ms()).clamp(1, IDLE_POLL_INTERVAL_MS);
+            let wake = self.pools.wake_ms().min(orphans).saturating_sub(now_ms()).clamp(1, IDLE_POLL_INTERVAL_MS);
             tokio::select! {
                 event = inbox.recv() => {
                     let mut next = event;
@@ -205,7 +211,7 @@ impl WorkerPoolHost {
                 if let Some(worker) = self.workers.remove(&id) {
                     self.pools.remove_workers(worker.capacity);
                 }
-                let until = unix_ms() + RECONNECT_TIMEOUT_MS;
+                let until = now_ms() + RECONNECT_TIMEOUT_MS;
                 let left: BTreeSet<_> = self.runs.iter().filter(|(_, of)| **of == id).map(|(run, _)| *run).collect();
                 for run in left {
                     self.runs.remove(&run);
@@ -213,8 +219,8 @@ impl WorkerPoolHost {
                 }
             }
             Event::Begin(id, pool, run, target) => self.begin(id, pool, &run, target),
-            Event::Scanned(pool, response) => self.pools.at(pool).on_scan(response, unix_ms()),
-            Event::Written(pool, number, response) => self.pools.at(pool).on_response(number, response, unix_ms()),
+            Event::Scanned(pool, response) => self.pools.at(pool).on_scan(response, now_ms()),
+            Event::Written(pool, number, response) => self.pools.at(pool).on_response(number, response, now_ms()),
             Event::Opened(pool, Ok(id)) => {
                 self.sessions.insert(pool, id.clone());
                 self.pools.at(pool).session_opened(&id);
@@ -227,7 +233,7 @@ impl WorkerPoolHost {
             Event::Opened(pool, Err(status)) => self.on_no_session(pool, status),
             Event::SessionEnded(pool, id) if self.sessions.get(&pool) == Some(&id) => {
                 self.sessions.remove(&pool);
-                self.pools.at(pool).session_lost(unix_ms());
+                self.pools.at(pool).session_lost(now_ms());
             }
             Event::SessionEnded(..) => {}
             Event::Woken(pool) => self.pools.at(pool).wake(),
@@ -269,7 +275,7 @@ impl WorkerPoolHost {
 
     fn on_no_session(&mut self, pool: usize, error: Error) {
         tracing::debug!(status = %error, "cannot open a session for a worker pool");
-        self.pools.at(pool).session_lost(unix_ms());
+        self.pools.at(pool).session_lost(now_ms());
         if is_stale_token(&error) {
             self.take(Event::TokenExpired);
         } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
@@ -304,7 +310,7 @@ impl WorkerPoolHost {
     }
 
     fn lose_orphans(&mut self) {
-        let now = unix_ms();
+        let now = now_ms();
         let lost: Vec<_> = self.orphans.iter().filter(|(_, until)| **until <= now).map(|(run, _)| *run).collect();
         for (index, token) in lost {
             self.orphans.remove(&(index, token));

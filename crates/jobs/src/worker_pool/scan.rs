@@ -18,11 +18,12 @@ impl WorkerPool {
             return;
         }
         let since = self.scanned_ms.map_or(u64::MAX, |last_scan_ms| now_ms.saturating_sub(last_scan_ms));
-        let is_due = self.next_due_ms.is_some_and(|due| due <= now_ms);
+        let is_due = self.next_due_ms.is_some_and(|due| due <= self.unix_ms(now_ms));
         let finds = (self.has_more && !self.is_full) || self.is_woken || is_due || since >= self.poll_interval_ms;
         let checks = self.needs_checks() && since >= CHECK_MS;
         if since >= self.scan_pause_ms && (checks || self.wants_tasks() && finds) {
-            let scan = QueueScan::new(&self.record, &self.lane, now_ms, std::mem::take(&mut self.blocked_from));
+            let scan =
+                QueueScan::new(&self.record, &self.lane, self.unix_ms(now_ms), std::mem::take(&mut self.blocked_from));
             self.effects.push(Effect::Scan(scan.request()));
             self.scan = Some(scan);
             self.scanned_ms = Some(now_ms);

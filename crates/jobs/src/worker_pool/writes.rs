@@ -26,7 +26,7 @@ impl WorkerPool {
                 break;
             }
             let Some(pending) = self.steps.pop_front() else { break };
-            let Some(part) = self.part(&pending, now_ms) else { continue };
+            let Some(part) = self.part(&pending, self.unix_ms(now_ms)) else { continue };
             if pending.alone && !batch.is_empty() || batch.add(part).is_err() {
                 self.steps.push_back(pending);
                 continue;
@@ -38,7 +38,7 @@ impl WorkerPool {
             }
         }
         while included.len() < PARTS_MAX
-            && let Some(step) = self.next_claim(now_ms)
+            && let Some(step) = self.next_claim(self.unix_ms(now_ms))
         {
             let Step::Claim(idle, holder) = &step else {
                 self.push(step);
@@ -79,7 +79,7 @@ impl WorkerPool {
     }
 
     /// The next task to try, with its slots.
-    fn next_claim(&mut self, now_ms: u64) -> Option<Step> {
+    fn next_claim(&mut self, unix_ms: u64) -> Option<Step> {
         let Session::Open(session) = self.session.clone() else { return None };
         while self.free() > 0 {
             let idle = self.next_task()?;
@@ -91,7 +91,7 @@ impl WorkerPool {
                     self.claims += 1;
                     self.claiming.insert(idle.index);
                     self.fresh.insert(idle.index);
-                    let holder = Holder { session, since_ms: now_ms, slots, past: idle.past.clone() };
+                    let holder = Holder { session, since_ms: unix_ms, slots, past: idle.past.clone() };
                     return Some(Step::Claim(idle, holder));
                 }
                 Allocation::JobIsFull => {
@@ -110,7 +110,7 @@ impl WorkerPool {
     }
 
     /// The transaction for a step, or `None` if the step is obsolete.
-    fn part(&mut self, pending: &PendingStep, now_ms: u64) -> Option<Txn> {
+    fn part(&mut self, pending: &PendingStep, unix_ms: u64) -> Option<Txn> {
         match &pending.step {
             Step::Claim(idle, holder) => Some(task::claim_again(&self.lane, idle, holder)),
             Step::SetAside(idle) => Some(task::set_aside(&self.lane, idle, idle.past.key.as_ref()?)),
@@ -127,13 +127,13 @@ impl WorkerPool {
                     End::Failed(error, is_final) => {
                         let past = TaskHistory { errors: past.errors + 1, error: shortened(error), ..past.clone() };
                         let to =
-                            if *is_final { State::Failed } else { after(&self.record, &past, now_ms, &mut self.prng) };
+                            if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) };
                         task::put_back(&self.lane, run, &to, &past)
                     }
                     End::Lost => {
                         let past =
                             TaskHistory { losses: past.losses + 1, error: task::LOST.to_owned(), ..past.clone() };
-                        let to = after(&self.record, &past, now_ms, &mut self.prng);
+                        let to = after(&self.record, &past, unix_ms, &mut self.prng);
                         task::abandon(&self.lane, run, &to, &past)
                     }
                 })
@@ -142,9 +142,9 @@ impl WorkerPool {
     }
 }
 
-fn after(record: &JobRecord, past: &TaskHistory, now_ms: u64, prng: &mut Prng) -> State {
+fn after(record: &JobRecord, past: &TaskHistory, unix_ms: u64, prng: &mut Prng) -> State {
     let rules = &record.job.rules;
-    task::after_failure(past, rules.tries, rules.pause_ms, now_ms, prng.next_u64())
+    task::after_failure(past, rules.tries, rules.pause_ms, unix_ms, prng.next_u64())
 }
 
 /// Truncates an error text at a character boundary.
