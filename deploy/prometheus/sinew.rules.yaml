@@ -163,6 +163,36 @@ groups:
             limit of open files (LimitNOFILE=).
 
       # Lower the threshold if your certificates are valid for less than three weeks.
+      - alert: SinewDataDamaged
+        expr: sinew_data_damaged == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The stored data of {{ $labels.instance }} is damaged"
+          description: >-
+            The member repairs it from the others if it can. `sinew status` says what is damaged, and what prevents a
+            repair. Check the disk.
+
+      - alert: SinewLinkBroken
+        expr: sinew_unreachable_members > 0 unless on (job) (up{job=~".*sinew.*"} == 0)
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach another member, although all of them run"
+          description: >-
+            `sinew status` names the link. Check the network, the firewall and the peer certificates.
+
+      - alert: SinewCorruptionCheckIncomplete
+        expr: increase(sinew_member_comparisons_incomplete_total[6h]) > 1 and increase(sinew_member_comparisons_total[6h]) == 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The corruption check of {{ $labels.instance }} leaves out members"
+          description: >-
+            Its log says which member was not compared, and why.
+
       - alert: SinewCertificateExpiring
         expr: sinew_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 10m

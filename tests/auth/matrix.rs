@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 44] = [
+const LAXER: [(&str, &str); 45] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -139,6 +139,7 @@ const LAXER: [(&str, &str); 44] = [
     ("sinew.v1.Import/Leases", "uuuuuu"),
     ("sinew.v1.Import/Status", "uuuuuu"),
     ("sinew.v1.Import/Users", "uuuuuu"),
+    ("sinew.v1.Insight/Scrub", "uuuuuu"),
     ("sinew.v1.Insight/Top", "uuuuuu"),
     ("sinew.v1.Limits/Set", "uuuuuu"),
     ("sinew.v1.Limits/Remove", "uuuuuu"),
@@ -257,6 +258,7 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Import/Leases", sinew::ImportLeasesRequest::default(), ROOT),
         row("sinew.v1.Import/Status", sinew::ImportStatusRequest::default(), USER),
         row("sinew.v1.Import/Users", sinew::ImportUsersRequest::default(), ROOT),
+        row("sinew.v1.Insight/Scrub", sinew::ScrubRequest::default(), ROOT),
         row("sinew.v1.Insight/Top", sinew::TopRequest::default(), ROOT),
         row("sinew.v1.Limits/Set", sinew::SetLimitRequest::default(), ROOT),
         row("sinew.v1.Limits/Remove", sinew::RemoveLimitRequest::default(), ROOT),

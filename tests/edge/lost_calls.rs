@@ -32,7 +32,7 @@ const READS: [(&str, &[&str]); 15] = [
     ("Election", &["Leader", "Observe"]),
     ("Events", &["List"]),
     ("Import", &["Status", "ExportUsers"]),
-    ("Insight", &["Top"]),
+    ("Insight", &["Top", "Scrub"]),
     ("Jobs", &["Work", "Progress", "List", "Results", "Time"]),
     ("Limits", &["List"]),
     ("Nodes", &["List", "Availability", "Advise"]),

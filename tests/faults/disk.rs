@@ -3,11 +3,11 @@
 use std::ffi::OsStr;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
+use crate::support::damage::{BLOCK, invert, last_written, segments, written};
 use crate::support::disk::SmallDisk;
 use crate::support::environment::is_reference;
 use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
@@ -15,8 +15,6 @@ use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
 /// Writes of [`LARGE`] bytes that overflow any free space left in files that exist already.
 const LARGE_WRITES_MAX: usize = 800;
 const LARGE: usize = 1_000_000;
-/// The log is written in blocks of this size; damage hits the start of one.
-const BLOCK: u64 = 4096;
 
 #[test]
 fn full_disk_is_reported_loses_nothing_and_recovers_when_space_is_freed() {
@@ -81,48 +79,6 @@ fn full_disk_is_reported_loses_nothing_and_recovers_when_space_is_freed() {
         })
         .await;
     });
-}
-
-/// The log's segments of a node, oldest first.
-fn segments(data_dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut folders = vec![data_dir.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the data directory") {
-            let path = entry.expect("a directory entry").path();
-            if path.is_dir() {
-                folders.push(path);
-            } else if folder.file_name() == Some(OsStr::new("wal"))
-                && path.extension().is_some_and(|extension| extension == "log" || extension == "wal")
-            {
-                found.push(path);
-            }
-        }
-    }
-    found.sort();
-    assert!(!found.is_empty(), "no log segment below {}", data_dir.display());
-    found
-}
-
-/// The offset behind the last byte that is not zero.
-fn written(segment: &Path) -> u64 {
-    let bytes = fs::read(segment).expect("a segment");
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1)
-}
-
-/// The last segment with a record: one that was just begun has a header only.
-fn last_written(data_dir: &Path) -> PathBuf {
-    segments(data_dir).into_iter().rfind(|segment| written(segment) > BLOCK).expect("a segment with a record")
-}
-
-/// Inverts `count` bytes of a file and returns what stood there.
-fn invert(file: &Path, offset: u64, count: usize) -> Vec<u8> {
-    let handle = OpenOptions::new().read(true).write(true).open(file).expect("a segment");
-    let mut bytes = vec![0; count];
-    handle.read_exact_at(&mut bytes, offset).expect("bytes of the segment");
-    let inverted: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
-    handle.write_all_at(&inverted, offset).expect("a damaged segment");
-    bytes
 }
 
 #[test]

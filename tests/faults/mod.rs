@@ -3,6 +3,8 @@
 mod chaos;
 mod consensus;
 mod crash;
+mod damage;
 mod disk;
 mod full_disks;
+mod links;
 mod regressions;

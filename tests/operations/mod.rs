@@ -5,6 +5,7 @@ mod files;
 mod findings;
 mod incidents;
 mod limits;
+mod memory;
 mod metrics;
 mod overload;
 mod ready;

@@ -10,6 +10,7 @@ pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod commands;
 pub(crate) mod contention;
+pub(crate) mod damage;
 pub(crate) mod disk;
 pub(crate) mod edge;
 pub(crate) mod environment;

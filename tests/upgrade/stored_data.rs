@@ -15,7 +15,7 @@ use crate::support::commands::{ctl, says};
 use crate::support::environment::has_partitions;
 use crate::support::jobs;
 use crate::support::scenario::{eventually, run, skip};
-use crate::support::stored::{check_keys, check_leases, release_path, restore, value_at};
+use crate::support::stored::{check_keys, check_leases, release_path, restore, unpack, value_at};
 
 /// The member that wrote `tests/data/RELEASE`.
 struct Stored {
@@ -95,6 +95,35 @@ fn a_directory_of_release_0_1_opens_whole() {
         cluster.wait_ready().await;
         assert_eq!(value_at(&cluster.client(0), "new", 0).await.as_deref(), Ok("v"));
     });
+}
+
+#[test]
+fn a_scrub_finds_no_damage_in_the_tables_of_any_release() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for release in ["0.1", "0.2"] {
+        let copy = directory.path().join(release);
+        fs::create_dir(&copy).expect("a directory");
+        storage::engine::copy_engine(&release_path(&format!("{release}/data/engine")), &copy.join("engine"))
+            .expect("a copy");
+    }
+    for archive in ["0.3/cluster", "0.4/merged"] {
+        unpack(archive, &directory.path().join(archive));
+    }
+    let (mut pending, mut scrubbed) = (vec![directory.path().to_owned()], 0);
+    while let Some(path) = pending.pop() {
+        if path.ends_with("engine") {
+            let (engine, mut bytes) = (storage::LsmEngine::open(&path, Default::default()).expect("an engine"), 0);
+            let mut count = |read| {
+                bytes += read;
+                true
+            };
+            assert_eq!(engine.scrub(&mut count), Ok(()));
+            scrubbed += usize::from(bytes > 0);
+        } else if path.is_dir() {
+            pending.extend(fs::read_dir(&path).expect("a directory").map(|entry| entry.expect("an entry").path()));
+        }
+    }
+    assert!(scrubbed >= 6, "{scrubbed}");
 }
 
 #[test]

@@ -217,6 +217,7 @@ methods! {
     ImportExportUsers => { access: Root, effect: Read },
     // The response reveals keys and client addresses.
     InsightTop => { access: Root, effect: Read },
+    InsightScrub => { access: Root, effect: Read, long: true },
     LimitsSet => { access: Root, effect: Write },
     LimitsRemove => { access: Root, effect: Write },
     LimitsList => { access: Root, effect: Read },

@@ -48,6 +48,8 @@ pub enum ServerError {
     PartitionsWithoutLeader,
     /// Replicas of some partitions are down or far behind. Reported in the `errors` of a status response.
     ReplicasMissing,
+    /// In a status: the stored data of the member is damaged.
+    DataDamaged,
     /// The request timed out, and may have been applied.
     TimedOut,
     /// The client or the server has stopped waiting for the request.
@@ -61,7 +63,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 21] = [
+const PREFIXES: [(&str, ServerError); 22] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -82,6 +84,7 @@ const PREFIXES: [(&str, ServerError); 21] = [
     // Parts of a successful response of Sinew, so they have no code.
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     ("a replica is missing in ", ServerError::ReplicasMissing),
+    ("stored data is damaged: ", ServerError::DataDamaged),
     // gRPC codes, as `describe` formats them.
     (DEADLINE_EXCEEDED, ServerError::DeadlineExceeded),
     ("rpc error: code = Unimplemented", ServerError::Unimplemented),

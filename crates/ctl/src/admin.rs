@@ -53,6 +53,14 @@ pub struct DefragArgs {
     data_dir: Option<PathBuf>,
 }
 
+/// The arguments of `sinew scrub`.
+#[derive(Debug, Args)]
+pub struct ScrubArgs {
+    /// Use all endpoints in the member list instead of --endpoints
+    #[arg(long)]
+    cluster: bool,
+}
+
 /// Arguments of `downgrade`.
 #[derive(Debug, Args)]
 #[command(after_help = "Provided for compatibility with scripts. This version of Sinew does not support downgrades. \
@@ -133,6 +141,33 @@ pub(crate) async fn defrag(
             }
             Err(Failure::Silent | Failure::Exit(_)) => failed = true,
         }
+    }
+    if failed { Err(Failure::Silent) } else { Ok(()) }
+}
+
+/// Scrubs one member after the other. Fails if one has damage, or could not be scrubbed.
+pub(crate) async fn scrub(
+    arguments: &ScrubArgs,
+    mut settings: Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    if arguments.cluster {
+        settings.endpoints = cluster_endpoints(&settings).await?;
+    }
+    let (client, mut failed) = (Client::new(&settings), false);
+    for endpoint in &settings.endpoints {
+        match client.only(endpoint).scrub().await {
+            Ok(found) if found.damage.is_empty() => {
+                writeln!(streams.out, "{endpoint}: no damage in {}", crate::print::bytes(found.bytes))?;
+                continue;
+            }
+            Ok(found) => writeln!(streams.out, "{endpoint}: {}", found.damage)?,
+            Err(Failure::Request(reason) | Failure::Usage(reason)) => {
+                writeln!(streams.err, "{endpoint}: cannot scrub the data: {reason}")?;
+            }
+            Err(Failure::Silent | Failure::Exit(_)) => {}
+        }
+        failed = true;
     }
     if failed { Err(Failure::Silent) } else { Ok(()) }
 }

@@ -63,6 +63,8 @@ pub enum Command {
     Alarm(admin::AlarmArgs),
     /// Reclaim the disk space of deleted data
     Defrag(admin::DefragArgs),
+    /// Verify the checksums of a member's stored data; it repairs any damage from the other members
+    Scrub(admin::ScrubArgs),
     /// Save, verify and restore snapshots
     Snapshot(snapshot::SnapshotArgs),
     /// Downgrade the cluster to an older version (not supported)
@@ -168,6 +170,7 @@ pub(crate) async fn run(
         Command::User(arguments) => users::user(&arguments, &settings, streams).await,
         Command::Role(arguments) => role::run(&arguments, &settings, streams).await,
         Command::Alarm(arguments) => admin::alarm(&arguments, &settings, streams).await,
+        Command::Scrub(arguments) => admin::scrub(&arguments, settings, streams).await,
         Command::Defrag(arguments) => admin::defrag(&arguments, settings, streams).await,
         Command::Snapshot(arguments) => snapshot::run(&arguments, &settings, snapshots, streams).await,
         Command::Downgrade(arguments) => admin::downgrade(&arguments, &settings, streams).await,

@@ -323,6 +323,8 @@ mod tests {
         TopResponse {
             member_id: 1,
             reclamation_bytes_left: 0,
+            scrub_bytes_left: 0,
+            hash_bytes_left: 0,
             reads_per_second: reads,
             writes_per_second: 0.5,
             prefixes: vec![found],

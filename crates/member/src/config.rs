@@ -119,6 +119,8 @@ pub struct Config {
     pub auto_compaction: Option<AutoCompaction>,
     /// The interval at which the leader compares the members' data; `None` disables the check.
     pub corrupt_check_interval: Option<Duration>,
+    /// The interval at which the member verifies its stored data; `None` leaves that to requests.
+    pub scrub_interval: Option<Duration>,
     /// Requests that take longer than this are logged.
     pub slow_request: Duration,
     /// Keepalive settings for detecting dead clients.

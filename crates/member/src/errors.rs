@@ -10,7 +10,7 @@
 use std::borrow::Cow;
 
 use api::ErrorCode;
-use base::limits::{OVERLOAD_PAUSE, RESPONSE_BYTES_MAX, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX};
+use base::limits::{OVERLOAD_PAUSE, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX};
 use base::{Fault, Revision};
 use kernel::Refusal;
 use mvcc::{Class, ReadError, Reject};
@@ -107,7 +107,7 @@ pub enum Denial {
     #[error("{}", Reject::NoSpace)]
     QuotaExceeded(Box<str>),
     /// A read found more data than one response may hold.
-    #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", RESPONSE_BYTES_MAX >> 20)]
+    #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", crate::memory::response_bytes_max() >> 20)]
     ResponseTooLarge,
     /// Not all of these fences hold.
     #[error("sinew: fence does not hold, nothing was done: {0}")]

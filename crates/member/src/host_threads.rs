@@ -1,4 +1,4 @@
-//! Starts the threads that run the node: node, log, disk, apply, install, io, compaction and maintenance.
+//! Starts the threads that run the node: node, log, disk, apply, install, io, compaction, scrub and maintenance.
 
 use std::rc::Rc;
 use std::sync::{Arc, mpsc as std_mpsc};
@@ -24,6 +24,7 @@ use crate::host::log_thread;
 use crate::host::maintenance;
 use crate::host::node_thread::{HeldChanges, NodeThread};
 use crate::host::replica_files::ReplicaFiles;
+use crate::host::scrub::ScrubThread;
 use crate::host::topology_follower::TopologyFollower;
 use crate::host::usage::UsageMeter;
 use crate::metrics::disks::DiskPaths;
@@ -53,6 +54,8 @@ pub struct Opened {
     pub logged: Vec<GroupId>,
     /// The recovered groups, the meta group first.
     pub groups: Vec<GroupStart>,
+    /// The damage that is being repaired, if an engine has been set aside.
+    pub repaired: Option<String>,
     /// Keeps the directory locked while the node runs.
     pub data: DataDir,
 }
@@ -84,7 +87,7 @@ impl HostThreads<'_> {
         incoming_calls: mpsc::Sender<Incoming>,
         remote_calls: NodeSide,
     ) -> Result<Vec<JoinHandle<()>>, StartError> {
-        let Opened { stores, topology, wal, logged, groups, data } = opened;
+        let Opened { stores, topology, wal, logged, groups, data, .. } = opened;
         let MemberState { me, config, member_list, metrics, maintenance, .. } = self.state;
         let own = OwnData {
             protocol: groups[0].config.protocol.id(),
@@ -161,6 +164,18 @@ impl HostThreads<'_> {
         let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), installs, stop: self.failure.watch() };
         threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
 
+        let scrub = ScrubThread {
+            maintenance: Arc::clone(maintenance),
+            stores: Arc::clone(&stores),
+            log: reader.clone(),
+            damage: Arc::clone(&self.state.damage),
+            interval: config.scrub_interval,
+        };
+        threads.push(self.spawn("scrub", move || {
+            scrub.run();
+            Ok(())
+        })?);
+
         let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs, received);
         threads.push(self.spawn("io", move || {
             // The lock on the data directory is held as long as any thread uses it.
@@ -194,7 +209,7 @@ impl HostThreads<'_> {
         let failure = Arc::clone(self.failure);
         let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(metrics), self.failure.watch());
         let node_status = Arc::clone(&self.state.node_status);
-        let locator = Arc::clone(&self.state.locator);
+        let (locator, damage) = (Arc::clone(&self.state.locator), Arc::clone(&self.state.damage));
         let certificates = Arc::clone(&self.state.certificates);
         let shared_topology = Arc::clone(&self.state.topology);
         let link_meter = LinkMeter::new(Arc::clone(&metrics), config.heartbeat_interval);
@@ -233,6 +248,7 @@ impl HostThreads<'_> {
                     io: io_jobs,
                     outbox,
                     node_status,
+                    damage,
                     locator,
                     metrics,
                     link_meter,

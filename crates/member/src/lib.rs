@@ -34,6 +34,7 @@ pub mod events;
 pub mod host;
 pub mod host_threads;
 pub mod limits;
+pub mod memory;
 pub mod metrics;
 pub mod peer;
 pub mod request;

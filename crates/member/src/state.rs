@@ -17,7 +17,9 @@ use crate::limits::ClientLimits;
 use crate::metrics::Metrics;
 use crate::shared::certificates::Certificates;
 use crate::shared::clients::Clients;
+use crate::shared::damage::Damage;
 use crate::shared::disk_space::DiskSpace;
+use crate::shared::failure::Failure;
 use crate::shared::feed::SharedFeed;
 use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::key_waits::KeyWaits;
@@ -45,6 +47,8 @@ pub struct MemberState {
     pub quota: Arc<StorageQuota>,
     pub limits: Arc<ClientLimits>,
     pub disk: Arc<DiskSpace>,
+    pub damage: Arc<Damage>,
+    pub failure: Arc<Failure>,
     pub maintenance: Arc<Maintenance>,
     pub access: Access,
     pub feed: Arc<SharedFeed>,
@@ -57,6 +61,7 @@ pub struct MemberState {
     pub incarnation: u64,
     /// When this process started, in milliseconds since the Unix epoch.
     pub started_unix_ms: u64,
+    pub started: std::time::Instant,
     /// The member's startup progress.
     pub readiness: watch::Sender<Readiness>,
 }
@@ -76,4 +81,34 @@ impl MemberState {
     pub fn current_header(&self) -> Result<Option<ResponseHeader>, Error> {
         Ok(self.header(self.stores.revision()?))
     }
+
+    /// The error of a read. If it has met damage that another member may not have, its client should try that one.
+    pub fn read_error(&self, error: Error) -> Error {
+        match error {
+            Error::Fault(_) if !self.damage.is_intact() && self.member_list.members().len() > 1 => {
+                Error::unavailable("sinew: the data of this member is damaged; use another member")
+            }
+            error => error,
+        }
+    }
+
+    /// What other members need to know of this one.
+    pub fn health(&self) -> Health {
+        let unreachable = self.node_status.unreachable().into_iter().map(|id| id.0).collect();
+        Health { member_id: self.me.0, is_intact: self.damage.is_intact(), unreachable }
+    }
+}
+
+/// The response to [`HEALTH`](crate::request::HEALTH).
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Health {
+    /// The responding member.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// See [`Damage::is_intact`].
+    #[prost(bool, tag = "2")]
+    pub is_intact: bool,
+    /// See [`NodeStatus::unreachable`].
+    #[prost(uint64, repeated, tag = "3")]
+    pub unreachable: Vec<u64>,
 }

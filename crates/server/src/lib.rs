@@ -7,6 +7,7 @@ mod bootstrap;
 mod conflicts;
 mod identity;
 mod open_data;
+mod repair;
 mod shutdown;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use member::peer::remote::{Connections, Listener, handover};
 use member::peer::socket::DEAD_PEER_TIMEOUT;
 use member::request::{RequestPath, Shared};
 use member::shared::certificates::Certificates;
+use member::shared::damage::Damage;
 use member::shared::disk_space::DiskSpace;
 use member::shared::failure::Failure;
 use member::shared::feed::SharedFeed;
@@ -131,6 +133,8 @@ impl Server {
         };
         let hubs: Vec<_> = mailboxes.iter().map(|(mailbox, _)| new_hub(mailbox)).collect();
         let disk = Arc::<DiskSpace>::default();
+        let replicas_left = opened.groups.iter().filter(|start| start.recovered.lacks_state).count();
+        let damage = Damage::new(Arc::clone(opened.stores.engine()), opened.repaired.clone(), replicas_left);
         let state = Arc::new(MemberState {
             me: member_list.me().id,
             config: Arc::clone(&config),
@@ -147,6 +151,8 @@ impl Server {
             )),
             limits: Arc::default(),
             disk,
+            damage: Arc::new(damage),
+            failure: Arc::clone(&failure),
             access: Access::new(&config.access),
             key_waits: Arc::new(KeyWaits::new(&feed)),
             publisher: Publisher::new(hubs.clone(), Some(Arc::clone(&feed))),
@@ -158,6 +164,7 @@ impl Server {
             certificates: Arc::clone(&certificates),
             incarnation: opened.data.identity().incarnation,
             started_unix_ms: member::clock::unix_ms(),
+            started: std::time::Instant::now(),
         });
         if state.stores.routing.epoch() > 0 {
             state.locator.enable();
@@ -239,7 +246,8 @@ impl Server {
     }
 
     /// Returns a function that blocks until the node stops: by a fault, which it returns, or by [`Server::shutdown`].
-    /// A removal from the cluster is returned as a fault too, but the node then runs until it is shut down.
+    /// A removal from the cluster is returned as a fault too, and so is damage that calls for
+    /// [`Server::stop_for_repair`], but the node then runs until it is shut down.
     pub fn ended(&self) -> impl FnOnce() -> Result<(), Fault> + Send + use<> {
         let failure = Arc::clone(&self.failure);
         move || failure.wait()

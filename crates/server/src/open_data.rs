@@ -1,9 +1,10 @@
 //! Opens the data directory: the engine's state, and the log that continues from it.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, NodeId, ReplicaId};
-use kernel::{Mark, Membership, Protocol};
+use kernel::{Mark, Membership, Protocol, Recovered};
 use member::clock::random;
 use member::config::Config;
 use member::host::replica_files::store_marks;
@@ -16,10 +17,11 @@ use node::GroupStart;
 use placement::{PartitionMap, Row, Topology};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
-use storage::{DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
+use storage::{DamagedEngines, DataDir, EngineOptions, Identity, KnownPeers, LsmEngine, ReserveFile, Wal, wal_dir};
 use tracing::warn;
 
 use crate::identity::{self, MemberIdentity};
+use crate::repair::{self, Salvage};
 
 /// Opens the data directory, or creates it at the first start.
 pub(crate) fn open(
@@ -51,13 +53,15 @@ pub(crate) fn open(
     if let Some(path) = &config.wal_dir {
         wal_dir::keep_in(&data, path)?;
     }
-    let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
-    let engine = LsmEngine::open(data.engine(), options)?;
+    let engine = open_engine(config, &data)?;
+    let damaged = DamagedEngines::of(&config.data_dir);
+    let salvage = Salvage::open(&damaged)?;
     // The state may come from a snapshot with a higher cluster version.
     let version = mvcc::cluster_version(&*engine.view())?;
     data.raise_format(version)?;
     engine.raise_format(version);
-    member_list.load(mvcc::members(&*engine.view())?);
+    let salvaged = salvage.as_ref().filter(|_| !engine.groups().contains(&Space::FIRST)).and_then(Salvage::members);
+    member_list.load(salvaged.map_or_else(|| mvcc::members(&*engine.view()), Ok)?);
     if !data.is_fresh() {
         identity::compare(config, member_list, &identity)?;
     }
@@ -76,8 +80,11 @@ pub(crate) fn open(
     let (mut groups, mut complete, mut filling) = (Vec::new(), Vec::new(), Vec::new());
     for &(group, _, replica) in &identity.replicas {
         let is_original = replica.0 == me.id.0;
-        let mark = match engine.persisted_mark(Space::of(group)?)? {
+        let stored = engine.persisted_mark(Space::of(group)?)?;
+        let lacks_state = stored.is_none() && salvage.is_some();
+        let mark = match stored {
             Some(mark) => mark,
+            None if let Some(salvage) = &salvage => salvage.mark(group, replica, wal.reader().base(group))?,
             None if is_original && member_list.is_founder() => {
                 Mark { membership: initial_membership(member_list).into(), ..Default::default() }
             }
@@ -86,7 +93,7 @@ pub(crate) fn open(
         };
         let is_complete = is_original || is_complete(&engine, group, replica, &mark, &member.partitioning.map)?;
         if is_complete || group == GroupId::META { &mut complete } else { &mut filling }.push(group);
-        let recovered = log.group(&mut wal, group, mark)?;
+        let recovered = Recovered { lacks_state, ..log.group(&mut wal, group, mark)? };
         let config = kernel::Config {
             group,
             node: me.id,
@@ -108,7 +115,39 @@ pub(crate) fn open(
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, data })
+    let repaired = salvage.map(|_| damaged.reason());
+    Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, repaired, data })
+}
+
+/// Opens the engine. If a start cannot read it and there are other members, it is replaced by an empty one.
+fn open_engine(config: &Config, data: &DataDir) -> Result<LsmEngine, Fault> {
+    let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
+    let (fault, members) = match LsmEngine::open(data.engine(), options) {
+        Ok(engine) => match (read_at_start(&engine), engine.damage()) {
+            (Err(_), Some(damage)) => (damage, mvcc::members(&*engine.view()).ok()),
+            _ => return Ok(engine),
+        },
+        Err(fault @ Fault::Corrupt { .. }) => (fault, None),
+        Err(fault) => return Err(fault),
+    };
+    let has_peers = match members {
+        Some(members) => members.len() > 1,
+        None => !KnownPeers::open(data.disk())?.is_empty(),
+    };
+    if repair::set_aside(data.path(), has_peers, &fault)? {
+        LsmEngine::open(data.engine(), options)
+    } else {
+        Err(fault)
+    }
+}
+
+/// Reads what a start needs of each group.
+fn read_at_start(engine: &LsmEngine) -> Result<(), Fault> {
+    // The rows about keys and their history are read only for requests.
+    let ranges = engine.groups().into_iter().flat_map(Space::ranges).filter(|range| !mvcc::is_key_row(&range.start));
+    let view = engine.view();
+    let mut rows = ranges.flat_map(|range| view.scan(Bound::Included(range.start), Bound::Excluded(range.end)));
+    rows.try_for_each(|row| row.map(drop))
 }
 
 /// The groups and the topology of a new data directory. For an existing one, which lists its own, just group 0.

@@ -4,16 +4,19 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use base::{GroupId, NodeId};
+use base::{Fault, GroupId, NodeId};
 use member::state::MemberState;
 use node::{Condition, Event, Request};
+use storage::DataDir;
 use tracing::{info, warn};
 
-use crate::{Control, Server};
+use crate::{Control, Server, repair};
 
 /// How long a stopping leader waits for its successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-const BATCH_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a repair waits for the last reads of the damaged engine.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Server {
     /// Transfers leadership, lets open requests finish, stops all threads. Blocks until everything is closed.
@@ -24,6 +27,32 @@ impl Server {
     /// Like [`Self::shutdown`], but transfers no leadership, so the other members see a failure.
     pub fn kill(mut self) {
         self.stop(false);
+    }
+
+    /// Shuts down after a fault, and sets the engine aside if it is damaged and other members can replace it. Returns
+    /// whether it did; the next start then repairs the member.
+    ///
+    /// # Errors
+    /// The engine cannot be moved.
+    pub fn stop_for_repair(mut self) -> Result<bool, Fault> {
+        self.stop(true);
+        let MemberState { config, damage, member_list, stores, .. } = &*self.control.state;
+        // Another fault, such as a removal from the cluster, may have come first.
+        let Some(fault) = damage.in_engine().filter(|_| matches!(self.failure.wait(), Err(Fault::Corrupt { .. })))
+        else {
+            return Ok(false);
+        };
+        let (data_dir, has_peers) = (config.data_dir.clone(), member_list.members().len() > 1);
+        let (is_closed, until) = (stores.engine().is_closed(), Instant::now() + CLOSE_TIMEOUT);
+        drop(self);
+        while !is_closed() {
+            if Instant::now() >= until {
+                return Err(Fault::Refused("the damaged engine is still in use; start the member again".to_owned()));
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        let _lock = DataDir::lock(&data_dir)?;
+        repair::set_aside(&data_dir, has_peers, &fault)
     }
 
     fn stop(&mut self, is_graceful: bool) {
@@ -66,7 +95,7 @@ impl Server {
         self.transfer(led.map(|(group, _)| (*group, successor(*group).filter(|next| *next != me))), until);
         // The clients of other members would not learn the outcomes of these batches.
         while node_status.transactions().is_some_and(|counts| counts.has_batches) && Instant::now() < until {
-            std::thread::sleep(BATCH_POLL_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

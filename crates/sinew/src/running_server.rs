@@ -46,6 +46,11 @@ impl Member {
         self.server.shutdown();
     }
 
+    /// See [`Server::stop_for_repair`].
+    pub(crate) fn stop_for_repair(self) -> Result<bool, String> {
+        self.server.stop_for_repair().map_err(|fault| fault.to_string())
+    }
+
     /// Stops without transferring leadership. Blocks until done.
     pub(crate) fn kill(self) {
         self.server.kill();

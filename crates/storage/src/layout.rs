@@ -10,6 +10,7 @@
 //! RESERVE    space set aside for a full disk, see [`crate::free_space`]
 //! wal/       the write-ahead log, or a link to it, see [`crate::wal_dir`]
 //! engine/    the state machine's rows      snapshot/  scratch space for transfers
+//! damaged/   engines that are being replaced, see [`crate::DamagedEngines`]
 //! fixtures/  certificates that the member generates for itself, before any other file exists
 //! ```
 //! A directory belongs to one node of one cluster permanently: its log holds that node's promises. Creation ends with
@@ -211,6 +212,15 @@ impl DataDir {
         Ok(finished.then_some(identity))
     }
 
+    /// The format of the directory at `path`, if it has been created.
+    ///
+    /// # Errors
+    /// As for [`Self::identity_of`].
+    pub fn format_of(path: &Path) -> Result<Option<ClusterVersion>, Fault> {
+        let stored = path.join(IDENTITY).exists().then(|| decode(&OsDisk::new(path, SyncMode::Durable))).transpose()?;
+        Ok(stored.and_then(|(_, finished, format)| finished.then_some(format)))
+    }
+
     /// Whether the directory was just created, or its creation was interrupted. If so, the log and engine may be
     /// created, and [`DataDir::finish_creation`] must be called.
     #[must_use]
@@ -280,7 +290,13 @@ impl DataDir {
     /// Directory of the engine.
     #[must_use]
     pub fn engine(&self) -> PathBuf {
-        self.path.join("engine")
+        Self::engine_of(&self.path)
+    }
+
+    /// Directory of the engine of the data directory at `path`.
+    #[must_use]
+    pub fn engine_of(path: &Path) -> PathBuf {
+        path.join("engine")
     }
 
     /// The directory for incoming and outgoing snapshots.

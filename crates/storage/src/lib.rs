@@ -16,6 +16,7 @@
 //! The crate stores the kernel's records and the state machine's rows; it decides nothing about either.
 
 mod advice;
+mod damaged_engines;
 pub mod dir_watch;
 pub mod disk;
 pub mod engine;
@@ -32,6 +33,7 @@ pub mod starts;
 pub mod wal;
 pub mod wal_dir;
 
+pub use damaged_engines::DamagedEngines;
 pub use dir_watch::DirWatch;
 pub use disk::{Disk, File, FreeSpace, MemDisk, OsDisk};
 pub use engine::{Built, Effort, EngineBuilder, EngineOptions, LsmEngine, Pressure, Reclamation, pace_compactions};

@@ -47,6 +47,12 @@ impl KnownPeers {
         &self.incarnations
     }
 
+    /// Whether this node has never been connected to another.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.incarnations.is_empty()
+    }
+
     /// Durably records a node's incarnation if it has none, and returns the recorded one: the first is permanent. A
     /// node that presents a different incarnation has lost its data.
     ///

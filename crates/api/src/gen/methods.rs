@@ -56,6 +56,7 @@ impl Method {
             Self::ImportFinish => &Declaration { path: "/sinew.v1.Import/Finish", service: "sinew.v1.Import", name: "Finish", kind: Kind::Unary },
             Self::ImportExportUsers => &Declaration { path: "/sinew.v1.Import/ExportUsers", service: "sinew.v1.Import", name: "ExportUsers", kind: Kind::Unary },
             Self::InsightTop => &Declaration { path: "/sinew.v1.Insight/Top", service: "sinew.v1.Insight", name: "Top", kind: Kind::Unary },
+            Self::InsightScrub => &Declaration { path: "/sinew.v1.Insight/Scrub", service: "sinew.v1.Insight", name: "Scrub", kind: Kind::Unary },
             Self::JobsSubmit => &Declaration { path: "/sinew.v1.Jobs/Submit", service: "sinew.v1.Jobs", name: "Submit", kind: Kind::ClientStream },
             Self::JobsWork => &Declaration { path: "/sinew.v1.Jobs/Work", service: "sinew.v1.Jobs", name: "Work", kind: Kind::BidiStream },
             Self::JobsProgress => &Declaration { path: "/sinew.v1.Jobs/Progress", service: "sinew.v1.Jobs", name: "Progress", kind: Kind::Unary },
@@ -277,6 +278,10 @@ impl UnaryRequest for crate::sinew::v1::ExportUsersRequest {
 impl UnaryRequest for crate::sinew::v1::TopRequest {
     const PATH: &'static str = Method::InsightTop.declaration().path;
     type Response = crate::sinew::v1::TopResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ScrubRequest {
+    const PATH: &'static str = Method::InsightScrub.declaration().path;
+    type Response = crate::sinew::v1::ScrubResponse;
 }
 impl UnaryRequest for crate::sinew::v1::ProgressRequest {
     const PATH: &'static str = Method::JobsProgress.declaration().path;

@@ -1121,6 +1121,19 @@ pub mod import_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Requests a scrub.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubRequest {}
+/// The result of a scrub.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScrubResponse {
+    /// The bytes that were read. A scrub ends at the first damage.
+    #[prost(uint64, tag = "1")]
+    pub bytes: u64,
+    /// What is damaged, and what happens next; empty if the data is intact.
+    #[prost(string, tag = "2")]
+    pub damage: ::prost::alloc::string::String,
+}
 /// Requests the statistics.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopRequest {
@@ -1161,6 +1174,12 @@ pub struct TopResponse {
     /// An estimate of the bytes that a running defragmentation or physical compaction has yet to read.
     #[prost(uint64, tag = "9")]
     pub reclamation_bytes_left: u64,
+    /// The same for a running scrub.
+    #[prost(uint64, tag = "10")]
+    pub scrub_bytes_left: u64,
+    /// The same for the latest hash of the keys, as far as this member holds them.
+    #[prost(uint64, tag = "11")]
+    pub hash_bytes_left: u64,
 }
 /// Statistics of the keys with a common prefix.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1372,6 +1391,25 @@ pub mod insight_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Insight", "Top"));
             self.inner.unary(req, path, codec).await
         }
+        /// Verifies the checksums of all data that the member stores. A member that finds damage repairs it if it can.
+        pub async fn scrub(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScrubRequest>,
+        ) -> std::result::Result<tonic::Response<super::ScrubResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/sinew.v1.Insight/Scrub");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Insight", "Scrub"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1392,6 +1430,11 @@ pub mod insight_server {
             &self,
             request: tonic::Request<super::TopRequest>,
         ) -> std::result::Result<tonic::Response<super::TopResponse>, tonic::Status>;
+        /// Verifies the checksums of all data that the member stores. A member that finds damage repairs it if it can.
+        async fn scrub(
+            &self,
+            request: tonic::Request<super::ScrubRequest>,
+        ) -> std::result::Result<tonic::Response<super::ScrubResponse>, tonic::Status>;
     }
     /// Inspects a running member.
     #[derive(Debug)]
@@ -1498,6 +1541,49 @@ pub mod insight_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TopSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Insight/Scrub" => {
+                    #[allow(non_camel_case_types)]
+                    struct ScrubSvc<T: Insight>(pub Arc<T>);
+                    impl<T: Insight> tonic::server::UnaryService<super::ScrubRequest>
+                    for ScrubSvc<T> {
+                        type Response = super::ScrubResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScrubRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Insight>::scrub(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ScrubSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -3518,6 +3604,9 @@ pub struct Node {
     /// Only in Availability: whether that certificate is due for renewal, but has not expired yet.
     #[prost(bool, tag = "18")]
     pub certificate_expires_soon: bool,
+    /// Only in Availability: the members that it has been unable to reach for three seconds or more.
+    #[prost(uint64, repeated, tag = "19")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {

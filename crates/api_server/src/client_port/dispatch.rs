@@ -213,6 +213,13 @@ impl Service for Services {
     }
 }
 
+/// Whether a member refuses the call while it is repairing its data.
+fn needs_data(path: &str) -> bool {
+    path != crate::grpc::member_calls::STATUS
+        && api::methods::Method::find(path).is_some()
+        && !path.starts_with("/grpc.")
+}
+
 impl Services {
     fn dispatch(
         self: Arc<Self>,
@@ -220,6 +227,12 @@ impl Services {
         request: Request<RequestBody>,
         call: Option<Call>,
     ) -> ResponseFuture {
+        if let Err(refusal) = self.state.damage.check_serving()
+            && needs_data(request.uri().path())
+        {
+            let response = counted::response(call, tonic::Status::from(refusal).into_http());
+            return Box::pin(std::future::ready(Ok(response)));
+        }
         if request.method() != http::Method::POST {
             return self.other(request, call);
         }

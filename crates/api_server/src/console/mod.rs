@@ -38,6 +38,7 @@ use member::access::caller::{Origin, Repeated};
 use member::errors::Error;
 use member::request::{Authorizer, NodeClient, OnLearner, Reader, RequestPath};
 use member::shared::clients::Connection;
+use member::shared::damage::Damage;
 use member::shared::hot_prefixes::HotPrefixes;
 use mvcc::Reject;
 use serde_json::Value;
@@ -148,6 +149,7 @@ pub struct Shared {
 pub struct Console {
     pub(crate) recorder: Arc<Recorder>,
     authorizer: Arc<Authorizer>,
+    damage: Arc<Damage>,
     node: Arc<NodeClient>,
     /// Present if there is an audit log.
     polls: Option<Arc<Polls>>,
@@ -170,6 +172,7 @@ impl Console {
         Self {
             recorder: Arc::clone(&shared.recorder),
             authorizer: Arc::clone(&path.authorizer),
+            damage: Arc::clone(&path.state.damage),
             node: Arc::clone(&path.node),
             polls: path.state.access.audit.is_some().then(|| Arc::clone(&shared.polls)),
             sessions: Sessions::new(path),
@@ -207,6 +210,7 @@ impl Console {
 
     async fn call(&self, kind: Kind, method: &str, mut head: Parts, body: Incoming) -> Result<Value, Error> {
         let body = self.receive(body).await?;
+        self.damage.check_serving()?;
         // Other members trust this one, so it must know the current users before it requests their data.
         if matches!(
             kind,

@@ -197,6 +197,7 @@ impl Surveyor {
         for node in &mut placement.nodes {
             members.get(&node.id).and_then(|member| member.resources).unwrap_or_default().add_to(node);
         }
+        self.peers.add_unreachable(self.state.health(), &mut placement.nodes).await;
         let routing = self.state.stores.routing.get();
         Survey {
             map: routing.map().with_splits(&cluster.topology.splits).unwrap_or_else(|_| routing.map().clone()),

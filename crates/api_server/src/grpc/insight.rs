@@ -1,9 +1,10 @@
-//! The `sinew.v1.Insight` service: a member's hot prefixes, largest keys and busiest clients.
+//! The `sinew.v1.Insight` service: a member's hot prefixes, largest keys and busiest clients, and scrubs.
 
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use member::request::{Insight, Inspector, RequestPath};
+use member::errors::Error;
+use member::request::{Insight, Inspection, Inspector, RequestPath};
 use member::state::MemberState;
 use tonic::{Request, Response, Status};
 
@@ -16,11 +17,16 @@ const ENTRIES_MAX: usize = 100;
 pub(crate) struct InsightService {
     state: Arc<MemberState>,
     inspector: Arc<Inspector>,
+    inspection: Arc<Inspection>,
 }
 
 impl InsightService {
     pub(crate) fn new(path: &RequestPath) -> Self {
-        Self { state: Arc::clone(&path.state), inspector: Arc::clone(&path.inspector) }
+        Self {
+            state: Arc::clone(&path.state),
+            inspector: Arc::clone(&path.inspector),
+            inspection: Arc::clone(&path.inspection),
+        }
     }
 }
 
@@ -33,8 +39,17 @@ impl pb::insight_server::Insight for InsightService {
             limit => ENTRIES_MAX.min(limit as usize),
         };
         let found = self.inspector.report(limit, request.clients_only).await?;
-        let reclamation_bytes_left = self.state.maintenance.reclamation_bytes_left();
-        Ok(Response::new(pb::TopResponse { reclamation_bytes_left, ..top_response(self.state.me.0, found, limit) }))
+        Ok(Response::new(pb::TopResponse {
+            reclamation_bytes_left: self.state.maintenance.reclamation_bytes_left(),
+            scrub_bytes_left: self.state.maintenance.scrubs.bytes_left(),
+            hash_bytes_left: self.inspection.hash_bytes_left(),
+            ..top_response(self.state.me.0, found, limit)
+        }))
+    }
+
+    async fn scrub(&self, _: Request<pb::ScrubRequest>) -> Result<Response<pb::ScrubResponse>, Status> {
+        let bytes = self.state.maintenance.scrubs.run().await.map_err(|fault| Error::unavailable(fault.to_string()))?;
+        Ok(Response::new(pb::ScrubResponse { bytes, damage: self.state.damage.problem().unwrap_or_default() }))
     }
 }
 

@@ -60,7 +60,8 @@ impl pb::kv_server::Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
-        let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await?;
+        let ranged = self.reader.range(&context, convert::range_request(request.into_inner())).await;
+        let ranged = ranged.map_err(|error| self.state.read_error(error))?;
         let header = self.state.header(ranged.response.revision);
         Ok(with_permit(convert::range_response(header, ranged.response.result), ranged.permit))
     }
@@ -73,7 +74,8 @@ impl pb::kv_server::Kv for KvService {
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
         self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
-        let mut cursor = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await?;
+        let opened = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await;
+        let mut cursor = opened.map_err(|error| self.state.read_error(error))?;
         let permit = cursor.permit.take();
         let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
         let sending = range_stream::send(Arc::clone(&self.reader), Arc::clone(&self.state), cursor, sender);
@@ -134,7 +136,8 @@ impl pb::kv_server::Kv for KvService {
         let wrote = !txn.is_read_only();
         // A fence is never checked against stale state.
         if !wrote && fences.is_empty() {
-            let (revision, result, permit) = self.kv.read_txn(&context.for_read(&metadata)?, txn).await?;
+            let read = self.kv.read_txn(&context.for_read(&metadata)?, txn).await;
+            let (revision, result, permit) = read.map_err(|error| self.state.read_error(error))?;
             return Ok(with_permit(convert::txn_response(self.state.header(revision), result), permit));
         }
         let context = context.for_write(&metadata)?;

@@ -125,15 +125,21 @@ impl MaintenanceService {
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for MaintenanceService {
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
-        let MemberState { stores, node_status, quota, certificates, .. } = &*self.state;
-        let header = self.state.header(self.inspection.revision().await?);
+        let MemberState { stores, node_status, quota, certificates, damage, .. } = &*self.state;
+        let revision = if damage.lacks_state() {
+            stores.revision().map_err(Error::from)
+        } else {
+            self.inspection.revision().await
+        };
+        let header = self.state.header(revision?);
         let size = stores.stored_bytes();
         let leaderless = !node_status.has_leader();
         let no_leader = leaderless.then(|| String::from("etcdserver: no leader"));
         let alarms = quota.alarms().into_iter().map(alarm_text);
         let problems = partition_problems(node_status, &stores.routing.partitions(), stores.holds_all());
         let settings = certificates.expired().into_iter().chain(node_status.address_problem());
-        let errors = no_leader.into_iter().chain(problems).chain(alarms).chain(settings).collect();
+        let errors =
+            no_leader.into_iter().chain(problems).chain(alarms).chain(damage.problem()).chain(settings).collect();
         let is_learner = node_status.is_learner();
         Ok(Response::new(node_status.look(|status| pb::StatusResponse {
             header,

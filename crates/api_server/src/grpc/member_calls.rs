@@ -13,7 +13,7 @@ use member::access::caller::FromMember;
 use member::clock;
 use member::limits::USAGE;
 use member::peer::call::{ADMIT, Incoming};
-use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, LIST_LIMITS, REPORT, RequestPath, own_report};
+use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, HEALTH, LIST_LIMITS, REPORT, RequestPath, own_report};
 use member::state::MemberState;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -26,6 +26,8 @@ use crate::recorder::{self, Recorder};
 /// The calls with which the console fetches another member's counters, and its hot prefixes and clients.
 pub(crate) const CALLS: &str = "/sinew.v1.Members/Calls";
 pub(crate) const TOP: &str = "/sinew.v1.Insight/Top";
+/// The only call of clients that a member serves during a repair.
+pub(crate) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 
 /// Serves the calls of other members, which have authorized them already, and the requests of joining nodes.
 pub(crate) struct MemberCalls {
@@ -67,6 +69,9 @@ impl MemberCalls {
 
     async fn dispatch(&self, method: &str, message: Bytes, has_certificate: bool) -> Result<Bytes, Status> {
         let Self { cluster, partitions, maintenance, acks, enrolment, state, .. } = self;
+        if ![STATUS, CLOCK, HEALTH, REPORT, recorder::RESOURCES].contains(&method) {
+            state.damage.check_serving()?;
+        }
         match method {
             "/etcdserverpb.Cluster/MemberAdd" => encode_response(cluster.member_add(decode_request(message)?).await),
             "/etcdserverpb.Cluster/MemberRemove" => {
@@ -75,7 +80,7 @@ impl MemberCalls {
             "/etcdserverpb.Cluster/MemberPromote" => {
                 encode_response(cluster.member_promote(decode_request(message)?).await)
             }
-            "/etcdserverpb.Maintenance/Status" => encode_response(maintenance.status(decode_request(message)?).await),
+            STATUS => encode_response(maintenance.status(decode_request(message)?).await),
             "/etcdserverpb.Maintenance/HashKV" => encode_response(maintenance.hash_kv(decode_request(message)?).await),
             "/sinew.v1.Partitions/List" => encode_response(partitions.list(decode_request(message)?).await),
             "/sinew.v1.Partitions/Transactions" => {
@@ -87,6 +92,7 @@ impl MemberCalls {
                 acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
                 encode_response(Ok(Response::new(CatchUpResponse {})))
             }
+            HEALTH => encode_response(Ok(Response::new(state.health()))),
             REPORT => encode_response(Ok(Response::new(own_report(state.me, &state.node_status)))),
             LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
             CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),

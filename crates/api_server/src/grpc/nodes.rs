@@ -166,6 +166,7 @@ impl pb::nodes_server::Nodes for NodesService {
         for node in &mut listed.nodes {
             resources.get(&node.id).copied().unwrap_or_default().add_to(node);
         }
+        self.peers.add_unreachable(self.state.health(), &mut listed.nodes).await;
         Ok(Response::new(listed))
     }
 

@@ -28,7 +28,7 @@ pub(super) async fn send(
         (cursor, chunk) = match reader.next_chunk(cursor, keys_max).await {
             Ok(Some(next)) => next,
             Ok(None) => return,
-            Err(error) => return drop(sender.send(Err(error.into())).await),
+            Err(error) => return drop(sender.send(Err(state.read_error(error).into())).await),
         };
         keys_max = CHUNK_KEYS;
         // Backpressure: this waits while the channel to the client is full.

@@ -288,7 +288,7 @@ impl Stream for WatchStream {
                     self.pause = charges.pay(|| response.encoded_len());
                 }
             }
-            Some(response.map_err(Status::from))
+            Some(response.map_err(|error| self.service.state.read_error(error).into()))
         })
     }
 }

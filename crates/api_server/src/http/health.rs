@@ -150,6 +150,9 @@ impl Health {
             }
         }
         let serializable = query.all("serializable").any(|value| value == "true");
+        if !serializable && !self.state.damage.is_intact() {
+            return unhealthy("DATA DAMAGED");
+        }
         if !serializable && !self.state.node_status.has_leader() {
             return unhealthy("RAFT NO LEADER");
         }
@@ -165,7 +168,10 @@ impl Health {
     async fn run(&self, check: Check) -> Result<(), String> {
         match check {
             Check::DataCorruption if self.state.quota.is_corrupt() => Err(String::from("alarm CORRUPT is active")),
-            // A damaged engine or log stops the node; while it runs, its own state can be read.
+            Check::DataCorruption if !self.state.damage.is_intact() => {
+                Err(self.state.damage.problem().unwrap_or_default())
+            }
+            // A restart would not help, so this check of `/livez` passes during a repair.
             Check::DataCorruption | Check::SerializableRead => {
                 self.state.stores.held_state().map(drop).map_err(|fault| fault.to_string())
             }

@@ -33,6 +33,8 @@ impl Exporter {
         let gauges = Gauges {
             member: me,
             is_learner: self.state.node_status.is_learner(),
+            is_damaged: self.state.damage.problem().is_some(),
+            unreachable_members: self.state.node_status.unreachable().len(),
             is_standby: self.state.stores.is_importing(),
             keys: state.as_ref().map_or(0, |state| state.keys),
             has_leader: status.leader.is_some(),

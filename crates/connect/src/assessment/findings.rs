@@ -39,6 +39,10 @@ pub enum Finding<'a> {
     Unreachable(Vec<u64>),
     /// These members respond, but another member cannot connect to them.
     CutOff(Vec<u64>),
+    /// These pairs of members respond, but cannot reach each other.
+    BrokenLinks(Vec<(u64, u64)>),
+    /// The stored data of this member is damaged, as this error in its status describes.
+    Damaged(u64, &'a str),
     /// These members reject the observer's user or certificate.
     Rejecting(Vec<u64>),
     /// These members know no leader of group 0.
@@ -84,6 +88,8 @@ impl Finding<'_> {
     pub fn alert(&self) -> Option<&'static str> {
         Some(match self {
             Self::Unreachable(_) => "SinewMemberDown",
+            Self::BrokenLinks(_) => "SinewLinkBroken",
+            Self::Damaged(..) => "SinewDataDamaged",
             Self::NoLeader(_) => "SinewNoLeader",
             Self::PartitionsLost(_) => "SinewPartitionUnavailable",
             Self::UnderReplicated(_) => "SinewPartitionUnderReplicated",
@@ -161,11 +167,28 @@ impl<'a> Diagnosis<'a> {
         let failed = [
             self.select(|id| Some(!self.failures.get(&id)?.is_rejection())).map(Finding::Unreachable),
             self.select(|id| Some(self.status(id).is_some() && !self.node(id)?.reachable)).map(Finding::CutOff),
+            self.broken_links().map(Finding::BrokenLinks),
             self.select(|id| Some(self.failures.get(&id)?.is_rejection())).map(Finding::Rejecting),
             self.select(|id| Some(self.status(id)?.leader == 0)).map(Finding::NoLeader),
         ];
-        let reported = reports.into_iter().map(|(error, ids)| Finding::Reported(ids, error));
+        let reported = reports.into_iter().flat_map(|(error, ids)| match ServerError::parse(error) {
+            Some(ServerError::DataDamaged) => ids.into_iter().map(|id| Finding::Damaged(id, error)).collect(),
+            _ => vec![Finding::Reported(ids, error)],
+        });
         failed.into_iter().flatten().chain(reported).collect()
+    }
+
+    /// Both ends must report the link, so that a member that has just started is not among them. The report of one end
+    /// is missing if the other has made the list of nodes.
+    fn broken_links(&self) -> Option<Vec<(u64, u64)>> {
+        let running =
+            || self.assessment.members.iter().filter(|member| member.status.is_some()).map(|member| member.id);
+        let misses = |from, to| self.node(from).is_some_and(|node| node.unreachable.contains(&to));
+        let is_unknown = |id| self.node(id).is_some_and(|node| !node.reachable);
+        let is_reported = |from, to| misses(from, to) && (misses(to, from) || is_unknown(to));
+        let pairs =
+            running().flat_map(|one| running().filter(move |other| one < *other).map(move |other| (one, other)));
+        non_empty(pairs.filter(|&(one, other)| is_reported(one, other) || is_reported(other, one)))
     }
 
     /// A quota or a disk that has raised the alarm is left to the finding about that alarm.

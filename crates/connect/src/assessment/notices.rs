@@ -121,6 +121,12 @@ impl<'a> Diagnosis<'a> {
         match finding {
             Finding::Unreachable(ids) => members(ids, "does not respond", "do not respond"),
             Finding::CutOff(ids) => members(ids, "runs, but is", "run, but are") + " cut off from other nodes",
+            Finding::BrokenLinks(links) => {
+                let links =
+                    links.iter().map(|(one, other)| format!("between {} and {}", self.name(*one), self.name(*other)));
+                format!("the link is broken {}", abridged(links))
+            }
+            Finding::Damaged(id, error) => format!("{}: {error}", self.name(*id)),
             Finding::Rejecting(ids) => members(ids, "rejects this client", "reject this client"),
             Finding::NoLeader(ids) => members(ids, "knows no leader", "know no leader"),
             Finding::Reported(ids, error) => members(ids, "reports: ", "report: ") + error,
@@ -155,7 +161,7 @@ impl<'a> Diagnosis<'a> {
     fn remedy(&self, finding: &Finding<'_>) -> Option<String> {
         Some(String::from(match finding {
             Finding::Unreachable(ids) => return Some(self.remedy_of_unreachable(ids)),
-            Finding::CutOff(_) => "check the network, the firewall and the peer certificates",
+            Finding::CutOff(_) | Finding::BrokenLinks(_) => "check the network, the firewall and the peer certificates",
             Finding::Rejecting(_) => "check its user and certificates",
             Finding::NoLeader(_) => "check that a majority of the voters runs, the network and the peer certificates",
             Finding::PartitionsLost(_) => lost_partition_remedy(self.assessment.placement?),

@@ -21,7 +21,8 @@ use api::etcdserverpb::{
 };
 use api::sinew::v1::{
     AddRuleRequest, AddRuleResponse, ListPartitionsRequest, ListPartitionsResponse, ListTransactionsRequest,
-    ListTransactionsResponse, LocateRequest, LocateResponse, ResolveRequest, ResolveResponse, TopRequest, TopResponse,
+    ListTransactionsResponse, LocateRequest, LocateResponse, ResolveRequest, ResolveResponse, ScrubRequest,
+    ScrubResponse, TopRequest, TopResponse,
 };
 use base::{Ack, Consistency};
 use bytes::Bytes;
@@ -313,7 +314,13 @@ impl Client {
 
     /// Returns the hash of one member's keys at `revision`.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Failure> {
-        self.call_long(Kind::Read, HashKvRequest { revision }).await
+        let call = self.call_long(Kind::Read, HashKvRequest { revision });
+        self.show_progress("Hashing", |top| top.hash_bytes_left, call).await
+    }
+
+    /// Verifies the stored data of one member.
+    pub async fn scrub(&self) -> Result<ScrubResponse, Failure> {
+        self.show_progress("Scrubbing", |top| top.scrub_bytes_left, self.call_long(Kind::Read, ScrubRequest {})).await
     }
 
     /// Reclaims the disk space of deleted data on one member.
@@ -321,18 +328,28 @@ impl Client {
         self.show_reclamation(self.call_long(Kind::Read, DefragmentRequest {})).await.map(drop)
     }
 
-    /// Shows on a terminal how far the member has got while `call` waits for it to reclaim disk space.
     async fn show_reclamation<T>(&self, call: impl Future<Output = T>) -> T {
-        let bar = progress_bar(0, "Reclaiming disk space [{bar:30}] {percent:>3}% {elapsed}, {eta} left");
+        self.show_progress("Reclaiming disk space", |top| top.reclamation_bytes_left, call).await
+    }
+
+    /// Shows on a terminal how far the member has got while `call` waits for it.
+    async fn show_progress<T>(
+        &self,
+        title: &'static str,
+        bytes_left: fn(&TopResponse) -> u64,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let bar = progress_bar(0, "{msg} [{bar:30}] {percent:>3}% {elapsed}, {eta} left").with_message(title);
         let show = async {
             let mut total = 0;
             while !bar.is_hidden() {
                 sleep(PROGRESS_INTERVAL).await;
                 // etcd has no such call, and only root may use it. A failure that matters also ends `call`.
                 let Ok(top) = self.call(Kind::Read, TopRequest { limit: 1, clients_only: true }).await else { break };
-                total = top.reclamation_bytes_left.max(total);
-                if top.reclamation_bytes_left > 0 {
-                    set_progress(&bar, total - top.reclamation_bytes_left, total);
+                let left = bytes_left(&top);
+                total = left.max(total);
+                if left > 0 {
+                    set_progress(&bar, total - left, total);
                 }
             }
             std::future::pending().await

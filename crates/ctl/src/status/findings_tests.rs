@@ -13,7 +13,7 @@ use super::tests::{member, report};
 use crate::nodes::Listing;
 
 const RULES: &str = include_str!("../../../../deploy/prometheus/sinew.rules.yaml");
-const VARIANTS: usize = 21;
+const VARIANTS: usize = 23;
 
 /// A change that causes one finding, a part of its text for people, and its whole line in the full report.
 type Case = (fn(&mut Report), &'static str, &'static str);
@@ -132,6 +132,19 @@ const CASES: &[Case] = &[
          `--quota-backend-bytes`",
     ),
     (
+        |it| {
+            placement(it).nodes[1].unreachable.push(3);
+            placement(it).nodes[2].unreachable.push(2);
+        },
+        "link is broken between m2 and m3",
+        "Warnings        the link is broken between m2 and m3; check the network, the firewall and the peer certificates",
+    ),
+    (
+        |it| status(it).errors.push("stored data is damaged: x".into()),
+        "m2: stored data is damaged: x",
+        "Trouble         m2: stored data is damaged: x",
+    ),
+    (
         |it| placement(it).nodes[1].certificate_expires_soon = true,
         "certificate expires soon on m2",
         "Warnings        a certificate expires soon on m2 (Jan  1 00:00:00 1970 +00:00); replace the file that the \
@@ -231,6 +244,8 @@ fn number(finding: &Finding<'_>) -> usize {
         Finding::Learner(..) => 19,
         Finding::CatchingUp(..) => 20,
         Finding::Standby => 21,
+        Finding::BrokenLinks(..) => 22,
+        Finding::Damaged(..) => 23,
     }
 }
 

@@ -31,13 +31,14 @@ impl Report {
                 // `member_line` has described these.
                 Finding::Unreachable(_) | Finding::CutOff(_) | Finding::Rejecting(_) => {}
                 Finding::NoLeader(_) | Finding::Reported(..) => {}
+                Finding::Damaged(..) => trouble.push(text),
                 Finding::PartitionsLost(_) => trouble.extend(partitions(Health::Unavailable)),
                 Finding::UnderReplicated(_) => trouble.extend(partitions(Health::UnderReplicated)),
                 Finding::Alarm(it) => trouble.push(it.advice(&self.name(it.member()), diagnosis.status(it.member()))),
                 Finding::GrowthFailed(_) | Finding::Unknown(..) | Finding::Limit(_) => trouble.push(text),
                 Finding::Fenced(_) | Finding::CopyFailing(_) | Finding::CopyBehind(_) => trouble.push(text),
                 Finding::DiskNearlyFull(_) | Finding::QuotaNearlyUsed(_) => warnings.push(text),
-                Finding::CertificateExpiring(_) => warnings.push(text),
+                Finding::CertificateExpiring(_) | Finding::BrokenLinks(_) => warnings.push(text),
                 Finding::Learner(..) => moving.push(text),
                 Finding::CatchingUp(id, lag) => {
                     moving.push(format!("{} catches up, {lag} entries behind", self.name(*id)))

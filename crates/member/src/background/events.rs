@@ -21,14 +21,14 @@ use crate::errors::Error;
 use crate::events::changes::{Changes, abridged};
 use crate::events::observation::{Facts, Observation};
 use crate::events::{entry, warning};
-use crate::request::{Context, RequestPath, TopologyEditor, Writer, replication_status};
+use crate::request::{Context, Peers, RequestPath, TopologyEditor, Writer, replication_status};
 use crate::state::MemberState;
 
 /// How often a member looks at its own state, and how often the leader fetches the reports of all.
 const TICK: Duration = Duration::from_millis(250);
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
 /// A node is silent, or has had no leader, only if that has lasted this long. An election takes less.
-const ABSENCE_MS_MIN: u64 = 3000;
+const ABSENCE_MIN: Duration = Duration::from_secs(3);
 /// The most events of its own that a member holds while it cannot record them.
 const OWN_EVENTS_MAX: usize = 32;
 
@@ -37,6 +37,7 @@ pub(super) struct EventRecorder {
     state: Arc<MemberState>,
     writer: Arc<Writer>,
     editor: Arc<TopologyEditor>,
+    peers: Arc<Peers>,
 }
 
 /// What a leader remembers between two observations.
@@ -44,7 +45,7 @@ struct Leadership {
     term: u64,
     elected_ms: u64,
     /// Since when each node has sent no report.
-    absent: BTreeMap<NodeId, u64>,
+    absent: BTreeMap<NodeId, Instant>,
     earlier: Option<Cluster>,
     due: Instant,
 }
@@ -52,7 +53,7 @@ struct Leadership {
 impl EventRecorder {
     pub(super) fn new(path: &RequestPath) -> Self {
         let (state, writer) = (Arc::clone(&path.state), Arc::clone(&path.writer));
-        Self { state, writer, editor: Arc::clone(&path.topology_editor) }
+        Self { state, writer, editor: Arc::clone(&path.topology_editor), peers: Arc::clone(&path.peers) }
     }
 
     /// Runs until `stop` changes.
@@ -73,12 +74,12 @@ impl EventRecorder {
         let release = format!("release {}", env!("CARGO_PKG_VERSION"));
         let mut entries = vec![entry(state.started_unix_ms, "node", &format!("{name} started"), &release)];
         // Since when it has had no leader, and which nodes have not responded since. The start is an event of its own.
-        let (mut leaderless, mut has_had_leader) = (None::<(u64, BTreeSet<NodeId>)>, false);
+        let (mut leaderless, mut has_had_leader) = (None::<(Instant, BTreeSet<NodeId>)>, false);
         loop {
             sleep(TICK).await;
             if !state.node_status.has_leader() {
-                let (since, unreachable) = leaderless.get_or_insert_with(|| (unix_ms(), BTreeSet::new()));
-                if has_had_leader && unix_ms().saturating_sub(*since) >= ABSENCE_MS_MIN && unreachable.is_empty() {
+                let (since, unreachable) = leaderless.get_or_insert_with(|| (Instant::now(), BTreeSet::new()));
+                if has_had_leader && since.elapsed() >= ABSENCE_MIN && unreachable.is_empty() {
                     let reports = self.editor.reports().await;
                     unreachable.extend(self.names().into_keys().filter(|id| !reports.contains_key(id)));
                     sleep(OBSERVATION_INTERVAL * u32::from(unreachable.is_empty())).await;
@@ -100,15 +101,15 @@ impl EventRecorder {
         }
     }
 
-    fn leaderless_event(&self, name: &str, since_ms: u64, unreachable: &BTreeSet<NodeId>) -> Option<JournalEntry> {
-        let (lasted_ms, names) = (unix_ms().saturating_sub(since_ms), self.names());
+    fn leaderless_event(&self, name: &str, since: Instant, unreachable: &BTreeSet<NodeId>) -> Option<JournalEntry> {
+        let (lasted, names) = (since.elapsed(), self.names());
         let reason = match unreachable.len() {
             0 => String::new(),
             count if count + 1 == names.len() => "it was running, but could reach no other node".to_owned(),
             _ => format!("it could not reach {}", abridged(unreachable.iter().filter_map(|id| names.get(id).cloned()))),
         };
-        let text = format!("{name} lost its leader, for {} s", lasted_ms / 1000);
-        (lasted_ms >= ABSENCE_MS_MIN).then(|| warning(since_ms, "node", &text, &reason))
+        let text = format!("{name} lost its leader, for {} s", lasted.as_secs());
+        (lasted >= ABSENCE_MIN).then(|| warning(unix_ms_at(since), "node", &text, &reason))
     }
 
     async fn record_changes(&self) {
@@ -139,7 +140,12 @@ impl EventRecorder {
     async fn observe(&self, leadership: &mut Leadership) -> Result<(), Error> {
         let facts = self.facts(leadership).await?;
         let journal = Journal::load(&*self.state.stores.cluster())?;
+        // A leader that was deposed meanwhile, as during a pause, would compare old facts with a newer journal.
         let before = Observation::of(&journal);
+        let term = self.state.node_status.look(|status| status.ballot.round);
+        if term != leadership.term {
+            return Ok(());
+        }
         let after = before.next(&facts);
         if after != before {
             let (earlier, elected_ms) = (leadership.earlier.as_ref(), leadership.elected_ms);
@@ -154,26 +160,36 @@ impl EventRecorder {
     }
 
     async fn facts(&self, leadership: &mut Leadership) -> Result<Facts, Error> {
-        let (state, requested_ms, reports) = (&self.state, unix_ms(), self.editor.reports().await);
+        let (state, requested, reports) = (&self.state, Instant::now(), self.editor.reports().await);
         let names = self.names();
         let absent = names.keys().filter(|id| !reports.contains_key(id));
-        leadership.absent =
-            absent.map(|id| (*id, leadership.absent.get(id).copied().unwrap_or(requested_ms))).collect();
-        let mut silent = leadership.absent.clone();
-        silent.retain(|_, since| unix_ms().saturating_sub(*since) >= ABSENCE_MS_MIN);
+        leadership.absent = absent.map(|id| (*id, leadership.absent.get(id).copied().unwrap_or(requested))).collect();
+        let silent = leadership.absent.iter().filter(|(_, since)| since.elapsed() >= ABSENCE_MIN);
+        let silent = silent.map(|(id, since)| (*id, unix_ms_at(*since))).collect();
+        let broken_links = self.broken_links(reports.keys().copied().collect()).await;
         let limits = mvcc::LimitSet::load(&*state.stores.cluster())?;
-        let limits = limits.all().iter().filter(|limit| limit.applies_at(requested_ms));
+        let limits = limits.all().iter().filter(|limit| limit.applies_at(unix_ms()));
         Ok(Facts {
             leader: (state.me, leadership.term),
             version: state.member_list.cluster_version(),
             cluster: self.editor.cluster(reports),
             names,
             silent,
+            broken_links,
             partitions: state.stores.routing.partitions(),
             alarms: state.quota.alarms(),
             limits: limits.map(|limit| (limit.name.clone(), limit.to_string())).collect(),
             replication: replication_status(state)?,
         })
+    }
+
+    /// The pairs of these members that cannot reach each other. One that has just started does not complain yet.
+    async fn broken_links(&self, mut members: BTreeSet<NodeId>) -> Vec<(NodeId, NodeId)> {
+        members.remove(&self.state.me);
+        let health = self.peers.health(members).await;
+        let misses = |from: &NodeId, to: &NodeId| health[from].unreachable.contains(&to.0);
+        let pairs = health.keys().flat_map(|one| health.range(..one).map(move |(other, _)| (*other, *one)));
+        pairs.filter(|(one, other)| misses(one, other) && misses(other, one)).collect()
     }
 
     fn names(&self) -> BTreeMap<NodeId, String> {
@@ -183,4 +199,9 @@ impl EventRecorder {
     async fn append(&self, append: JournalAppend) -> Result<(), Error> {
         self.writer.write(&Context::MEMBER, &Command::Journal(Box::new(append))).await.map(drop)
     }
+}
+
+/// The time of day at an earlier moment, by the clock as it is set now.
+fn unix_ms_at(moment: Instant) -> u64 {
+    unix_ms().saturating_sub(u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX))
 }

@@ -4,7 +4,7 @@
 //! same compaction floor, or if it has applied the same log without reaching the revision. A member that could not be
 //! compared is compared in the next round, and is never considered corrupt. Without a majority no member is blamed: the
 //! leader waits for members that could break the tie, and if none responds, it raises the alarm for the whole cluster,
-//! as in etcd. Corruption that the engine detects stops the node; this check detects what no checksum can: a state that
+//! as in etcd. A scrub finds damaged files; this check detects what no checksum can: a state that
 //! is intact but wrong.
 //!
 //! etcd skips every member that has not reached the revision, since it may only lag. But a member that omitted entries
@@ -22,14 +22,19 @@ use mvcc::{Alarm, AlarmChange, AlarmKind, Command, Reject};
 use node::remote::inspect::ReplicaHashes;
 use placement::Table;
 use tokio::sync::watch;
-use tracing::{debug, error, warn};
+use tracing::{error, warn};
 
 use crate::errors::Error;
+use crate::metrics::Metrics;
 use crate::request::{Context, Inspection, NodeClient, OnLearner, Peers, RequestPath, Writer};
 use crate::state::MemberState;
 
-/// A member that does not respond within this time is skipped until the next round.
+/// A member is skipped until the next round if it does not respond within this time, and the time that it needs for its
+/// data at this rate. An idle member hashes about a hundred times as fast.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const HASHED_BYTES_PER_SECOND_MIN: u64 = 5_000_000;
+/// The size that is assumed for the data of a node with a higher quota, or with none.
+const HASHED_BYTES_MAX: u64 = 100_000_000_000;
 /// How long to wait for members that could break a tie. A restart takes less.
 const TIEBREAK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to compare while waiting for a member that could break a tie.
@@ -151,6 +156,7 @@ impl Comparer {
             };
             match comparisons {
                 Ok(comparisons) => {
+                    let is_complete = comparisons.iter().all(|made| made.replies.len() >= made.holders);
                     mismatches.retain(|partition, _| comparisons.iter().any(|made| made.partition == *partition));
                     for comparison in comparisons {
                         let mismatch = mismatches.entry(comparison.partition).or_default();
@@ -158,9 +164,13 @@ impl Comparer {
                         let step = mismatch.step(Instant::now(), &comparison.replies, comparison.holders);
                         self.act(step, was_known, &comparison).await;
                     }
-                    self.state.metrics.member_comparisons.add(1);
+                    let Metrics { member_comparisons, incomplete_comparisons, .. } = &*self.state.metrics;
+                    (if is_complete { member_comparisons } else { incomplete_comparisons }).add(1);
                 }
-                Err(status) => debug!(%status, "cannot compare the members' data"),
+                Err(status) => {
+                    warn!(%status, "cannot compare the members' data");
+                    self.state.metrics.incomplete_comparisons.add(1);
+                }
             }
         }
     }
@@ -174,11 +184,9 @@ impl Comparer {
         let reached_at = self.applied()?;
         let mut replies = BTreeMap::from([(me, HashReply::Hash { hash: own.hash, compacted: own.compacted })]);
         for member in self.state.member_list.members().into_iter().filter(|member| member.id != me) {
-            match tokio::time::timeout(REQUEST_TIMEOUT, self.request_hash(member.id, revision, reached_at)).await {
-                Ok(Ok(reply)) => drop(replies.insert(member.id, reply)),
-                // The member lags or is down, which is reported elsewhere.
-                Ok(Err(reason)) => debug!(member = %member.name, reason, "member was not compared"),
-                Err(_) => debug!(member = %member.name, "member did not respond in time and was not compared"),
+            match self.request_hash(member.id, revision, reached_at).await {
+                Ok(reply) => drop(replies.insert(member.id, reply)),
+                Err(reason) => warn!(member = %member.name, reason, "member was not compared"),
             }
         }
         // A member that has applied the first table hashes in another way.
@@ -191,9 +199,15 @@ impl Comparer {
 
     /// Requests the hash of every replica of every partition.
     async fn request_replica_hashes(&self, table: &Table) -> Result<Vec<Comparison>, Error> {
-        let ReplicaHashes { revision, floor, hashes, failures } = self.inspection.hash_replicas(table).await?;
+        // Other nodes may hold more than this one, but usually have the same quota.
+        let quota_bytes = u64::try_from(self.state.quota.quota_for_etcd()).unwrap_or(u64::MAX).min(HASHED_BYTES_MAX);
+        let timeout = hash_timeout(quota_bytes.max(self.state.stores.stored_bytes()));
+        let hashed = tokio::time::timeout(timeout, self.inspection.hash_replicas(table)).await;
+        let hashed =
+            hashed.map_err(|_| Error::unavailable(format!("a member has not responded within {timeout:?}")))?;
+        let ReplicaHashes { revision, floor, hashes, failures } = hashed?;
         for (member, error) in failures {
-            debug!(member = %format_args!("{:x}", member.0), reason = %Error::from(error), "member was not compared");
+            warn!(member = %format_args!("{:x}", member.0), reason = %Error::from(error), "member was not compared");
         }
         let reply = |(member, hash)| (member, HashReply::Hash { hash, compacted: floor });
         let comparisons = hashes.into_iter().map(|(partition, hashes)| Comparison {
@@ -219,8 +233,8 @@ impl Comparer {
         let status = member.call("/etcdserverpb.Maintenance/Status", StatusRequest::default()).await;
         let status: StatusResponse = status.map_err(|status| status.to_string())?;
         let has_applied = status.raft_applied_index >= reached_at.0;
-        let response = member.call("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision: revision.0 }).await;
-        match response {
+        let (timeout, request) = (hash_timeout(status.db_size.unsigned_abs()), HashKvRequest { revision: revision.0 });
+        match member.call_within(timeout, "/etcdserverpb.Maintenance/HashKV", request).await {
             Ok(HashKvResponse { hash, compact_revision, .. }) => {
                 Ok(HashReply::Hash { hash, compacted: Revision(compact_revision) })
             }
@@ -290,6 +304,10 @@ struct Comparison {
     replies: BTreeMap<NodeId, HashReply>,
     /// The number of members that hold the compared data.
     holders: usize,
+}
+
+fn hash_timeout(stored_bytes: u64) -> Duration {
+    REQUEST_TIMEOUT + Duration::from_secs(stored_bytes / HASHED_BYTES_PER_SECOND_MIN)
 }
 
 /// Finds the members that differ from a majority: of `out_of` members, or else of those that are comparable.

@@ -19,6 +19,7 @@ mod quota_advice;
 mod quota_alarm;
 mod quota_usage;
 mod readiness;
+mod repair;
 mod revision_gaps;
 
 /// Spawns the background tasks of a member on the current runtime. They run until `stop` changes.
@@ -29,6 +30,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
     tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
     tokio::spawn(history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
+    tokio::spawn(repair::Repair::new(path).run(stop.clone()));
     tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(disk_full_handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));

@@ -82,6 +82,8 @@ pub(crate) struct Facts {
     pub(crate) names: BTreeMap<NodeId, String>,
     /// The nodes that have not responded for a while, and since when.
     pub(crate) silent: BTreeMap<NodeId, u64>,
+    /// The pairs of nodes that respond to the leader, but cannot reach each other.
+    pub(crate) broken_links: Vec<(NodeId, NodeId)>,
     pub(crate) partitions: Vec<GroupId>,
     pub(crate) alarms: Vec<Alarm>,
     /// The name and the description of each limit that applies.
@@ -115,6 +117,7 @@ impl Observation {
         }
         let voters = cluster.topology.rows.values().flat_map(|row| row.voters());
         next.removed = voters.filter(|id| !next.nodes.contains_key(id)).map(|id| (id, self.name(id))).collect();
+        next.add_links(facts);
         next.add_alarms(facts);
         next.add_settings(facts);
         next.add_copies(&facts.replication);
@@ -135,6 +138,17 @@ impl Observation {
 
     fn add(&mut self, id: String, (kind, is_warning): (&str, bool), [text, reason, end]: [String; 3]) {
         self.conditions.insert(id, Condition { kind: kind.to_owned(), is_warning, text, reason, end });
+    }
+
+    fn add_links(&mut self, facts: &Facts) {
+        for (one, other) in &facts.broken_links {
+            let mut names = [*one, *other].map(|id| self.name(id));
+            names.sort();
+            let link = format!("the link between {} and {}", names[0], names[1]);
+            let reason = "both run, but they cannot reach each other".to_owned();
+            let texts = [format!("{link} is broken"), reason, format!("{link} is no longer reported as broken")];
+            self.add(format!("link {:x} {:x}", one.0, other.0), ("node", true), texts);
+        }
     }
 
     fn add_alarms(&mut self, facts: &Facts) {

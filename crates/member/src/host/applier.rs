@@ -362,6 +362,7 @@ impl Applier {
         let is_standby = group == GroupId::META && machine.import().is_some();
         let rules_before = Arc::clone(machine.rules());
         let mut apply = machine.begin(store.view())?;
+        apply.bound_responses(crate::memory::responses_bytes_max());
         // What a target imports is not news.
         let has_waits = || self.dependencies.key_waits.any() && (group == GroupId::META || stores.is_live(group));
         let waited_for = has_waits();

@@ -69,27 +69,12 @@ impl IoThread {
                 };
                 self.notify(Event::Loaded { group, to: request.to, entries });
             }
-            IoJob::SnapshotOpen(group, id) => {
-                let view = self.engine.stream_view(Space::of(group)?);
-                let mark = mvcc::mark(&*view)?.ok_or_else(|| Fault::Corrupt {
-                    place: String::from("the state of a leader"),
-                    detail: String::from("it has no log position"),
-                })?;
-                let mark = kernel::wire::decode_mark(mark).map_err(|error| Fault::Corrupt {
-                    place: String::from("the log position in the state"),
-                    detail: error.to_string(),
-                })?;
-                info!(%group, index = %mark.position.index, "sending a snapshot");
-                self.outgoing.insert(id, (group, SnapshotReader::new(view)));
-                self.notify(Event::SnapshotOpened { id, mark });
-            }
-            IoJob::SnapshotRead(id) => {
-                if let Some((_, outgoing)) = self.outgoing.get_mut(&id)
-                    && let Some(chunk) = outgoing.next_chunk()?
-                {
-                    self.notify(Event::SnapshotChunk { id, chunk: chunk.bytes, last: chunk.last });
-                }
-            }
+            IoJob::SnapshotOpen(group, id) => self.open(group, id).or_else(|fault| self.fail_sending(id, fault))?,
+            IoJob::SnapshotRead(id) => match self.outgoing.get_mut(&id).map(|(_, outgoing)| outgoing.next_chunk()) {
+                Some(Ok(Some(chunk))) => self.notify(Event::SnapshotChunk { id, chunk: chunk.bytes, last: chunk.last }),
+                Some(Err(fault)) => self.fail_sending(id, fault)?,
+                Some(Ok(None)) | None => {}
+            },
             IoJob::SnapshotClose(id) => drop(self.outgoing.remove(&id)),
             IoJob::SnapshotWrite { group, id, sequence, chunk } => self.write(group, id, sequence, chunk)?,
             IoJob::SnapshotInstall { group, id, mark } => {
@@ -116,6 +101,33 @@ impl IoThread {
                 drop(self.apply.send(ApplyJob::ChangeReplica(change)));
             }
         }
+        Ok(())
+    }
+
+    fn open(&mut self, group: GroupId, id: SnapshotId) -> Result<(), Fault> {
+        let view = self.engine.stream_view(Space::of(group)?);
+        let mark = mvcc::mark(&*view)?.ok_or_else(|| Fault::Corrupt {
+            place: String::from("the state of a leader"),
+            detail: String::from("it has no log position"),
+        })?;
+        let mark = kernel::wire::decode_mark(mark).map_err(|error| Fault::Corrupt {
+            place: String::from("the log position in the state"),
+            detail: error.to_string(),
+        })?;
+        info!(%group, index = %mark.position.index, "sending a snapshot");
+        self.outgoing.insert(id, (group, SnapshotReader::new(view)));
+        self.notify(Event::SnapshotOpened { id, mark });
+        Ok(())
+    }
+
+    /// Reports a snapshot as failed if its files are damaged. This member then repairs them, and another one leads.
+    fn fail_sending(&mut self, id: SnapshotId, fault: Fault) -> Result<(), Fault> {
+        if self.engine.damage().is_none() {
+            return Err(fault);
+        }
+        warn!(damage = %fault.finding(), "cannot send a snapshot");
+        self.outgoing.remove(&id);
+        self.notify(Event::SnapshotFailed { id });
         Ok(())
     }
 

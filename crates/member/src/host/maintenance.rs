@@ -14,6 +14,7 @@ use storage::disk::is_full;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
+use crate::host::scrub::Scrubs;
 use crate::host::sweep_lock::SweepLock;
 use crate::host::throttle::{Throttle, Worker};
 use crate::metrics::Metrics;
@@ -55,6 +56,8 @@ pub struct Maintenance {
     reclaimed: watch::Sender<u64>,
     /// The latest measurements of the engine's size.
     pub sizes: Arc<Sizes>,
+    /// Requests for the scrub thread.
+    pub scrubs: Scrubs,
     pub(super) sweep_lock: SweepLock,
     pub(crate) throttle: Arc<Throttle>,
 }
@@ -68,6 +71,7 @@ impl Maintenance {
             swept: watch::Sender::new(Revision(-1)),
             reclaimed: watch::Sender::new(0),
             sizes: Arc::default(),
+            scrubs: Scrubs::default(),
             sweep_lock: SweepLock::default(),
             throttle: Arc::default(),
         })
@@ -107,7 +111,7 @@ impl Maintenance {
         requests.stop || requests.is_short_of_space || is_awaited
     }
 
-    /// Stops the maintenance and compaction threads.
+    /// Stops the maintenance, compaction and scrub threads.
     pub fn stop(&self) {
         self.requests.lock().stop = true;
         self.changed.notify_one();

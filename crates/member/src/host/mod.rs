@@ -23,6 +23,7 @@ pub mod maintenance;
 pub(crate) mod node_thread;
 mod refound;
 pub mod replica_files;
+pub mod scrub;
 mod sweep_lock;
 pub(crate) mod throttle;
 mod timer;

@@ -24,6 +24,7 @@ use crate::metrics::Metrics;
 use crate::peer::inbox::Inbox;
 use crate::peer::link_meter::LinkMeter;
 use crate::peer::transport::Transport;
+use crate::shared::damage::Damage;
 use crate::shared::locator::SharedLocator;
 use crate::shared::mailbox::{Completion, Outbox};
 use crate::shared::node_status::NodeStatus;
@@ -80,6 +81,7 @@ pub(crate) struct NodeThread {
     pub(crate) io: Sender<IoJob>,
     pub(crate) outbox: Outbox,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) damage: Arc<Damage>,
     pub(crate) locator: Arc<SharedLocator>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) link_meter: LinkMeter,
@@ -242,6 +244,9 @@ impl NodeThread {
 
     fn publish(&mut self, now: Instant) -> Result<(), Fault> {
         self.metrics.snapshots.set(self.node.snapshot_counts());
+        if self.damage.lacks_state() {
+            self.damage.set_replicas_left(self.node.groups_without_state().count());
+        }
         let Some(status) = self.node.cluster_status() else { return Ok(()) };
         let before = self.node_status.look(|before| (before.leader, before.ballot, before.role));
         if before.0 != status.leader || before.1 != status.ballot {
@@ -299,6 +304,7 @@ impl NodeThread {
         if now >= self.report_due {
             self.report_due = now + REPORT_INTERVAL;
             self.node_status.publish_report(self.node.report());
+            self.node_status.publish_unreachable(self.node.unreachable_members());
         }
     }
 }

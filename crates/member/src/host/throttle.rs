@@ -22,6 +22,7 @@ pub(crate) enum Worker {
     Copy,
     Sweep,
     Compaction,
+    Scrub,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ struct State {
     /// The bytes per second for each worker, if they are limited.
     share: Option<u64>,
     /// For each worker, its debt, and until when it counts as running.
-    workers: [(Bucket, Instant); 3],
+    workers: [(Bucket, Instant); 4],
     copied_bytes: u64,
 }
 

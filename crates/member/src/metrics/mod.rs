@@ -113,6 +113,8 @@ pub struct Metrics {
     pub(crate) disks: Disks,
     pub(crate) commands_applied: Counter,
     pub(crate) member_comparisons: Counter,
+    /// Corruption checks that failed, or left out a member.
+    pub(crate) incomplete_comparisons: Counter,
     /// Bytes that the applied commands took in the log.
     pub(crate) command_bytes: Counter,
     pub(crate) proposals_failed: Counter,
@@ -153,6 +155,8 @@ pub struct Gauges {
     pub member: NodeId,
     pub is_learner: bool,
     pub is_standby: bool,
+    pub is_damaged: bool,
+    pub unreachable_members: usize,
     pub keys: u64,
     pub has_leader: bool,
     /// With several partitions: how many, and how many of those held here have no leader.
@@ -215,6 +219,13 @@ impl Metrics {
         line(o, format_args!("etcd_cluster_version{{cluster_version=\"{CLUSTER_VERSION}\"}} 1"));
         gauge(o, "etcd_server_is_learner", "Whether this member is a learner.", u64::from(gauges.is_learner));
         gauge(o, "sinew_standby", "Whether the cluster is a standby.", u64::from(gauges.is_standby));
+        gauge(
+            o,
+            "sinew_data_damaged",
+            "Whether stored data is damaged, and not repaired yet.",
+            u64::from(gauges.is_damaged),
+        );
+        gauge(o, "sinew_unreachable_members", "Members that this one cannot reach.", gauges.unreachable_members as u64);
         gauge(o, "etcd_server_has_leader", "Whether group 0 has a known leader.", u64::from(gauges.has_leader));
         if let Some((all, lacking)) = gauges.partitions {
             gauge(o, "sinew_partitions", "Number of partitions.", all);
@@ -282,6 +293,12 @@ impl Metrics {
         counter(o, "sinew_peer_sent_messages_total", "Messages sent to peers.", &self.peer_sent_messages);
         counter(o, "sinew_peer_dropped_messages_total", "Messages dropped: peer queue full.", &self.peer_dropped);
         counter(o, "sinew_member_comparisons_total", "Corruption checks completed.", &self.member_comparisons);
+        counter(
+            o,
+            "sinew_member_comparisons_incomplete_total",
+            "Corruption checks that failed, or left out a member.",
+            &self.incomplete_comparisons,
+        );
         counter(o, "sinew_commands_applied_total", "Writes applied from the logs.", &self.commands_applied);
         counter(o, "sinew_client_connections_total", "Client connections accepted.", &self.client_connections);
         counter(

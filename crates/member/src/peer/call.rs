@@ -36,7 +36,7 @@ pub const INCOMING_CALLS_MAX: usize = 4 * placement::admin::NODES_MAX;
 /// How long a call waits for a connection.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a response.
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The request of a single call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,9 +120,10 @@ pub(crate) fn decode_response(body: Bytes) -> Result<Result<Bytes, Status>, Deco
 /// Waits for the encoded response to a call that may have arrived. Without one, the outcome is unknown.
 pub(super) async fn await_response(
     response: impl Future<Output = Result<Bytes, impl Display>>,
+    timeout: Duration,
 ) -> Result<Bytes, Error> {
-    let response = tokio::time::timeout(CALL_TIMEOUT, response).await;
-    response.map_err(|_| unknown(format!("no response within {CALL_TIMEOUT:?}")))?.map_err(unknown)
+    let response = tokio::time::timeout(timeout, response).await;
+    response.map_err(|_| unknown(format!("no response within {timeout:?}")))?.map_err(unknown)
 }
 
 /// Decodes a response, and the message in it.
@@ -141,7 +142,7 @@ pub(super) async fn single<R: Message + Default>(
     request: &Request,
 ) -> Result<R, String> {
     let exchange = socket::exchange(certificates, url, |out| request.encode(out));
-    let response = await_response(exchange.map_ok(|(_, response)| response)).await;
+    let response = await_response(exchange.map_ok(|(_, response)| response), CALL_TIMEOUT).await;
     response.and_then(decode_message).map_err(|error| error.to_string())
 }
 

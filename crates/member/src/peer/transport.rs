@@ -147,7 +147,7 @@ impl Transport {
 
     /// Starts the graceful shutdown of this node, which is being removed.
     pub(crate) fn leave(&self) {
-        self.shared.failure.removed(self.removal());
+        self.shared.failure.request_stop(self.removal());
     }
 
     /// The reason with which this node stops after its removal.
@@ -179,10 +179,12 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
             }
             Err(DialError { reason: error, is_refused }) => {
                 link.failures.add(1);
+                outgoing.mark_unreachable();
                 if is_refused {
+                    // A connection that the peer has made takes over first. It shows that only a proxy has stopped.
+                    tokio::task::yield_now().await;
                     outgoing.mark_refused();
                 }
-                outgoing.mark_unreachable();
                 // Logged once per reason, not once per attempt.
                 if error != last_error {
                     warn!(peer = %member.name, id = %format_args!("{:x}", member.id.0), urls = ?member.peer_urls, %error, "cannot reach peer");

@@ -46,7 +46,7 @@ pub(super) async fn settled(state: &MemberState) -> Result<Option<HistoryId>, Er
 }
 
 fn is_expected(state: &MemberState) -> bool {
-    let is_starting = clock::unix_ms().abs_diff(state.started_unix_ms) < CONNECT_TIMEOUT_MS;
+    let is_starting = state.started.elapsed() < Duration::from_millis(CONNECT_TIMEOUT_MS);
     let is_ready = |id: NodeId| match state.member_list.supported_by(id) {
         Some(supported) => supported >= ClusterVersion::HISTORY_ID && state.metrics.traffic.is_connected(id),
         None => is_starting,

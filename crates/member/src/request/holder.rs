@@ -36,7 +36,7 @@ impl Holder {
                 "sinew: a remote call must name its partitions in ascending order".into(),
             ));
         }
-        if !self.accepts(call) {
+        if !self.accepts(call) || self.state.damage.lacks_state() {
             return Err(HolderError::NotHere);
         }
         let (partitions, body) = (&call.partitions[..], call.body.clone());
@@ -53,7 +53,7 @@ impl Holder {
             Service::Procedure => Box::pin(procedure::serve_query(host, partitions, body)).await,
             Service::Split => return Box::pin(split::serve(host, partitions, body)).await,
         };
-        result.map_err(HolderError::from)
+        result.map_err(|error| HolderError::from(if is_for_write { error } else { self.state.read_error(error) }))
     }
 
     /// Whether this member serves the partitions of a call. The view that a snapshot has pinned outlives its replica,

@@ -7,6 +7,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use base::Revision;
 use bytes::Bytes;
@@ -44,6 +45,8 @@ impl Inspection {
 
     /// Hashes the whole store at a revision; 0 or less means the latest.
     pub async fn hash(&self, revision: Revision) -> Result<StateHash, Error> {
+        let end = self.blocking.scanned_bytes() + self.state.stores.stored_bytes();
+        self.blocking.hash_end.store(end, Ordering::Relaxed);
         let attempt = || async move {
             if self.state.stores.placement().is_some() {
                 return Ok(inspect::hash(&self.host(), revision).await?);
@@ -52,6 +55,11 @@ impl Inspection {
             Ok(self.blocking.read(view, move |view| mvcc::hash(view, revision)).await??)
         };
         retry_moved(&self.host(), attempt).await
+    }
+
+    /// An estimate of the bytes that the latest [hash](Self::hash) has yet to read here. Other large reads count too.
+    pub fn hash_bytes_left(&self) -> u64 {
+        self.blocking.hash_end.load(Ordering::Relaxed).saturating_sub(self.blocking.scanned_bytes())
     }
 
     /// See [`inspect::hash_replicas`].

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base::limits::RESPONSE_BYTES_MAX;
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
@@ -14,6 +13,7 @@ use node::{LeaseRequestKind, LeaseTimes};
 use super::lease_ids::LeaseIds;
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer};
 use crate::errors::{self, Error};
+use crate::memory::response_bytes_max;
 use crate::state::MemberState;
 
 /// The maximum number of generated ids to try for a grant that specifies none.
@@ -111,7 +111,7 @@ impl Leases {
         let read = move |view: &dyn View| -> Result<_, Error> {
             let keys = match mvcc::lease(view, id)? {
                 Some(_) => {
-                    mvcc::attached(view, id, RESPONSE_BYTES_MAX)?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
+                    mvcc::attached(view, id, response_bytes_max())?.map_or(AttachedKeys::TooLarge, AttachedKeys::Found)
                 }
                 None => AttachedKeys::NoLease,
             };

@@ -84,7 +84,7 @@ pub use leases::Leases;
 pub use limit_editor::{LIST_LIMITS, LimitEditor};
 pub use members::{ListedMember, Members};
 pub use node_client::{NodeClient, OnLearner};
-pub use other_member::{CLOCK, OtherMember, Peers};
+pub use other_member::{CLOCK, HEALTH, OtherMember, Peers};
 pub use partitioned::Partitioned;
 pub use read::{Cursor, Reader, TxnRead, read_whole_txn};
 pub use read_limits::{BlockingReads, ReadPermits, ResponsePermit};

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a call is sent at most once. If it may have arrived and has no response, its outcome is unknown.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,9 +15,12 @@ use tokio::time::timeout;
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
 use crate::peer::remote::Connections;
+use crate::state::Health;
 
 /// The method that returns a member's wall-clock time.
 pub const CLOCK: &str = "/sinew.v1.Members/Clock";
+/// The call for a member's [`Health`].
+pub const HEALTH: &str = "/sinew.v1.Members/Health";
 
 /// Another member, to which a connection was open.
 pub struct OtherMember {
@@ -32,7 +35,22 @@ impl OtherMember {
         M: Message + 'static,
         R: Message + Default + 'static,
     {
-        call::decode_message(self.connections.call_method(self.id, method, message.encode_to_vec().into()).await?)
+        self.call_within(call::CALL_TIMEOUT, method, message).await
+    }
+
+    /// Like [`Self::call`], for one that takes long.
+    pub(crate) async fn call_within<M, R>(
+        &self,
+        timeout: Duration,
+        method: &'static str,
+        message: M,
+    ) -> Result<R, Error>
+    where
+        M: Message + 'static,
+        R: Message + Default + 'static,
+    {
+        let message = message.encode_to_vec().into();
+        call::decode_message(self.connections.call_method(self.id, method, message, timeout).await?)
     }
 }
 
@@ -70,6 +88,22 @@ impl Peers {
             calls.spawn(timeout(TIMEOUT, async move { member.call(method, request).await.ok() }));
         }
         calls.join_all().await.into_iter().filter_map(|response| response.ok()?).collect()
+    }
+
+    /// The health of those of these members that report it.
+    pub(crate) async fn health(&self, members: BTreeSet<NodeId>) -> BTreeMap<NodeId, Health> {
+        let responses: Vec<Health> = self.call_each(members, HEALTH, &()).await;
+        responses.into_iter().map(|health| (NodeId(health.member_id), health)).collect()
+    }
+
+    /// Adds to each of the nodes that responds which others it cannot reach. `own` is the health of this member.
+    pub async fn add_unreachable(&self, own: Health, nodes: &mut [api::sinew::v1::Node]) {
+        let others = nodes.iter().filter(|node| node.reachable && node.id != own.member_id).map(|node| NodeId(node.id));
+        let mut health = self.health(others.collect()).await;
+        health.insert(NodeId(own.member_id), own);
+        for node in nodes {
+            node.unreachable = health.remove(&NodeId(node.id)).unwrap_or_default().unreachable;
+        }
     }
 
     fn member(&self, id: NodeId) -> OtherMember {

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::limits::RESPONSE_BYTES_MAX;
 use base::{Ack, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Identity, Need, Outcome};
@@ -15,6 +14,7 @@ use placement::Rule;
 
 use super::{Context, LocalMember, OnLearner, ServerHost};
 use crate::errors::Error;
+use crate::memory::response_bytes_max;
 
 /// Runs the multi-step requests of a partitioned cluster.
 pub struct Partitioned {
@@ -29,7 +29,7 @@ impl Partitioned {
 
     /// See [`procedure::attached_keys`].
     pub(super) async fn attached_keys(&self, lease: LeaseId) -> Result<(Revision, AttachedKeys), Error> {
-        procedure::attached_keys(&self.host(), lease, RESPONSE_BYTES_MAX).await
+        procedure::attached_keys(&self.host(), lease, response_bytes_max()).await
     }
 
     /// Adds a rule for a prefix that holds no key.

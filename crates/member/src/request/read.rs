@@ -6,7 +6,6 @@
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use base::limits::RESPONSE_BYTES_MAX;
 use base::{Consistency, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -28,6 +27,7 @@ use super::{
 };
 use crate::errors::{self, Error};
 use crate::limits::Charges;
+use crate::memory::response_bytes_max;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
 use crate::store::{Bookmark, StoreError, read_in};
@@ -304,7 +304,7 @@ impl Reader {
         let count = RangeRequest { key: all.clone(), range_end: all, count_only: true, ..RangeRequest::default() };
         let host = self.host(Some(level));
         let snapshot = Snapshot::open(&host, Subject::Range(&count), Recency::at(level)).await?;
-        snapshot.range(&host, &count, RESPONSE_BYTES_MAX).await?;
+        snapshot.range(&host, &count, response_bytes_max()).await?;
         Ok(())
     }
 
@@ -447,11 +447,11 @@ async fn read_from_holders(
 ) -> Result<(Revision, OpResult), remote::Error<Error>> {
     Ok(match subject {
         Subject::Range(range) => {
-            let RangeResponse { revision, result } = snapshot.range(host, range, RESPONSE_BYTES_MAX).await?;
+            let RangeResponse { revision, result } = snapshot.range(host, range, response_bytes_max()).await?;
             (revision, OpResult::Range(result))
         }
         Subject::Txn(txn) => {
-            let (revision, result) = boxed(snapshot.txn(host, txn, RESPONSE_BYTES_MAX)).await?;
+            let (revision, result) = boxed(snapshot.txn(host, txn, response_bytes_max())).await?;
             (revision, OpResult::Txn(result))
         }
     })

@@ -7,14 +7,15 @@
 use std::cell::RefCell;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::limits::{RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX, WATCH_HISTORY_READS_MAX};
+use base::limits::WATCH_HISTORY_READS_MAX;
 use mvcc::{ListCounts, ResponseLimit, ScanLimit, View};
 use node::read::ReadView;
 
 use crate::errors::{self, Error};
+use crate::memory::{response_bytes_max, responses_bytes_max};
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::fair_queue::{FairQueue, Permit};
 use crate::shared::requester::Requester;
@@ -27,14 +28,10 @@ const LARGE_READS_MAX: usize = 4;
 const SNAPSHOTS_MAX: usize = 4;
 /// Concurrent reads of remote ranges per member, and for each client. Their first pages arrive before any reservation.
 const REMOTE_READS_MAX: (usize, usize) = (256, 64);
-/// The memory of the open range streams per member, and for each client.
-const STREAMS_BYTES_MAX: (usize, usize) = (RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX / 4 * 3);
 /// The unit of the response budget. A smaller response does not count.
 const UNIT_BYTES: usize = 64 * 1024;
 /// What a read on a blocking thread may hold before it has reserved memory.
 const UNRESERVED_BYTES: usize = 1024 * 1024;
-/// What a read waits for if the budget cannot cover it at once: the first of these that exceeds what it has read.
-const RESERVATIONS: [usize; 3] = [RESPONSE_BYTES_MAX / 16, RESPONSE_BYTES_MAX / 4, RESPONSE_BYTES_MAX];
 /// The waiting requests of a client are refused if none of them has got a permit for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -75,7 +72,7 @@ impl ResponsePermit {
 impl Reservation {
     /// Grows to this size, if that needs no wait.
     pub(super) fn try_cover(&mut self, bytes: usize) -> bool {
-        let units = units(bytes.min(RESPONSE_BYTES_MAX));
+        let units = units(bytes.min(response_bytes_max()));
         if self.permit.is_none() && units > 0 {
             self.permit = self.budget.try_acquire(&self.requester, units);
         }
@@ -92,7 +89,7 @@ impl Reservation {
             *held += bytes;
             *held <= UNRESERVED_BYTES || reservation.try_cover(*held)
         };
-        read(ResponseLimit { bytes_max: RESPONSE_BYTES_MAX, reserve: &reserve })
+        read(ResponseLimit { bytes_max: response_bytes_max(), reserve: &reserve })
     }
 
     pub(super) const fn is_lacking(&self) -> bool {
@@ -103,7 +100,9 @@ impl Reservation {
     pub(super) async fn wait(&mut self) -> Result<(), Error> {
         self.permit = None;
         let lacking = self.lacking.take().unwrap_or(0);
-        let bytes = RESERVATIONS.into_iter().find(|bytes| *bytes >= lacking).unwrap_or(RESPONSE_BYTES_MAX);
+        // It may grow further without a wait. The client's whole share is free only while it reads nothing else.
+        let bytes =
+            (lacking + lacking.min(response_bytes_max() / 8)).clamp(response_bytes_max() / 16, response_bytes_max());
         self.permit = Some(acquire(&self.budget, units(bytes)).await?);
         Ok(())
     }
@@ -121,6 +120,8 @@ pub struct BlockingReads {
     stores: Arc<Stores>,
     permits: ReadPermits,
     list_counts: Arc<ListCounts>,
+    /// The scanned bytes at which the latest hash is expected to end.
+    pub(super) hash_end: AtomicU64,
 }
 
 /// The permits of one process for expensive reads.
@@ -135,11 +136,18 @@ pub struct ReadPermits {
     streams: FairQueue,
     /// Likewise, for responses to writes, which occupy memory while they wait for `large_responses`.
     waiting_responses: FairQueue,
+    /// The bytes of all rows that these reads have scanned.
+    scanned_bytes: Arc<AtomicU64>,
 }
 
 impl BlockingReads {
     pub(super) fn new(state: &MemberState) -> Self {
-        Self { stores: Arc::clone(&state.stores), permits: ReadPermits::new(), list_counts: Arc::default() }
+        Self {
+            stores: Arc::clone(&state.stores),
+            permits: ReadPermits::new(),
+            list_counts: Arc::default(),
+            hash_end: AtomicU64::default(),
+        }
     }
 
     /// The remembered counts of lists: none while an import writes the past.
@@ -180,16 +188,22 @@ impl ReadPermits {
             snapshots: FairQueue::new(SNAPSHOTS_MAX, SNAPSHOTS_MAX),
             remote_reads: FairQueue::new(REMOTE_READS_MAX.0, REMOTE_READS_MAX.1),
             history_reads: FairQueue::new(WATCH_HISTORY_READS_MAX, WATCH_HISTORY_READS_MAX),
-            large_responses: FairQueue::new(units(RESPONSES_BYTES_MAX), units(RESPONSE_BYTES_MAX)),
-            streams: FairQueue::new(units(STREAMS_BYTES_MAX.0), units(STREAMS_BYTES_MAX.1)),
-            waiting_responses: FairQueue::new(units(RESPONSES_BYTES_MAX), units(RESPONSE_BYTES_MAX)),
+            large_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
+            streams: FairQueue::new(units(response_bytes_max()), units(response_bytes_max() / 4 * 3)),
+            waiting_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
+            scanned_bytes: Arc::default(),
         }
+    }
+
+    /// The bytes of all rows that large reads have scanned so far.
+    pub(super) fn scanned_bytes(&self) -> u64 {
+        self.scanned_bytes.load(Ordering::Relaxed)
     }
 
     /// Like `BlockingReads::read`, for a read that has its own view.
     pub async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let permit = acquire(&self.large_reads, 1).await?;
-        call_timing::waits(Stage::Reading, run(permit, read)).await
+        call_timing::waits(Stage::Reading, run(permit, Arc::clone(&self.scanned_bytes), read)).await
     }
 
     /// Like [`Self::run`], for a response that may be large. Its memory is reserved as it grows; only if there is none
@@ -232,7 +246,7 @@ impl ReadPermits {
     /// Reads a page of history for a watch on a blocking thread. It waits for its permit without a timeout.
     pub async fn read_history<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let permit = self.history_reads.acquire(&Requester::current(), 1, None).await.ok_or_else(errors::stopped)?;
-        run(permit, read).await
+        run(permit, Arc::default(), read).await
     }
 
     /// A permit to send a snapshot to a client.
@@ -242,7 +256,7 @@ impl ReadPermits {
 
     /// The permit for a stream of chunks of up to this size: those that are read ahead, encoded and being sent.
     pub async fn stream_permit(&self, chunk_bytes: usize) -> Result<Option<ResponsePermit>, Error> {
-        let units = units((4 * chunk_bytes).min(STREAMS_BYTES_MAX.1));
+        let units = units((4 * chunk_bytes).min(response_bytes_max() / 4 * 3));
         Ok(Some(ResponsePermit(Arc::new(acquire(&self.streams, units.max(1)).await?))))
     }
 
@@ -251,7 +265,7 @@ impl ReadPermits {
         if bytes < UNRESERVED_BYTES {
             return Ok(None);
         }
-        let units = units(bytes.min(RESPONSE_BYTES_MAX));
+        let units = units(bytes.min(response_bytes_max()));
         let _waiting =
             self.waiting_responses.try_acquire(&Requester::current(), units).ok_or_else(errors::overloaded)?;
         Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units).await?))))
@@ -260,10 +274,11 @@ impl ReadPermits {
 
 async fn run<T: Send + 'static>(
     permit: impl Send + 'static,
+    scanned_bytes: Arc<AtomicU64>,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
     let cancel = CancelOnDrop(Arc::default());
-    let limit = ScanLimit::Cancelled(Arc::clone(&cancel.0));
+    let limit = ScanLimit::Cancelled(Arc::clone(&cancel.0), scanned_bytes);
     let read = move || {
         let found = limit.apply(read);
         drop(permit);

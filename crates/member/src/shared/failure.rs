@@ -64,9 +64,9 @@ impl Failure {
         self.announce();
     }
 
-    /// Reports that the node is leaving its cluster. Its threads continue until the caller of [`Self::wait`] has
-    /// shut it down, so that the requests in flight get their responses.
-    pub(crate) fn removed(&self, fault: Fault) {
+    /// Reports that the node must stop, because it leaves its cluster or has to be repaired. Its threads continue until
+    /// the caller of [`Self::wait`] has shut it down, so that the requests in flight get their responses.
+    pub(crate) fn request_stop(&self, fault: Fault) {
         let mut end = self.end.lock();
         if *end == End::Running {
             error!(%fault, "stopping the node");
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_removed_node_runs_until_it_is_shut_down() {
         let (failure, removed) = (Failure::new(), Fault::Refused("removed".into()));
-        failure.removed(removed.clone());
+        failure.request_stop(removed.clone());
         assert_eq!((failure.wait(), *failure.watch().borrow()), (Err(removed.clone()), false));
         failure.stopped();
         assert_eq!((failure.wait(), *failure.watch().borrow()), (Err(removed), true));

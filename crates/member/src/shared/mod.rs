@@ -5,6 +5,8 @@ pub mod accounts;
 pub mod call_timing;
 pub mod certificates;
 pub mod clients;
+pub mod damage;
+pub mod deliveries;
 pub mod disk_space;
 pub mod failure;
 pub mod fair_queue;

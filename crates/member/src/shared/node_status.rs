@@ -1,8 +1,10 @@
 //! The node's status, published by the node thread and read by all other threads.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use base::{GroupId, NodeId};
 use kernel::{Membership, Status};
@@ -11,6 +13,9 @@ use parking_lot::Mutex;
 use placement::Report;
 
 use crate::shared::leadership::Leadership;
+
+/// A member counts as unreachable after this long. A restart or an election takes less.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 
 /// The latest published status of the meta group.
 #[derive(Debug)]
@@ -32,6 +37,8 @@ pub struct NodeStatus {
     missing: Mutex<Vec<(GroupId, NodeId)>>,
     /// The partitions whose replicas on this node stay behind their leaders.
     lagging: Mutex<Vec<GroupId>>,
+    /// Since when each member is unreachable.
+    unreachable: Mutex<BTreeMap<NodeId, Instant>>,
     /// Transaction counts, if there are several partitions.
     transactions: Mutex<Option<TxnCounts>>,
     /// Whether a peer has connected to this member since it started.
@@ -56,6 +63,7 @@ impl NodeStatus {
             leaders,
             missing: Mutex::default(),
             lagging: Mutex::default(),
+            unreachable: Mutex::default(),
             transactions,
             was_dialled: AtomicBool::new(false),
             address_problem: Mutex::default(),
@@ -141,6 +149,17 @@ impl NodeStatus {
     pub fn under_replicated_alone(&self) -> BTreeSet<GroupId> {
         let missing = self.missing.lock();
         missing.iter().filter(|(_, node)| !missing.contains(&(GroupId::META, *node))).map(|(group, _)| *group).collect()
+    }
+
+    pub(crate) fn publish_unreachable(&self, members: impl Iterator<Item = NodeId>) {
+        let mut known = self.unreachable.lock();
+        *known = members.map(|id| (id, known.get(&id).copied().unwrap_or_else(Instant::now))).collect();
+    }
+
+    /// The members that this one has been unable to reach for a while, whether they are down or cut off.
+    pub fn unreachable(&self) -> Vec<NodeId> {
+        let known = self.unreachable.lock();
+        known.iter().filter(|(_, since)| since.elapsed() >= UNREACHABLE_AFTER).map(|(id, _)| *id).collect()
     }
 
     pub(crate) fn publish_lagging(&self, lagging: Vec<GroupId>) {

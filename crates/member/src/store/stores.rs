@@ -286,7 +286,7 @@ impl Stores {
     }
 
     /// The engine that holds all stores.
-    pub(crate) const fn engine(&self) -> &Arc<LsmEngine> {
+    pub const fn engine(&self) -> &Arc<LsmEngine> {
         &self.engine
     }
 

@@ -8,7 +8,7 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base::Fault;
 
@@ -18,7 +18,8 @@ pub enum ScanLimit {
     /// Once they have been charged more than this number of bytes.
     Bytes(usize),
     /// Once this flag is set.
-    Cancelled(Arc<AtomicBool>),
+    /// The bytes of the rows are added to the counter, which shows the progress of long work.
+    Cancelled(Arc<AtomicBool>, Arc<AtomicU64>),
 }
 
 struct Active {
@@ -68,7 +69,10 @@ pub fn charge(row_bytes: usize) -> Result<(), Fault> {
         let Some(Active { limit, is_reached }) = active else { return false };
         *is_reached |= match limit {
             ScanLimit::Bytes(left) => left.checked_sub(row_bytes + STEP_BYTES).map(|rest| *left = rest).is_none(),
-            ScanLimit::Cancelled(flag) => flag.load(Ordering::Relaxed),
+            ScanLimit::Cancelled(flag, scanned) => {
+                scanned.fetch_add(row_bytes as u64, Ordering::Relaxed);
+                flag.load(Ordering::Relaxed)
+            }
         };
         *is_reached
     });

@@ -41,12 +41,21 @@ impl Survivor {
         let Some(&(_, protocol, _)) = identity.replicas.iter().find(|(group, ..)| *group == GroupId::META) else {
             return Err(Fault::Refused(format!("member {} has no copy of the data", describe(&identity))));
         };
+        let damaged = storage::DamagedEngines::of(data_dir);
+        if !damaged.list()?.is_empty() {
+            return Err(Fault::Refused(format!(
+                "member {} was repairing damaged data, and lacks a part of it: use the directory of another member, \
+                 or a backup; its damaged data is kept in {}",
+                describe(&identity),
+                damaged.path().display()
+            )));
+        }
         wal_dir::check(data_dir)?;
         let disk = Arc::new(OsDisk::new(data_dir, SyncMode::Durable));
         let first = FirstMembers::read(&*disk)?;
         storage::disk::create_directories(staging)?;
         let copy = staging.join("engine");
-        engine::copy_engine(&data_dir.join("engine"), &copy)?;
+        engine::copy_engine(&DataDir::engine_of(data_dir), &copy)?;
         let engine = Arc::new(LsmEngine::open(copy, EngineOptions::default())?);
         let (mut wal, log) = Wal::open(Arc::new(UnchangedDisk::new(disk)), identity.wal(), WalOptions::default())?;
         let mut replicas = BTreeMap::new();

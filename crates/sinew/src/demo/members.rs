@@ -264,6 +264,7 @@ impl Blueprint {
             quota_backend_bytes: 0,
             auto_compaction: None,
             corrupt_check_interval: None,
+            scrub_interval: None,
             slow_request: member::config::SLOW_REQUEST,
             client_ping: ClientPing::default(),
             watch_progress_interval: limits::WATCH_PROGRESS_INTERVAL,

@@ -106,6 +106,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         quota_backend_bytes: flags.quota_backend_bytes,
         auto_compaction: auto_compaction(&flags.auto_compaction_mode, &flags.auto_compaction_retention)?,
         corrupt_check_interval: corrupt_check_interval(flags),
+        scrub_interval: Some(flags.scrub_interval).filter(|interval| !interval.is_zero()),
         slow_request: flags
             .warning_unary_request_duration
             .or(flags.experimental_warning_unary_request_duration)

@@ -143,6 +143,7 @@ pub(crate) fn run_edge(flags: &EdgeFlags, sources: &Sources) -> Result<(), Failu
     let config = config(flags, socket_mode).map_err(|failure| sources.substitute_in_failure(failure))?;
     let signals = Signals::install(Some(move || outputs.reopen()))?;
     tune_allocator();
+    super::limit_memory(None);
     let edge = Edge::start(config).map_err(|error| Failure::Request(error.to_string()))?;
     let manager = Arc::new(ServiceManager::from_environment());
     let (clients, notified) = (edge.client_addresses().to_vec(), Arc::clone(&manager));

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use clap::{Args as _, FromArgMatches as _};
 use connect::{Failure, private_files, rlimit};
 use member::access::AuditLog;
+use member::config::Config;
 use systemd::ServiceManager;
 
 use crate::logging::{self, AuditFile, Outputs, Rotation};
@@ -42,7 +43,7 @@ use sources::unknown_variables;
 ///
 /// # Errors
 /// Fails if the flags are invalid.
-pub(crate) fn config_of(args: &[String]) -> Result<member::config::Config, Failure> {
+pub(crate) fn config_of(args: &[String]) -> Result<Config, Failure> {
     let command = ServeFlags::augment_args(clap::Command::new("serve").no_binary_name(true));
     let matches = command.try_get_matches_from(args).map_err(|error| Failure::Usage(error.to_string()))?;
     let flags = ServeFlags::from_arg_matches(&matches).map_err(|error| Failure::Usage(error.to_string()))?;
@@ -71,6 +72,7 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     let outputs = start_log(flags)?;
     warn_about_ignored_settings(sources);
     rlimit::raise_for_members()?;
+    limit_memory(flags.memory_limit);
     let mut config = config::from_flags(flags).map_err(Failure::Usage)?;
     // As in etcd, the umask with which the member is started decides who may connect to its Unix sockets.
     config.socket_mode = inherited_mode;
@@ -88,30 +90,41 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     let is_joining = !config.join.is_empty() && !server::knows_its_cluster(&config.data_dir);
     let may_wait = is_joining || config.initial_cluster_state.is_auto();
     let name = config.name.clone();
-    let start = || {
+    let start = |config: Config| {
         tracing::info!(name, data_dir = %config.data_dir.display(), "starting");
         Member::start(config).map_err(Failure::Request)
     };
-    let (signals, member) = if may_wait {
+    let (signals, mut member) = if may_wait {
         // Joining may wait long for the cluster, and is safe to interrupt, so a signal ends it at once.
-        let member = start()?;
+        let member = start(config.clone())?;
         (install_handlers()?, member)
     } else {
         // Install the handlers first, so that a signal during startup also causes a graceful shutdown.
-        (install_handlers()?, start()?)
+        (install_handlers()?, start(config.clone())?)
     };
     let manager = Arc::new(ServiceManager::from_environment());
-    ready::announce(member.readiness(), member.client_addresses().to_vec(), Arc::clone(&manager))?;
-    signals.monitor.watch(&name, member.ended())?;
-    let reason = signals.wait();
-    manager.stopping();
-    if reason == StopReason::Signal {
-        tracing::info!("stopping; a second signal exits immediately");
+    loop {
+        ready::announce(member.readiness(), member.client_addresses().to_vec(), Arc::clone(&manager))?;
+        signals.monitor.watch(&name, member.ended())?;
+        let StopReason::Fault(_, fault) = signals.wait() else { break };
+        if !member.stop_for_repair().map_err(|error| Failure::Request(format!("{fault}; {error}")))? {
+            manager.stopping();
+            return Err(Failure::Request(fault));
+        }
+        // The cluster exists now, whatever the first start was to do.
+        member = start(Config { force_new_cluster: false, ..config.clone() })?;
     }
+    manager.stopping();
+    tracing::info!("stopping; a second signal exits immediately");
     member.stop();
-    match reason {
-        StopReason::Signal => Ok(()),
-        StopReason::Fault(_, fault) => Err(Failure::Request(fault)),
+    Ok(())
+}
+
+/// Adapts the memory for responses to the given limit, or else to that of the cgroup.
+fn limit_memory(given: Option<u64>) {
+    if let Some(bytes) = given.or_else(member::memory::cgroup_limit).filter(|bytes| *bytes > 0) {
+        member::memory::set_limit(bytes);
+        tracing::info!(bytes, response_bytes_max = member::memory::response_bytes_max(), "memory is limited");
     }
 }
 

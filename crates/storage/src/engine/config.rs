@@ -4,6 +4,7 @@
 //! rest is read through the block cache. The exception is level 0, which is small and searched by every read.
 //! Its tables are rewritten soon, so only those of the other levels are compressed.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use lsm_tree::config::{
     BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
 };
 use lsm_tree::{AnyTree, Cache, CompressionType, Config, DescriptorTable, SequenceNumberCounter, Tree};
+use rustix::io::Errno;
 
 use super::early_writeback::CompactionWriteback;
 
@@ -113,7 +115,12 @@ pub(super) fn open_tree(
         .filter_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))
         .index_block_pinning_policy(PinningPolicy::new([is_whole, false]))
         .filter_block_pinning_policy(PinningPolicy::new([is_whole, false]));
-    match config.open() {
+    // The library decodes the end of each table before it verifies its checksum.
+    let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
+    match opened.map_err(|_| damaged(path, "open: the end of a table does not decode"))? {
+        Err(lsm_tree::Error::Io(error)) if error.kind() == std::io::ErrorKind::InvalidInput => {
+            Err(damaged(path, "open: a table names an offset that no file can have"))
+        }
         Ok(AnyTree::Standard(tree)) => Ok(tree),
         Ok(AnyTree::Blob(_)) => {
             Err(damaged(path, "the tree uses key-value separation, which this program never enables"))
@@ -157,6 +164,7 @@ pub(super) fn verify_version(path: &Path) -> Result<(), Fault> {
 /// Translates an error of the tree.
 pub(super) fn fault(operation: &'static str, path: &Path, error: &lsm_tree::Error) -> Fault {
     match error {
+        lsm_tree::Error::Io(error) if operation == "read" => read_fault(path, error),
         lsm_tree::Error::Io(error)
             if !matches!(
                 error.kind(),
@@ -169,6 +177,18 @@ pub(super) fn fault(operation: &'static str, path: &Path, error: &lsm_tree::Erro
         lsm_tree::Error::Io(error) => damaged(path, &format!("{operation}: a file is missing or truncated ({error})")),
         lsm_tree::Error::Unrecoverable => damaged(path, &format!("{operation}: a file is missing or damaged")),
         other => damaged(path, &format!("{operation}: {other}")),
+    }
+}
+
+/// Translates an error of reading a file that was written in full. `EIO` is how a disk reports a bad sector.
+pub(super) fn read_fault(path: &Path, error: &std::io::Error) -> Fault {
+    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    match error.kind() {
+        NotFound | UnexpectedEof | InvalidData => damaged(path, &format!("a file is missing or truncated ({error})")),
+        _ if Errno::from_io_error(error) == Some(Errno::IO) => {
+            damaged(path, &format!("the disk cannot read it ({error})"))
+        }
+        _ => crate::disk::io_fault("read", path, error),
     }
 }
 

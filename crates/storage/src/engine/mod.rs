@@ -23,7 +23,7 @@
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
 //!   `sorted_runs`: their keys.
-//! - `disk_full`: handles a full disk.
+//! - `disk_full`: handles a full disk. `damage`: finds and remembers damaged files.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
@@ -40,6 +40,7 @@ mod builder;
 mod compaction_strategy;
 mod config;
 mod copy;
+mod damage;
 mod disk_full;
 mod early_writeback;
 mod foreign;
@@ -430,6 +431,33 @@ impl LsmEngine {
         store.blobs.enable_like(&current.blobs);
         let old = std::mem::replace(&mut *current, Arc::new(store));
         old.doom();
+        Ok(())
+    }
+
+    /// Returns a function that says whether the engine and all its views have been dropped. Until then they may delete
+    /// files by their paths.
+    pub fn is_closed(&self) -> impl Fn() -> bool + use<> {
+        let store = Arc::downgrade(&self.store());
+        move || store.strong_count() == 0
+    }
+
+    /// The first damage that a read, a compaction or a scrub has found in the files of the current tree.
+    #[must_use]
+    pub fn damage(&self) -> Option<Fault> {
+        self.store().damage.get()
+    }
+
+    /// Verifies the checksums of all files. `read` is given the bytes of each step, and returns whether to continue.
+    /// Reads, writes and compactions continue meanwhile.
+    ///
+    /// # Errors
+    /// [`Fault::Corrupt`] for the first damage; [`Fault::Io`].
+    pub fn scrub(&self, read: &mut dyn FnMut(u64) -> bool) -> Result<(), Fault> {
+        let store = self.store();
+        if store.scrub(read)? {
+            let _one = self.compacting.lock();
+            store.scrub_version()?;
+        }
         Ok(())
     }
 

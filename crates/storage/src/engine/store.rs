@@ -26,6 +26,7 @@ use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
 use super::compaction_strategy::{COMPACTED_TABLES_MAX, frugal_strategy, strategy, urgent_runs};
 use super::config::{Caches, Flushes, active_version, fault, open_tree, verify_version};
+use super::damage::Damage;
 use super::disk_full::{DiskFullState, Work};
 use super::foreign;
 use super::internals::{Levels, TableFile, add_tables, release_versions, version_number};
@@ -111,6 +112,7 @@ pub(super) struct Store {
     replaced: Mutex<Vec<(SeqNo, Levels)>>,
     /// The first fatal error of a flush or compaction.
     failed: OnceLock<Fault>,
+    pub(super) damage: Damage,
     pub(super) disk_full: DiskFullState,
     pub(super) survey: Mutex<Survey>,
     pub(super) ledger: Mutex<Ledger>,
@@ -148,7 +150,8 @@ impl Store {
         let seqno = SequenceNumberCounter::new(1);
         let tree = open_tree(&path, caches, &seqno, flushes)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
-        let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max)?;
+        let damage = Damage::default();
+        let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max, damage.clone())?;
         let (published, version) = (seqno.get(), version_number(&tree));
         let persisted = marks(&tree, published).map_err(|error| fault("read", &path, &error))?;
         let buffered_bytes = Arc::default();
@@ -190,6 +193,7 @@ impl Store {
             extra_seeks: AtomicU64::new(0),
             replaced: Mutex::default(),
             failed: OnceLock::new(),
+            damage,
             disk_full,
             survey: Mutex::default(),
             ledger,
@@ -222,7 +226,7 @@ impl Store {
     }
 
     pub(super) fn fault(&self, operation: &'static str, error: &lsm_tree::Error) -> Fault {
-        fault(operation, &self.path, error)
+        self.damage.note(fault(operation, &self.path, error))
     }
 
     /// The files are not needed any more once the last view is gone.

@@ -68,6 +68,35 @@ impl WalReader {
         Ok(Loaded::Entries(entries))
     }
 
+    /// Reads every retained entry of these groups. `read` gets the bytes of each step, and can end the scrub.
+    ///
+    /// # Errors
+    /// As for [`Self::load`].
+    pub fn scrub(&self, groups: &[GroupId], read: &mut dyn FnMut(u64) -> bool) -> Result<(), Fault> {
+        for &group in groups {
+            let (mut from, until) = (Index(0), self.last(group).unwrap_or_default().next());
+            loop {
+                match self.load(group, from, until, READ_BYTES_MAX as usize)? {
+                    Loaded::Compacted(base) => from = base.index.next(),
+                    Loaded::Entries(entries) => {
+                        let Some(last) = entries.last() else { break };
+                        from = last.index.next();
+                        if !read(entries.iter().map(|entry| entry.payload.len() as u64).sum()) {
+                            return Ok(());
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The position before the first retained entry of a group.
+    #[must_use]
+    pub fn base(&self, group: GroupId) -> Position {
+        self.index.read().groups.get(&group).map(|log| log.base).unwrap_or_default()
+    }
+
     /// Index of the last durable entry of a group.
     #[must_use]
     pub fn last(&self, group: GroupId) -> Option<Index> {

@@ -117,7 +117,27 @@ fn a_flipped_byte_is_refused_or_harmless() {
         }
     }
     eprintln!("harmless {}, refused {}, panicked {}", counts[0], counts[1], counts[2]);
-    assert!(counts[1] > 100, "{counts:?}");
+    assert!(counts[1] > 100 && counts[2] == 0, "{counts:?}");
+}
+
+#[test]
+fn a_start_or_a_scrub_finds_every_flipped_byte_in_the_trailer_of_a_table() {
+    let (origin, work) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
+    assert_eq!(filled(origin.path()).scrub(&mut |_| true), Ok(()));
+    drop(LsmEngine::open(origin.path(), TINY).expect("a start, which deletes replaced tables"));
+    let table =
+        files(origin.path()).into_iter().find(|file| file.iter().any(|part| part == "tables")).expect("a table");
+    let (name, good) = (table.strip_prefix(origin.path()).expect("below"), std::fs::read(&table).expect("read"));
+    for at in good.len() - 38..good.len() {
+        let (directory, mut bad) = (work.path().join(at.to_string()), good.clone());
+        bad[at] = !bad[at];
+        copy(origin.path(), &directory);
+        std::fs::write(directory.join(name), &bad).expect("write");
+        let scrubbed = LsmEngine::open(&directory, TINY).and_then(|engine| {
+            engine.scrub(&mut |_| true).inspect_err(|fault| assert_eq!(engine.damage().as_ref(), Some(fault)))
+        });
+        check_refusal(&scrubbed.expect_err("damage"), name);
+    }
 }
 
 #[test]

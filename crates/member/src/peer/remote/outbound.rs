@@ -110,6 +110,7 @@ impl Connections {
         to: NodeId,
         method: &'a str,
         message: Bytes,
+        timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, Error>> {
         Box::pin(async move {
             let link = self.link(to);
@@ -119,7 +120,7 @@ impl Connections {
                 link.close(Arc::as_ptr(&sender), State::Closed(Instant::now()));
                 Error::unavailable(format!("sinew: member {:x} accepts no more calls: {error}", to.0))
             })?;
-            call::await_response(method_stream::receive(response)).await
+            call::await_response(method_stream::receive(response), timeout).await
         })
     }
 

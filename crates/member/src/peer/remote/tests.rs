@@ -150,7 +150,11 @@ impl Pair {
     }
 
     async fn call_method(&self) -> Result<String, Error> {
-        call::decode_message(self.connections.call_method(NodeId(2), "/a/B", Bytes::from_static(b"\x0a\x01m")).await?)
+        call::decode_message(
+            self.connections
+                .call_method(NodeId(2), "/a/B", Bytes::from_static(b"\x0a\x01m"), call::CALL_TIMEOUT)
+                .await?,
+        )
     }
 
     /// Calls a method, and responds with its message.
@@ -394,7 +398,7 @@ async fn a_silent_member_does_not_delay_the_methods_of_another() {
     let pair = Pair::connected(LONG).await;
     tokio::select! {
         biased;
-        result = pair.connections.call_method(NodeId(3), "/a/B", Bytes::new()) => panic!("it ended with {result:?}"),
+        result = pair.connections.call_method(NodeId(3), "/a/B", Bytes::new(), call::CALL_TIMEOUT) => panic!("it ended with {result:?}"),
         echoed = pair.echo_method() => assert_eq!(echoed, "m"),
     }
 }

@@ -13,7 +13,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::reference::Reference;
 use crate::disk::io_fault;
-use crate::engine::config::damaged;
+use crate::engine::config::{damaged, read_fault};
 
 /// The directory in the tree. `lsm-tree` claims the name `blobs`, and deletes the files there that it does not know.
 pub(in crate::engine) const DIRECTORY: &str = "large";
@@ -120,11 +120,4 @@ impl Files {
 
 fn sync_directory(path: &Path) -> Result<(), Fault> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(|error| io_fault("sync", path, &error))
-}
-
-fn read_fault(path: &Path, error: &io::Error) -> Fault {
-    match error.kind() {
-        ErrorKind::NotFound | ErrorKind::UnexpectedEof => damaged(path, "the file is missing or truncated"),
-        _ => io_fault("read", path, error),
-    }
 }

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use lsm_tree::{SeqNo, SequenceNumberCounter, Tree};
 use parking_lot::{Mutex, RwLock};
 
+use super::damage::Damage;
 use files::Files;
 use index::{GroupBytes, Index};
 use reference::{Reference, is_version};
@@ -54,6 +55,7 @@ pub(super) struct Blobs {
     seqno: SequenceNumberCounter,
     inline_bytes_max: usize,
     is_enabled: AtomicBool,
+    damage: Damage,
 }
 
 impl Blobs {
@@ -64,6 +66,7 @@ impl Blobs {
         tree: &Tree,
         seqno: &SequenceNumberCounter,
         inline_bytes_max: usize,
+        damage: Damage,
     ) -> Result<Self, Fault> {
         let (files, index) = (Files::new(path), Index::load(path, tree)?);
         let numbers = index.numbers();
@@ -76,6 +79,7 @@ impl Blobs {
             seqno: seqno.clone(),
             inline_bytes_max,
             is_enabled: AtomicBool::new(false),
+            damage,
         })
     }
 
@@ -91,7 +95,23 @@ impl Blobs {
 
     /// The value of a row, given what the tree stores for it.
     pub(super) fn resolve(&self, key: &[u8], stored: Bytes) -> Result<Bytes, Fault> {
-        Reference::in_row(key, &stored).map_or(Ok(stored), |reference| self.files.read(reference))
+        Reference::in_row(key, &stored).map_or(Ok(stored), |reference| self.read(reference))
+    }
+
+    /// The keys of the rows that refer to blobs.
+    pub(super) fn keys(&self) -> Vec<Vec<u8>> {
+        self.index.read().rows().map(|(key, _)| key.to_vec()).collect()
+    }
+
+    /// Verifies the blob of a row, if it still has one, and returns its size.
+    pub(super) fn verify(&self, key: &[u8]) -> Result<u64, Fault> {
+        // The file is not deleted while the index refers to it.
+        let index = self.index.read();
+        index.get(key).map_or(Ok(0), |reference| self.read(reference).map(|_| reference.bytes))
+    }
+
+    fn read(&self, reference: Reference) -> Result<Bytes, Fault> {
+        self.files.read(reference).map_err(|fault| self.damage.note(fault))
     }
 
     /// What the tree stores for a row that has just been flushed.

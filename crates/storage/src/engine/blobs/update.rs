@@ -63,7 +63,7 @@ impl<'a> Update<'a> {
         let new = Reference::new(self.blobs.seqno.next(), value);
         let similar = self.blobs.index.read().similar(space, new);
         if let Some(existing) = similar
-            && self.blobs.files.equals(existing.number, value)?
+            && self.blobs.files.equals(existing.number, value).map_err(|fault| self.blobs.damage.note(fault))?
         {
             return Ok(existing);
         }

@@ -13,6 +13,7 @@ mod swap;
 mod versions;
 
 use std::ops::Range;
+use std::path::Path;
 
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
@@ -55,6 +56,15 @@ impl TableFile {
 
     pub(super) fn bytes(&self) -> u64 {
         self.0.metadata.file_size
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0.path
+    }
+
+    /// The XXH3 hash of the whole file.
+    pub(super) fn checksum(&self) -> u128 {
+        self.0.checksum().into_u128()
     }
 
     pub(super) fn first_key(&self) -> &[u8] {

@@ -1,0 +1,239 @@
+//! Damaged tables, value files and logs: they are found, reported, and repaired from the other members.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+
+use base::{ClusterVersion, Prng};
+use tonic::Code;
+
+use crate::support::client::{prefix_request, put, swap_request};
+use crate::support::cluster::{Cluster, peer_url};
+use crate::support::commands::refused;
+use crate::support::damage::{invert, last_written, written};
+use crate::support::http;
+use crate::support::json_client::Http;
+use crate::support::load::Load;
+use crate::support::members::renew;
+use crate::support::metrics::{metrics, wait_log_compacted};
+use crate::support::scenario::{eventually, random_value, run, seed};
+use crate::support::versions::wait_for_format;
+
+const KEYS: usize = 24;
+const REPAIRED: &str = "the damaged data is repaired";
+
+/// A cluster with values in tables and in files of their own. Its cache is too small for them.
+async fn filled(size: usize, flags: &[&str], prng: &mut Prng) -> Cluster {
+    let cluster = Cluster::start_with(size, &[&["--cache-bytes=65536"], flags].concat()).await;
+    wait_for_format(&cluster, ClusterVersion::LATEST).await;
+    for number in 0..KEYS {
+        let bytes = if number % 2 == 0 { 40_000 } else { 140_000 };
+        put(&cluster.client(0), &format!("cold/{number}/key"), random_value(prng, bytes)).await;
+    }
+    for at in 0..size {
+        flush(&cluster, at).await;
+    }
+    cluster
+}
+
+async fn flush(cluster: &Cluster, at: usize) {
+    cluster.succeeds(at, &["get", "--prefix", "cold/", "--keys-only"]).await;
+    cluster.succeeds(at, &["defrag"]).await;
+}
+
+/// The directory of a member's tree.
+fn tree(cluster: &Cluster, at: usize) -> PathBuf {
+    let entries = fs::read_dir(cluster.nodes[at].data_dir.join("engine")).expect("an engine");
+    entries.map(|entry| entry.expect("an entry").path()).find(|path| path.is_dir()).expect("a tree")
+}
+
+/// Flips a byte in each file of `tables` or `large`, since a compaction may be replacing some of them.
+fn damage(cluster: &Cluster, at: usize, directory: &str, mut offset: impl FnMut(u64) -> u64) {
+    let entries = fs::read_dir(tree(cluster, at).join(directory)).into_iter().flatten();
+    // An open file can be changed even if it has just been deleted.
+    for file in entries.filter_map(|entry| File::open(entry.ok()?.path()).ok()) {
+        if let size @ 1.. = file.metadata().expect("its size").len() {
+            invert(Path::new(&format!("/proc/self/fd/{}", file.as_raw_fd())), offset(size), 1);
+        }
+    }
+}
+
+/// Damages the files of a running member, until a client, a compaction or a scrub has found that.
+async fn damage_until_found(cluster: &Cluster, at: usize, first: &str, prng: &mut Prng) {
+    // The member may have no large values.
+    for directory in [first, "tables", "tables"] {
+        let found_before = cluster.output(at).matches("repairing damaged data").count();
+        damage(cluster, at, directory, |size| prng.below(size));
+        let is_intact = cluster.command(at, &["scrub"]).await.code == Some(0);
+        if !is_intact || cluster.output(at).matches("repairing damaged data").count() > found_before {
+            return;
+        }
+    }
+    panic!("the damage was not found");
+}
+
+/// Waits until a member has finished so many repairs, and has all values.
+async fn repaired(cluster: &Cluster, at: usize, repairs: usize) {
+    eventually("the repair", || async {
+        let count = cluster.output(at).matches(REPAIRED).count();
+        if count >= repairs { Ok(()) } else { Err(format!("{count} repairs")) }
+    })
+    .await;
+    assert!(!cluster.nodes[at].data_dir.join("damaged").exists());
+    let read = || async { cluster.client(at).range(prefix_request("cold/")).await.map_err(|it| it.to_string()) };
+    assert_eq!(eventually("the values", read).await.kvs.len(), KEYS);
+    assert!(cluster.succeeds(at, &["scrub"]).await.contains("no damage"));
+}
+
+async fn reports(cluster: &Cluster, at: usize, expected: &str) {
+    eventually(expected, || async {
+        let errors = cluster.client(at).status().await.map_err(|status| status.to_string())?.errors.concat();
+        if errors.contains(expected) { Ok(()) } else { Err(errors) }
+    })
+    .await;
+    assert_eq!(metrics(cluster, at).await.sum("sinew_data_damaged"), 1.0);
+}
+
+/// Damages the leader of group 0, or each member in turn, while clients write.
+async fn repair_under_load(size: usize, flags: &[&str], rounds: usize, prng: &mut Prng) {
+    let mut cluster = filled(size, flags, prng).await;
+    let (load, mut repairs) = (Load::start(&cluster, 3, prng), vec![0; size]);
+    for round in 0..rounds {
+        let at = if round == 0 { cluster.leader().await } else { round % size };
+        flush(&cluster, at).await;
+        let is_running = round % 4 < 2;
+        if !is_running {
+            cluster.kill(at);
+        }
+        match round % 4 {
+            0 => damage_until_found(&cluster, at, "tables", prng).await,
+            1 => damage_until_found(&cluster, at, "large", prng).await,
+            // A start verifies the end of each table, apart from its last eight bytes.
+            2 => damage(&cluster, at, "tables", |size| size - 9 - prng.below(200)),
+            _ => drop(invert(&tree(&cluster, at).join("current"), 10, 1)),
+        }
+        if !is_running {
+            cluster.restart(at);
+        }
+        repairs[at] += 1;
+        repaired(&cluster, at, repairs[at]).await;
+        load.progress(20).await;
+    }
+    let events = cluster.succeeds(0, &["events"]).await;
+    assert!(events.contains("repaired its data") && events.contains("checksum"), "{events}");
+    load.finish_and_check(&mut cluster).await;
+}
+
+#[test]
+fn damage_of_each_kind_is_repaired_under_load() {
+    run(async { repair_under_load(3, &[], 4, &mut seed(661)).await });
+}
+
+#[test]
+fn a_node_with_several_partitions_is_repaired_under_load() {
+    run(async { repair_under_load(4, &["--partitions=4", "--replication-factor=3"], 3, &mut seed(662)).await });
+}
+
+#[test]
+#[ignore = "takes five minutes"]
+fn a_hundred_flipped_bytes_are_repaired_under_load() {
+    for cluster in 0..5 {
+        let flags = ["--partitions=8", "--replication-factor=3"];
+        run(async { repair_under_load(5, &flags, 20, &mut seed(6630 + cluster)).await });
+    }
+}
+
+#[test]
+fn a_read_of_damaged_data_sends_the_client_to_another_member_and_starts_the_repair() {
+    run(async {
+        let cluster = filled(3, &["--partitions=1"], &mut seed(664)).await;
+        damage(&cluster, 1, "large", |size| size / 2);
+        let error = cluster.client(1).range(prefix_request("cold/")).await.expect_err("damage");
+        assert_eq!(error.code(), Code::Unavailable, "{error}");
+        repaired(&cluster, 1, 1).await;
+        let events = cluster.succeeds(0, &["events"]).await;
+        assert!(events.contains(&format!("{} found damaged data", cluster.nodes[1].name)), "{events}");
+    });
+}
+
+#[test]
+fn a_leader_that_cannot_read_its_snapshot_does_not_stop_a_replacement() {
+    run(async {
+        let mut cluster = filled(3, &["--partitions=1"], &mut seed(665)).await;
+        let leader = cluster.leader().await;
+        let (client, replaced) = (cluster.client(leader), (leader + 1) % 3);
+        // These fill the log, and change nothing.
+        for _ in 0..80 {
+            client.txn(swap_request("absent", 1, vec![0; 1_400_000])).await.expect("a failed comparison");
+        }
+        flush(&cluster, leader).await;
+        wait_log_compacted(&cluster, leader).await;
+        damage(&cluster, leader, "large", |size| size / 2);
+        client.remove(cluster.client(replaced).id().await).await.expect("removed");
+        cluster.wait_exit(replaced).await;
+        let url = peer_url(&cluster, replaced);
+        let added = eventually("the addition", || async { client.add(&url, false).await.map_err(|it| it.to_string()) });
+        let added = added.await;
+        renew(&mut cluster, replaced, &added);
+        cluster.restart(replaced);
+        repaired(&cluster, leader, 1).await;
+        repaired(&cluster, replaced, 0).await;
+    });
+}
+
+#[test]
+fn the_only_member_reports_its_damage_and_keeps_its_data() {
+    run(async {
+        let cluster = filled(1, &["--scrub-interval=1s"], &mut seed(666)).await;
+        damage(&cluster, 0, "large", |size| size / 2);
+        reports(&cluster, 0, "no other member has a copy; restore a backup").await;
+        let (scrub, port) = (cluster.command(0, &["scrub"]).await, cluster.nodes[0].client_port);
+        assert!(scrub.code == Some(1) && scrub.out.contains("/large/"), "{scrub:?}");
+        assert!(cluster.command(0, &["status"]).await.out.contains("stored data is damaged"));
+        assert_eq!(["/readyz", "/livez"].map(|path| http::get(port, path).expect("a response").0), [503, 200]);
+        assert_eq!(cluster.client(0).get("cold/1/key").await.expect_err("damage").code(), Code::DataLoss);
+        assert_eq!(cluster.client(0).get("cold/2/key").await.expect("intact").kvs.len(), 1);
+        assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
+    });
+}
+
+#[test]
+fn a_repair_waits_for_an_intact_copy_and_serves_no_client_meanwhile() {
+    run(async {
+        let mut cluster = filled(3, &["--partitions=1"], &mut seed(667)).await;
+        (1..3).for_each(|at| cluster.kill(at));
+        damage(&cluster, 0, "large", |size| size / 2);
+        cluster.command(0, &["scrub"]).await;
+        reports(&cluster, 0, "no other running member has an intact copy of its data").await;
+        assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
+
+        invert(&tree(&cluster, 1).join("current"), 10, 1);
+        cluster.restart(1);
+        reports(&cluster, 1, "serves no clients until it has received 1 of its replicas").await;
+        let stale = cluster.command(1, &["get", "cold/0/key", "--consistency=s", "--command-timeout=1s"]).await;
+        assert!(stale.code == Some(1) && stale.out.is_empty(), "{stale:?}");
+        assert_eq!(cluster.client(1).members().await.expect_err("no state").code(), Code::Unavailable);
+        let mut http = Http::connect(&cluster.nodes[1].endpoint()).await;
+        for (path, body) in [("/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#), ("/console/api/keys", "{}")] {
+            let reply = http.post(path, body).await;
+            assert!(reply.status == 503 && reply.body.contains("is repairing its data"), "{path}: {}", reply.body);
+        }
+        cluster.kill(1);
+        refused(&["recover", cluster.nodes[1].data_dir.to_str().expect("UTF-8")], "was repairing");
+
+        (1..3).for_each(|at| cluster.restart(at));
+        repaired(&cluster, 0, 1).await;
+        repaired(&cluster, 1, 1).await;
+    });
+}
+
+#[test]
+fn a_scrub_finds_damage_in_the_log() {
+    run(async {
+        let cluster = filled(1, &["--partitions=1"], &mut seed(668)).await;
+        let segment = last_written(&cluster.nodes[0].data_dir);
+        invert(&segment, written(&segment) - 70_000, 1);
+        assert_eq!(cluster.command(0, &["scrub"]).await.code, Some(1));
+        reports(&cluster, 0, "the log cannot be repaired").await;
+    });
+}

@@ -1,0 +1,51 @@
+//! Finds and damages the files of a data directory.
+
+use std::ffi::OsStr;
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+/// The log is written in blocks of this size; damage hits the start of one.
+pub(crate) const BLOCK: u64 = 4096;
+
+/// The log's segments of a node, oldest first.
+pub(crate) fn segments(data_dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut folders = vec![data_dir.to_owned()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).expect("the data directory") {
+            let path = entry.expect("a directory entry").path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if folder.file_name() == Some(OsStr::new("wal"))
+                && path.extension().is_some_and(|extension| extension == "log" || extension == "wal")
+            {
+                found.push(path);
+            }
+        }
+    }
+    found.sort();
+    assert!(!found.is_empty(), "no log segment below {}", data_dir.display());
+    found
+}
+
+/// The offset behind the last byte that is not zero.
+pub(crate) fn written(segment: &Path) -> u64 {
+    let bytes = fs::read(segment).expect("a file");
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1)
+}
+
+/// The last segment with a record: one that was just begun has a header only.
+pub(crate) fn last_written(data_dir: &Path) -> PathBuf {
+    segments(data_dir).into_iter().rfind(|segment| written(segment) > BLOCK).expect("a segment with a record")
+}
+
+/// Inverts `count` bytes of a file and returns what stood there.
+pub(crate) fn invert(file: &Path, offset: u64, count: usize) -> Vec<u8> {
+    let handle = OpenOptions::new().read(true).write(true).open(file).expect("a file");
+    let mut bytes = vec![0; count];
+    handle.read_exact_at(&mut bytes, offset).expect("bytes of the file");
+    let inverted: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
+    handle.write_all_at(&inverted, offset).expect("a damaged file");
+    bytes
+}
