@@ -13,9 +13,11 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame};
+use member::shared::deliveries::{Deliveries, STALL_TIMEOUT};
 use member::shared::requester::Requester;
 use prost::Message;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Sleep, sleep};
 use tokio_stream::Stream;
 use tokio_util::sync::PollSemaphore;
 use tonic::Status;
@@ -31,7 +33,7 @@ where
     S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
     M: Message,
 {
-    let deliveries = Requester::current().deliveries().cloned().map(PollSemaphore::new);
+    let deliveries = Requester::current().deliveries().cloned().map(Waiter::new);
     let body = StreamedBody { messages, deliveries, permit: Weak::new(), turn_bytes: 0, has_ended: false };
     let mut response = http::Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -40,12 +42,40 @@ where
 
 struct StreamedBody<S> {
     messages: S,
-    deliveries: Option<PollSemaphore>,
+    deliveries: Option<Waiter>,
     /// Owned by the unsent messages.
     permit: Weak<OwnedSemaphorePermit>,
     /// Sent with that permit.
     turn_bytes: usize,
     has_ended: bool,
+}
+
+/// One stream's place in the queue for its connection's permits.
+struct Waiter {
+    deliveries: Arc<Deliveries>,
+    permits: PollSemaphore,
+    /// The grants at some earlier wait, and the timer that started then. Most waits are short, and do not reset it.
+    stall: Option<(u64, Pin<Box<Sleep>>)>,
+}
+
+impl Waiter {
+    fn new(deliveries: Arc<Deliveries>) -> Self {
+        Self { permits: PollSemaphore::new(Arc::clone(&deliveries.permits)), deliveries, stall: None }
+    }
+
+    fn poll_acquire(&mut self, context: &mut Context<'_>) -> Poll<Option<OwnedSemaphorePermit>> {
+        loop {
+            if let Poll::Ready(permit) = self.permits.poll_acquire(context) {
+                self.deliveries.on_granted();
+                return Poll::Ready(permit);
+            }
+            let (seen, timer) =
+                self.stall.get_or_insert_with(|| (self.deliveries.grants(), Box::pin(sleep(STALL_TIMEOUT))));
+            ready!(timer.as_mut().poll(context));
+            self.deliveries.maybe_replace(*seen);
+            self.stall = None;
+        }
+    }
 }
 
 struct UnsentMessage {
@@ -131,6 +161,21 @@ mod tests {
         unsent[0] = None;
         let [sent, later, first] = [0, 33, 32].map(&mut next);
         assert_eq!([sent.is_some(), later.is_some(), first.is_some()], [false, false, true]);
+    }
+
+    #[tokio::test]
+    async fn streams_that_are_not_read_do_not_stop_the_others_of_their_connection() {
+        let connected = Arc::<Clients>::default().connected(([10, 0, 0, 1], 1).into());
+        let endless = || response(futures_util::stream::repeat_with(|| Ok(watch_response(1)))).into_body();
+        let mut bodies: Vec<_> =
+            connected.connection.anonymous().scope(async { (0..70).map(|_| endless()).collect() }).await;
+        let take_all = |bodies: &mut [tonic::body::Body]| -> Vec<_> {
+            bodies.iter_mut().filter_map(|body| tokio::task::unconstrained(body.frame()).now_or_never()).collect()
+        };
+        let stalled = take_all(&mut bodies[..32]);
+        let sent = tokio::time::timeout(60 * STALL_TIMEOUT, bodies[32].frame()).await.expect("a replaced permit");
+        drop((stalled, sent));
+        assert_eq!(take_all(&mut bodies).len(), 32, "the returned permits are not added to the new ones");
     }
 
     #[tokio::test]

@@ -8,14 +8,10 @@ use std::time::Instant;
 use api::sinew::v1::{Caller, ClientLoad};
 use http::HeaderValue;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use crate::shared::accounts::Accounts;
+use crate::shared::deliveries::Deliveries;
 use crate::shared::requester::{Requester, Session};
-
-/// The streams of one connection that may have unsent messages at a time. This bounds their memory, and the work that
-/// the connection causes before other connections get their turn.
-const DELIVERIES_MAX: usize = 32;
 
 /// The id of a client connection; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +28,7 @@ pub struct Connection {
     /// The client's address.
     pub address: SocketAddr,
     accounts: Arc<Mutex<Accounts>>,
-    deliveries: Arc<Semaphore>,
+    deliveries: Arc<Deliveries>,
     /// The requester of the last call, so that a token is not verified twice for each.
     last: Mutex<Option<(Option<Credentials>, Requester)>>,
 }
@@ -79,7 +75,7 @@ impl Clients {
         let mut open = self.open.lock();
         let id = ConnectionId(open.next);
         open.next += 1;
-        let (accounts, deliveries) = (Arc::clone(&self.accounts), Arc::new(Semaphore::new(DELIVERIES_MAX)));
+        let (accounts, deliveries) = (Arc::clone(&self.accounts), Arc::default());
         let connection = Arc::new(Connection { id, address, accounts, deliveries, last: Mutex::default() });
         open.connections.insert(id, Arc::clone(&connection));
         Connected { clients: Arc::clone(self), connection }

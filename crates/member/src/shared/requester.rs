@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use base::NodeId;
-use tokio::sync::Semaphore;
 
 use crate::shared::accounts::{Account, Queued};
 use crate::shared::clients::ConnectionId;
+use crate::shared::deliveries::Deliveries;
 
 tokio::task_local! {
     static REQUESTER: Requester;
@@ -44,7 +44,7 @@ pub enum Requester {
 pub struct Session {
     pub(super) connection: ConnectionId,
     pub(crate) account: Arc<Account>,
-    pub(super) deliveries: Arc<Semaphore>,
+    pub(super) deliveries: Arc<Deliveries>,
     /// Only set in a copy that belongs to one call.
     pub(super) is_exempt: bool,
 }
@@ -79,7 +79,7 @@ impl Requester {
     }
 
     /// The permits of the connection's streams to send messages.
-    pub fn deliveries(&self) -> Option<&Arc<Semaphore>> {
+    pub fn deliveries(&self) -> Option<&Arc<Deliveries>> {
         self.session().map(|session| &session.deliveries)
     }
 
