@@ -183,7 +183,7 @@ impl EventRecorder {
         })
     }
 
-    /// The pairs of these members that cannot reach each other. One that has just started does not complain yet.
+    /// The pairs of these members that cannot reach each other. One that has just started reports none yet.
     async fn broken_links(&self, mut members: BTreeSet<NodeId>) -> Vec<(NodeId, NodeId)> {
         members.remove(&self.state.me);
         let health = self.peers.health(members).await;

@@ -1,8 +1,8 @@
 //! Decides when a member with a damaged engine restarts to repair it, and ends the repair (decision 0052).
 //!
 //! Invariant: a member that can still serve gives up its engine only if each of its groups has another voter that has
-//! just reported its data as intact. It asks only after its own damage is visible to others, so two members cannot each
-//! rely on the other.
+//! just reported its data as intact. It requests these reports only after its own damage is visible, so two members
+//! cannot each rely on the other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::request::{Context, Peers, RequestPath, Writer};
 use crate::state::MemberState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the other members are asked while the repair cannot begin.
+/// How often the health of the other members is requested while the repair cannot begin.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A repair does not wait longer for its event to be recorded.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
