@@ -100,9 +100,8 @@ impl Reservation {
     pub(super) async fn wait(&mut self) -> Result<(), Error> {
         self.permit = None;
         let lacking = self.lacking.take().unwrap_or(0);
-        // It may grow further without a wait. The client's whole share is free only while it reads nothing else.
-        let bytes =
-            (lacking + lacking.min(response_bytes_max() / 8)).clamp(response_bytes_max() / 16, response_bytes_max());
+        // Each attempt reads a quarter more. A larger step may never be free beside the client's other responses.
+        let bytes = (lacking + lacking / 4).clamp(response_bytes_max() / 16, response_bytes_max());
         self.permit = Some(acquire(&self.budget, units(bytes)).await?);
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! Streams that are not read keep theirs, and may belong to other clients of the same proxy or edge. So those are
 //! replaced when no stream has got a permit for a while.
 //!
-//! Invariant: a stream gets a permit only while fewer than [`DELIVERIES_MAX`] others have had theirs for less than
+//! Invariant: a stream gets a permit only while fewer than `DELIVERIES_MAX` others have had theirs for less than
 //! [`STALL_TIMEOUT`], apart from stalled streams that resume.
 
 use std::sync::Arc;
