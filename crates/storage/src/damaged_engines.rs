@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use base::Fault;
 
-use crate::disk::{create_directories, io_fault};
+use crate::disk::{create_directories, io_fault, sync_name};
 
 const DIRECTORY: &str = "damaged";
 const REASON: &str = "REASON";
@@ -55,11 +55,13 @@ impl DamagedEngines {
     /// [`Fault::Io`].
     pub fn add(&self, engine: &Path, reason: &str) -> Result<(), Fault> {
         create_directories(&self.0)?;
-        let (target, note) = (self.numbers()?.last().map_or(1, |last| last + 1), self.0.join(REASON));
+        let number = self.numbers()?.last().map_or(1, |last| last + 1);
+        let (target, note) = (self.0.join(number.to_string()), self.0.join(REASON));
         fs::write(&note, reason).map_err(|error| io_fault("write", &note, &error))?;
-        fs::rename(engine, self.0.join(target.to_string())).map_err(|error| io_fault("move", engine, &error))?;
+        fs::rename(engine, &target).map_err(|error| io_fault("move", engine, &error))?;
         // Otherwise a crash could leave a new, empty engine without the old one.
-        self.0.ancestors().take(2).try_for_each(sync_directory)
+        sync_name(&target)?;
+        sync_name(&self.0)
     }
 
     /// Deletes them all.
@@ -80,9 +82,4 @@ impl DamagedEngines {
         numbers.sort_unstable();
         Ok(numbers)
     }
-}
-
-fn sync_directory(path: &Path) -> Result<(), Fault> {
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-    fs::File::open(path).and_then(|directory| directory.sync_all()).map_err(|error| io_fault("sync", path, &error))
 }
