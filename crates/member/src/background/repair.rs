@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterVersion, Fault, GroupId, NodeId};
-use mvcc::{Command, JournalAppend, JournalEntry};
+use mvcc::JournalEntry;
 use storage::DamagedEngines;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -17,7 +17,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::clock::unix_ms;
 use crate::events::{entry, warning};
-use crate::request::{Context, Peers, RequestPath, Writer};
+use crate::request::{Peers, RequestPath, TopologyEditor};
 use crate::state::MemberState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,13 +28,17 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Repair {
     state: Arc<MemberState>,
-    writer: Arc<Writer>,
+    editor: Arc<TopologyEditor>,
     peers: Arc<Peers>,
 }
 
 impl Repair {
     pub(super) fn new(path: &RequestPath) -> Self {
-        Self { state: Arc::clone(&path.state), writer: Arc::clone(&path.writer), peers: Arc::clone(&path.peers) }
+        Self {
+            state: Arc::clone(&path.state),
+            editor: Arc::clone(&path.topology_editor),
+            peers: Arc::clone(&path.peers),
+        }
     }
 
     /// Runs until `stop` changes.
@@ -119,12 +123,7 @@ impl Repair {
     }
 
     async fn record(&self, entry: JournalEntry) {
-        if self.state.member_list.cluster_version() < ClusterVersion::EVENTS {
-            return;
-        }
-        let append = Command::Journal(Box::new(JournalAppend { entries: vec![entry], observation: None }));
-        let recorded = timeout(EVENT_TIMEOUT, self.writer.write(&Context::MEMBER, &append)).await;
-        if !matches!(recorded, Ok(Ok(_))) {
+        if timeout(EVENT_TIMEOUT, self.editor.record(entry)).await.is_err() {
             debug!("cannot record an event about the damage");
         }
     }
