@@ -182,7 +182,8 @@ impl RequestPath {
     pub fn new(member: &Arc<MemberState>, shared: &Shared, mailbox: &Arc<Mailbox>) -> Self {
         let (state, blocking, heat) = (|| member.clone(), || shared.blocking.clone(), member.hot_prefixes.for_thread());
         let node = Arc::new(NodeClient::new(member, shared, mailbox));
-        let peers = Arc::new(Peers { connections: shared.connections.clone() });
+        let peers =
+            Arc::new(Peers { connections: shared.connections.clone(), member_list: member.member_list.clone() });
         let local = Arc::new(LocalMember {
             state: state(),
             node: node.clone(),

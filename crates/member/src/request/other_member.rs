@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::NodeId;
+use base::{ClusterVersion, NodeId};
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
 use crate::peer::remote::Connections;
+use crate::shared::member_list::MemberList;
 use crate::state::Health;
 
 /// The method that returns a member's wall-clock time.
@@ -58,6 +59,7 @@ impl OtherMember {
 #[derive(Clone)]
 pub struct Peers {
     pub(super) connections: Arc<Connections>,
+    pub(super) member_list: Arc<MemberList>,
 }
 
 impl Peers {
@@ -90,8 +92,11 @@ impl Peers {
         calls.join_all().await.into_iter().filter_map(|response| response.ok()?).collect()
     }
 
-    /// The health of those of these members that report it.
+    /// The health of those of these members that report it. Empty while the cluster version does not have the call.
     pub(crate) async fn health(&self, members: BTreeSet<NodeId>) -> BTreeMap<NodeId, Health> {
+        if self.member_list.cluster_version() < ClusterVersion::REPAIRS {
+            return BTreeMap::new();
+        }
         let responses: Vec<Health> = self.call_each(members, HEALTH, &()).await;
         responses.into_iter().map(|health| (NodeId(health.member_id), health)).collect()
     }
