@@ -237,7 +237,7 @@ fn silent_network_partitions_lose_nothing() {
             works(&cluster, others[1]).await;
             let alone = cluster.client(leader).with_timeout(Duration::from_secs(1));
             alone.put("chaos/alone", "1").await.expect_err("a leader without a majority must not acknowledge");
-            others.iter().for_each(|other| cables.mend(leader, *other));
+            others.iter().for_each(|other| cables.reconnect(leader, *other));
             all_work(&cluster).await;
         }
         judge.verdict().await;

@@ -52,7 +52,7 @@ fn broken_links_are_named_and_the_connected_nodes_reach_all_partitions() {
         for at in ends {
             transacts(&cluster, at).await;
         }
-        cables.mend(ends[0], ends[1]);
+        cables.reconnect(ends[0], ends[1]);
         shows(&cluster, leader, "events", &format!("{link} is no longer reported as broken")).await;
 
         let (leader, placement) = (cluster.leader().await, cluster.settled().await);

@@ -3,6 +3,7 @@
 //! Invariant: a cut link drops packets silently. Connections are neither refused nor reset, as with a pulled cable.
 
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::support::cluster::Cluster;
 
@@ -20,7 +21,10 @@ fn ip(words: &str) -> bool {
 impl Namespaces {
     /// Moves a cluster that is not started yet into namespaces; `None` if this machine does not permit it.
     pub(crate) fn around(cluster: &mut Cluster) -> Option<Self> {
-        let namespaces = Self { run: std::process::id(), size: cluster.nodes.len() };
+        // The tests of one process run concurrently, so its ID alone is not unique.
+        static CREATED: AtomicU32 = AtomicU32::new(0);
+        let run = std::process::id() * 100 + CREATED.fetch_add(1, Ordering::Relaxed);
+        let namespaces = Self { run, size: cluster.nodes.len() };
         if !namespaces.build() {
             return None;
         }
@@ -71,7 +75,7 @@ impl Namespaces {
             && ip(&format!("-n {name} link set lo up"))
     }
 
-    /// Cuts or mends what goes from one node to another.
+    /// Cuts or restores the route from one node to another.
     fn route(&self, verb: &str, from: usize, to: usize) {
         let done = ip(&format!("-n {} route {verb} blackhole {}/32", self.name(from), self.address(to)));
         assert!(done, "cannot {verb} the route from {from} to {to}");
@@ -83,8 +87,8 @@ impl Namespaces {
         self.route("add", other, one);
     }
 
-    /// Puts it back.
-    pub(crate) fn mend(&self, one: usize, other: usize) {
+    /// Restores the link between two nodes.
+    pub(crate) fn reconnect(&self, one: usize, other: usize) {
         self.route("del", one, other);
         self.route("del", other, one);
     }
