@@ -22,6 +22,19 @@ async fn feed_calls(cluster: &Cluster, at: usize) -> u64 {
 }
 
 #[test]
+fn a_watch_reports_every_write_after_the_headers_of_its_call() {
+    run(async {
+        let cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
+        for round in 0..200 {
+            let mut stream = Stream::open_with(&cluster.client(round % 2), prefix("w")).await;
+            let written = write(&cluster.client(round / 2 % 2), &[format!("w{round}/k")]).await;
+            let created = stream.next().await;
+            assert!(created.created && revision(created.header.as_ref()) < written, "{created:?} after {written}");
+        }
+    });
+}
+
+#[test]
 fn a_member_without_replicas_serves_watches_while_a_holder_is_killed() {
     run(async {
         let flags = ["--partitions=2", "--replication-factor=3", "--client-threads=2"];

@@ -30,7 +30,19 @@ impl Stream {
     }
 
     pub(crate) async fn try_open(client: &Client, needs_leader: bool) -> Result<Self, Status> {
+        Self::start(client, needs_leader, None).await
+    }
+
+    /// Sends the first request with the call, and returns when the response headers have arrived.
+    pub(crate) async fn open_with(client: &Client, create: WatchCreateRequest) -> Self {
+        Self::start(client, false, Some(RequestUnion::CreateRequest(create))).await.expect("a stream")
+    }
+
+    async fn start(client: &Client, needs_leader: bool, first: Option<RequestUnion>) -> Result<Self, Status> {
         let (requests, outgoing) = mpsc::channel(100_000);
+        if first.is_some() {
+            requests.try_send(WatchRequest { request_union: first }).expect("an empty channel");
+        }
         let mut request = Request::new(ReceiverStream::new(outgoing));
         if needs_leader {
             request.metadata_mut().insert("hasleader", "true".parse().expect("metadata"));

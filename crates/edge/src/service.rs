@@ -13,7 +13,7 @@ use api_server::client_port::dispatch::is_grpc;
 use api_server::client_port::open_calls;
 use api_server::client_port::service::{Common, Responding, Service};
 use api_server::client_port::standard_services::StandardServices;
-use api_server::client_port::{gzip, streaming, unary};
+use api_server::client_port::{gzip, streaming, unary, watch_call};
 use api_server::http::HttpEndpoints as _;
 use base::{Consistency, Revision, limits};
 use bytes::Bytes;
@@ -33,11 +33,10 @@ use mvcc::{Command, Need};
 use node::consistency::Recency;
 use prost::Message;
 use tokio::time::timeout;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, CompressionEncoding};
+use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
-use tonic::{Status, Streaming};
-use tonic_prost::ProstCodec;
 
 use crate::endpoints::EdgeEndpoints;
 use crate::forwarder::{self, Forwarder};
@@ -298,9 +297,6 @@ impl EdgeService {
             // An edge that has just started is given time for its first link. Each watch checks the result.
             self.edge.leadership.begins(ELECTION_TIMEOUT).await;
         }
-        // Requests are small and few, and each stream keeps a buffer.
-        let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
-        let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
         let (edge, forwarder) = (Arc::clone(&self.edge), Arc::clone(&self.forwarder));
         let origin = Origin {
             edge,
@@ -311,7 +307,8 @@ impl EdgeService {
             caller,
             headers,
         };
-        Ok(streaming::response(WatchStream::new(origin, requests)).map(ResponseBody::from))
+        let open = |requests| Ok(WatchStream::new(origin, requests));
+        Ok(watch_call::respond(Body::new(body), encoding, self.receive_max, open).await?.map(ResponseBody::from))
     }
 
     /// Lists the members with this edge's URLs, so that clients that update their endpoints stay here.

@@ -13,6 +13,7 @@ use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::methods::{Effect, Method};
 use api_server::client_port::unary::framed;
+use api_server::client_port::watch_call::WatchRequests;
 use api_server::grpc::input_readiness::InputReadiness;
 use api_server::grpc::watch_fragments::fragments;
 use base::{Revision, limits};
@@ -32,8 +33,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::PollSender;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::{Status, Streaming};
 use watch_hub::{NO_WATCH, Next, PageRead, Refused, Response, ResponseKind, StreamId, WatcherId};
 
 use crate::copy::LocalCopy;
@@ -70,7 +71,7 @@ pub(crate) struct Origin {
 pub(crate) struct WatchStream {
     origin: Origin,
     /// `None` once the client has closed its sending side.
-    requests: Option<Streaming<pb::WatchRequest>>,
+    requests: Option<WatchRequests>,
     input: InputReadiness,
     /// A request that must wait for the responses to earlier ones.
     held: Option<RequestUnion>,
@@ -105,7 +106,7 @@ struct Upstream {
 }
 
 impl WatchStream {
-    pub(crate) fn new(origin: Origin, requests: Streaming<pb::WatchRequest>) -> Self {
+    pub(crate) fn new(origin: Origin, requests: WatchRequests) -> Self {
         Self {
             stop: origin.edge.stopping().boxed(),
             origin,

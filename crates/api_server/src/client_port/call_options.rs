@@ -90,23 +90,28 @@ impl CallOptions {
             }
             Ok(call.await)
         };
-        let response = match deadline {
-            Some(at) => timeout_at(at, responding).await.map_err(|_| errors::deadline_exceeded())??,
-            None => responding.await?,
+        let translate = |response: Response<ResponseBody>| {
+            let is_learner = response.extensions().get::<Status>().is_some_and(errors::is_learner);
+            if self.is_before_3_6 && is_learner { Err(errors::learner_before_3_6()) } else { Ok(response) }
         };
-        if self.is_before_3_6 && response.extensions().get::<Status>().is_some_and(errors::is_learner) {
-            return Err(errors::learner_before_3_6());
-        }
         if is_unary {
-            return Ok(response);
+            return translate(match deadline {
+                Some(at) => timeout_at(at, responding).await.map_err(|_| errors::deadline_exceeded())??,
+                None => responding.await?,
+            });
         }
         let missed = leader.map(|(leadership, election_timeout)| leadership.is_missed(election_timeout));
-        let end = Box::pin(async move {
+        let mut end = Box::pin(async move {
             tokio::select! {
                 () = if_any(deadline.map(sleep_until)) => errors::deadline_exceeded(),
                 () = if_any(missed) => Status::from(errors::no_leader()),
             }
         });
+        let response = tokio::select! {
+            biased;
+            response = responding => translate(response?)?,
+            status = &mut end => return Err(status),
+        };
         Ok(response
             .map(|inner| ResponseBody::from(tonic::body::Body::new(ConditionalBody { inner: Some(inner), end }))))
     }

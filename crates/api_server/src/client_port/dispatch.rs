@@ -29,10 +29,8 @@ use member::shared::call_timing;
 use member::shared::clients::{Connection, ConnectionId};
 use member::state::MemberState;
 use member::watch::LocalHub;
-use tonic::Streaming;
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, CompressionEncoding};
-use tonic_prost::ProstCodec;
+use tonic::codec::CompressionEncoding;
 use tower::Service as _;
 
 use crate::client_port::body::{RequestBody, ResponseBody};
@@ -42,7 +40,7 @@ use crate::client_port::open_calls;
 use crate::client_port::service::{Common, Responding, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
 use crate::client_port::standard_services::StandardServices;
-use crate::client_port::{gzip, streaming, unary};
+use crate::client_port::{gzip, unary, watch_call};
 use crate::console::Console;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, EventsService, ImportService, InsightService, KvService,
@@ -293,11 +291,9 @@ impl Services {
             let open = async {
                 let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
                 let context = self.authorizer.context_of(request.headers(), request.extensions());
-                // Requests are small and few, and each stream keeps a buffer.
-                let decoder = ProstCodec::<pb::WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
-                let body = counted::request(call.as_ref(), request.into_body());
-                let requests = Streaming::new_request(decoder, body, encoding, Some(self.receive_max));
-                Ok(streaming::response(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?))
+                let body = Body::new(counted::request(call.as_ref(), request.into_body()));
+                let open = |requests| Ok(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?);
+                watch_call::respond(body, encoding, self.receive_max, open).await
             };
             let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(ResponseBody::from) };
             let response = match options {

@@ -12,6 +12,7 @@
 //!     dispatch ── a member's: finds the gRPC service of a call
 //!     grpc_health ── the gRPC health service
 //!     call_options ── conditions that metadata sets for any call: a deadline, a leader
+//!       watch_call ── when a watch stream sends its headers
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! probes ── ports that serve only health and metrics (`crate::http`)
 //! ```
@@ -40,3 +41,4 @@ pub mod standard_services;
 mod status_limit;
 pub mod streaming;
 pub mod unary;
+pub mod watch_call;

@@ -27,11 +27,12 @@ use node::remote::feed::Page;
 use prost::Message as _;
 use tokio_stream::Stream;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
 use super::input_readiness::InputReadiness;
 use super::watch_fragments::fragments;
+use crate::client_port::watch_call::WatchRequests;
 
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
@@ -73,7 +74,7 @@ pub(crate) struct WatchStream {
     context: request::Context,
     hub: Arc<LocalHub>,
     stream: StreamId,
-    requests: Streaming<pb::WatchRequest>,
+    requests: WatchRequests,
     input: InputReadiness,
     /// The client has closed its sending side, but still receives.
     is_input_closed: bool,
@@ -92,7 +93,7 @@ impl WatchStream {
         service: Arc<WatchService>,
         context: request::Context,
         connection: ConnectionId,
-        requests: Streaming<pb::WatchRequest>,
+        requests: WatchRequests,
     ) -> Result<Self, Error> {
         let hub = Arc::clone(&service.hub);
         let authorized_at = service.authorizer.generation();
