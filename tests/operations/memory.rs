@@ -1,28 +1,151 @@
-//! The sizes of responses follow the memory of the member.
+//! Requests and responses follow the memory of the member, and a slow reader holds only what it has not read.
 
-use api::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use std::time::Duration;
+
+use api::etcdserverpb::request_op::Request;
+use api::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use futures_util::future::join_all;
+use h2::RecvStream;
+use serde_json::json;
 use tonic::Code;
 
-use crate::support::client::{prefix_request, put};
+use crate::support::client::{Client, get_request, prefix_request, put};
 use crate::support::cluster::Cluster;
-use crate::support::scenario::run;
+use crate::support::edge::Edge;
+use crate::support::json_client::{WebSocket, base64};
+use crate::support::raw_grpc::{body_bytes, connect, read, request};
+use crate::support::scenario::{TIMEOUT, run};
+
+const LIMITED: &str = "--memory-limit=256MiB";
+const MB: usize = 1_000_000;
+
+async fn fill(client: &Client, megabytes: usize) {
+    for number in 0..megabytes {
+        put(client, &format!("big/{number:02}"), vec![7; MB]).await;
+    }
+}
+
+fn first(megabytes: usize) -> RangeRequest {
+    RangeRequest { limit: megabytes as i64, ..prefix_request("big/") }
+}
+
+/// Runs `work` while these responses are read at 160 kB/s, and then reads their rest. Returns their total size.
+async fn beside_slow_readers(bodies: &mut [RecvStream], work: impl Future<Output = ()>) -> usize {
+    let mut bytes = 0;
+    let trickle = async {
+        loop {
+            for body in &mut *bodies {
+                let piece = read(body, 1).await.expect("a reader that advances is not reset");
+                assert!(piece > 0, "the work has waited for a slow reader");
+                bytes += piece;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! { () = work => {}, () = trickle => {} }
+    for body in bodies {
+        bytes += read(body, usize::MAX).await.expect("the rest of a response");
+    }
+    bytes
+}
 
 #[test]
-fn with_256_mib_a_response_of_16_mb_succeeds_and_a_much_larger_one_is_refused() {
+fn with_256_mib_a_response_of_16_mb_succeeds_and_larger_reads_and_deletes_are_refused() {
     run(async {
-        let cluster = Cluster::start_with(1, &["--memory-limit=256MiB"]).await;
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
         let client = cluster.client(0);
-        for number in 0..30 {
-            put(&client, &format!("big/{number:02}"), vec![7; 1_000_000]).await;
+        fill(&client, 30).await;
+        let edge = Edge::start(&cluster.endpoints()[0], &[LIMITED]).await;
+        for client in [&client, &edge.client()] {
+            assert_eq!(client.range(first(16)).await.expect("a page").kvs.len(), 16);
+            let refusal = client.range(first(30)).await.map(drop).expect_err("30 MB");
+            assert!(refusal.code() == Code::ResourceExhausted && refusal.message().contains("19 MiB"), "{refusal}");
         }
-        let page = client.range(RangeRequest { limit: 16, ..prefix_request("big/") }).await.expect("a page");
-        assert_eq!(page.kvs.len(), 16);
-        let refusal = client.range(prefix_request("big/")).await.map(drop).expect_err("30 MB");
-        assert!(refusal.code() == Code::ResourceExhausted && refusal.message().contains("19 MiB"), "{refusal}");
 
         let RangeRequest { key, range_end, .. } = prefix_request("big/");
-        let deleted = client.kv().delete_range(DeleteRangeRequest { key, range_end, prev_kv: true }).await;
-        assert_eq!(deleted.map(drop).expect_err("30 MB").code(), Code::OutOfRange, "applied, without its response");
-        assert_eq!(client.range(prefix_request("big/")).await.expect("nothing").count, 0);
+        let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+        let txn = TxnRequest {
+            success: vec![RequestOp { request: Some(Request::RequestDeleteRange(delete.clone())) }],
+            ..Default::default()
+        };
+        for refusal in [client.kv().delete_range(delete).await.map(drop), client.txn(txn).await.map(drop)] {
+            let refusal = refusal.expect_err("30 MB");
+            assert!(refusal.code() == Code::InvalidArgument && refusal.message().contains("19 MiB"), "{refusal}");
+        }
+        assert_eq!(cluster.succeeds(0, &["del", "--prefix", "big/", "--in-parts"]).await.trim(), "30");
+    });
+}
+
+#[test]
+fn large_writes_beyond_the_budget_wait_and_only_a_flood_is_refused() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let client = cluster.client(0).with_timeout(TIMEOUT);
+        let refused = async |count: usize| {
+            let results = join_all((0..count).map(|_| client.put("key", vec![7; 300_000]))).await;
+            let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+            assert!(errors.iter().all(|error| error.message() == "etcdserver: too many requests"), "{errors:?}");
+            errors.len()
+        };
+        assert_eq!(refused(100).await, 0);
+        let written = client.get("key").await.expect("a get").kvs[0].version as usize;
+        let count = refused(400).await;
+        assert_eq!(client.get("key").await.expect("a get").kvs[0].version as usize, written + 400 - count);
+    });
+}
+
+#[test]
+fn a_slow_reader_holds_only_its_unread_bytes_and_a_stalled_websocket_is_reset() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let (client, port) = (cluster.client(0).with_timeout(TIMEOUT), cluster.nodes[0].client_port);
+        fill(&client, 18).await;
+        let mut body = request(connect(1, port).await, "Range", first(18)).await.into_body();
+        let early = read(&mut body, 10 * MB).await.expect("a part");
+        let list = async { assert_eq!(client.range(first(10)).await.expect("a list").kvs.len(), 10) };
+        assert!(early + beside_slow_readers(&mut [body], list).await > 18 * MB);
+
+        let mut stalled = WebSocket::connect(&cluster.endpoints()[0], "/v3/kv/range", None).await;
+        stalled.send(json!({ "key": base64("big/"), "range_end": base64("big0") })).await;
+        stalled.0.get_ref().readable().await.expect("the start of the response");
+        assert_eq!(client.range(first(18)).await.expect("a list").kvs.len(), 18);
+    });
+}
+
+#[test]
+fn slow_streams_and_lists_delay_no_other_list_of_their_address() {
+    run(async {
+        let cluster = Cluster::start_with(1, &["--max-request-bytes=10MiB"]).await;
+        let (client, port) = (cluster.client(0).with_timeout(TIMEOUT), cluster.nodes[0].client_port);
+        fill(&client, 70).await;
+        let mut bodies = Vec::new();
+        for method in ["RangeStream", "RangeStream", "RangeStream", "RangeStream", "Range"] {
+            bodies.push(request(connect(1, port).await, method, first(15)).await.into_body());
+        }
+        let lists = async {
+            let small = request(connect(1, port).await, "RangeStream", get_request("big/00")).await;
+            assert!(body_bytes(small).await.expect("a stream") > MB);
+            assert_eq!(client.range(first(70)).await.expect("a list").kvs.len(), 70);
+        };
+        assert!(beside_slow_readers(&mut bodies, lists).await > 75 * MB);
+    });
+}
+
+#[test]
+fn a_stream_continues_in_small_chunks_while_stalled_ones_fill_the_budget() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let (client, port) = (cluster.client(0), cluster.nodes[0].client_port);
+        for number in 0..150 {
+            put(&client, &format!("big/{number:03}"), vec![7; 20_000]).await;
+        }
+        let (sender, mut stalled) = (connect(1, port).await, Vec::new());
+        for _ in 0..40 {
+            let mut body = request(sender.clone(), "RangeStream", first(150)).await.into_body();
+            read(&mut body, 300_000).await.expect("more than the first chunk");
+            stalled.push(body);
+        }
+        let whole = body_bytes(request(sender, "RangeStream", first(150)).await).await.expect("a stream");
+        assert!(whole > 3 * MB, "{whole} bytes");
     });
 }

@@ -11,9 +11,7 @@ use api::etcdserverpb::{
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
-use http::{Request, Response};
-use prost::Message;
-use tokio::net::TcpSocket;
+use http::Response;
 use tokio::task::JoinSet;
 use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
@@ -21,6 +19,7 @@ use crate::support::client::{Client, prefix_request, put_request};
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, metric};
 use crate::support::metrics::resident_bytes;
+use crate::support::raw_grpc::{body_bytes, connect, request};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 
 /// Ask for everything at once, and then read none of it.
@@ -35,30 +34,8 @@ const RESIDENT_BYTES_MAX: u64 = 700 << 20;
 /// The least that is granted with the election timeout below.
 const LEASE_TTL_S: i64 = 8;
 
-/// A connection whose answers arrive only as far as their windows allow.
-async fn connect(from_host: u8, port: u16) -> SendRequest<Bytes> {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.bind(([127, 0, 0, from_host], 0).into()).expect("a loopback address");
-    let stream = socket.connect(([127, 0, 0, 1], port).into()).await.expect("a connection");
-    // With a large window for the connection, the node begins to send every response.
-    let handshake = h2::client::Builder::new().initial_connection_window_size(1 << 30).handshake(stream);
-    let (sender, connection) = handshake.await.expect("HTTP/2");
-    tokio::spawn(connection);
-    sender
-}
-
-/// Asks for the whole range; the answer's headers, and its body unread.
 async fn request_range(sender: SendRequest<Bytes>) -> Response<RecvStream> {
-    let message = prefix_request("large/").encode_to_vec();
-    let mut framed = vec![0];
-    framed.extend_from_slice(&u32::try_from(message.len()).expect("a small request").to_be_bytes());
-    framed.extend_from_slice(&message);
-    let uri = "http://localhost/etcdserverpb.KV/Range";
-    let request = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
-    let mut sender = sender.ready().await.expect("room for a stream");
-    let (response, mut body) = sender.send_request(request.body(()).expect("a request"), false).expect("sent");
-    body.send_data(framed.into(), true).expect("sent");
-    tokio::time::timeout(TIMEOUT, response).await.expect("an answer in time").expect("an answer")
+    request(sender, "Range", prefix_request("large/")).await
 }
 
 /// Keeps a lease alive until aborted; fails if it has ended.
@@ -101,16 +78,6 @@ async fn progress(client: Client, count: usize) -> i64 {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     revision
-}
-
-/// The bytes of a response's body, or the error that ends it.
-async fn body_bytes(response: Response<RecvStream>) -> Result<usize, h2::Error> {
-    let (mut body, mut bytes) = (response.into_body(), 0);
-    while let Some(data) = body.data().await.transpose()? {
-        body.flow_control().release_capacity(data.len())?;
-        bytes += data.len();
-    }
-    Ok(bytes)
 }
 
 /// Fills the share of an address with responses that nobody reads. Another program at that address still gets its

@@ -35,6 +35,7 @@ pub(crate) mod peers;
 pub(crate) mod placement;
 pub(crate) mod ports;
 pub(crate) mod proxy;
+pub(crate) mod raw_grpc;
 pub(crate) mod releases;
 pub(crate) mod scenario;
 pub(crate) mod stored;

@@ -9,6 +9,7 @@
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
 //! | `jobs` | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
 //! | [`grpc`] | one file for each other gRPC service: converts wire types and delegates |
+//! | `pieces` | cuts a large response, so that its memory is freed while it is sent |
 //! | `recorder` | an hour of this member's counters and busiest clients, and its last slow calls |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle).
@@ -22,4 +23,5 @@ pub mod gateway;
 pub mod grpc;
 pub mod http;
 pub(crate) mod jobs;
+pub(crate) mod pieces;
 pub(crate) mod recorder;

@@ -178,24 +178,28 @@ pub(crate) async fn range_stream(
         return Ok(None);
     }
     let Some(opened) = open_range(edge, caller, level, &request).await? else { return Ok(None) };
-    let permit = edge.permits.stream_permit(edge.config.max_request_bytes).await?;
     let stream = RangeStream::open(&*opened.view, request).map_err(Error::from);
     let Some(stream) = served(edge, caller, stream)? else { return Ok(None) };
     let (edge, copy, header) = (Arc::clone(edge), Arc::clone(&opened.copy), opened.header);
-    let requester = Requester::current();
+    let (requester, permit) = (Requester::current(), ResponsePermit::default());
+    let held = permit.clone();
     let chunks = stream::try_unfold(stream, move |mut stream| {
-        let (edge, copy) = (Arc::clone(&edge), Arc::clone(&copy));
+        let (edge, copy, held) = (Arc::clone(&edge), Arc::clone(&copy), held.clone());
         requester.clone().scope(async move {
-            let bytes_max = edge.config.max_request_bytes;
-            // A new view for each chunk, so that a slow client holds no old tables.
-            let read = move || {
-                let chunk = stream.chunk(&*copy.store.engine.view(), CHUNK_KEYS, bytes_max)?;
-                Ok::<_, ReadError>(chunk.map(|chunk| (chunk_response(header, chunk), stream)))
+            let read = |bytes_max: usize| {
+                let bytes_max = bytes_max.min(edge.config.max_request_bytes);
+                // A new view for each chunk, so that a slow client holds no old tables.
+                let read = edge.permits.run(move || {
+                    let chunk = stream.chunk(&*copy.store.engine.view(), CHUNK_KEYS, bytes_max)?;
+                    Ok::<_, ReadError>((stream, chunk))
+                });
+                async { Ok(read.await??) }
             };
-            Ok(edge.permits.run(read).await?.map_err(Error::from)?)
+            let (stream, chunk) = edge.permits.read_chunk(&held, read).await?;
+            Ok(chunk.map(|chunk| (chunk_response(header, chunk), stream)))
         })
     });
-    Ok(Some(ResponsePermit::attach(permit, opened.respond(chunks.boxed()))))
+    Ok(Some(ResponsePermit::attach(Some(permit), opened.respond(chunks.boxed()))))
 }
 
 /// Only the last chunk has the header, `more` and `count`.

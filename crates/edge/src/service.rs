@@ -28,6 +28,7 @@ use member::errors::{self, Error};
 use member::metrics::calls::{Call, Calls};
 use member::request::{Fences, parse_option};
 use member::shared::clients::{Connection, ConnectionId};
+use member::shared::fair_queue::Permit;
 use member::shared::requester::Requester;
 use mvcc::{Command, Need};
 use node::consistency::Recency;
@@ -73,6 +74,7 @@ struct Single {
     /// Uncompressed.
     message: Bytes,
     compresses: bool,
+    _permit: Option<Permit>,
 }
 
 impl Single {
@@ -220,7 +222,8 @@ impl EdgeService {
         let (head, body) = request.into_parts();
         let is_compressed = gzip::is_used(&head.headers)?;
         let compresses = is_compressed && gzip::is_accepted(&head.headers);
-        Ok(Single { message: unary::receive(body, self.receive_max, is_compressed).await?, head, compresses })
+        let (message, permit) = unary::receive(body, self.receive_max, is_compressed).await?;
+        Ok(Single { head, message, compresses, _permit: permit })
     }
 
     async fn forward(&self, mut call: Single, effect: Effect) -> Outcome {
@@ -244,11 +247,7 @@ impl EdgeService {
         let Some(response) = reads::range_stream(&self.edge, call.caller(), level, request).await? else {
             return self.forward(call, Effect::Read).await;
         };
-        let (metadata, chunks, extensions) = response.into_parts();
-        let mut response = streaming::response(chunks);
-        *response.extensions_mut() = extensions;
-        response.headers_mut().extend(metadata.into_headers());
-        Ok(response.map(ResponseBody::from))
+        Ok(streaming::respond(response).map(ResponseBody::from))
     }
 
     async fn txn(&self, mut call: Single) -> Outcome {

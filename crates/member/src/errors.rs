@@ -109,6 +109,11 @@ pub enum Denial {
     /// A read found more data than one response may hold.
     #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", crate::memory::response_bytes_max() >> 20)]
     ResponseTooLarge,
+    /// A delete needs more than the bytes that the memory limit allows. Its message starts like that of
+    /// [`Reject::TooMuchToDelete`].
+    #[error("etcdserver: too much to delete at once: the member's memory limit allows {} MiB, delete smaller ranges",
+        .0 >> 20)]
+    DeleteTooLarge(usize),
     /// Not all of these fences hold.
     #[error("sinew: fence does not hold, nothing was done: {0}")]
     FenceLost(String),
@@ -252,6 +257,7 @@ impl Error {
         match self {
             Self::Rejected(reject) => REJECT_CODES.iter().find(|(own, _)| own == reject).map(|&(_, code)| code),
             Self::Denied(Denial::ResponseTooLarge) => Some(ErrorCode::ResponseTooLarge),
+            Self::Denied(Denial::DeleteTooLarge(_)) => Some(ErrorCode::DeleteTooLarge),
             Self::Denied(Denial::FenceLost(_)) => Some(ErrorCode::FenceLost),
             Self::Denied(Denial::RateLimited(_)) => Some(ErrorCode::RateLimited),
             Self::Denied(Denial::QuotaExceeded(_)) => Some(ErrorCode::QuotaExceeded),
@@ -266,7 +272,7 @@ impl Error {
     fn code(&self) -> Code {
         match self {
             Self::Rejected(reject) => code_of(*reject),
-            Self::Denied(Denial::Invalid(_)) => Code::InvalidArgument,
+            Self::Denied(Denial::Invalid(_) | Denial::DeleteTooLarge(_)) => Code::InvalidArgument,
             Self::Denied(Denial::Precondition(_) | Denial::FenceLost(_) | Denial::Learner) => Code::FailedPrecondition,
             Self::Denied(Denial::NotFound(_)) => Code::NotFound,
             Self::Denied(Denial::Exists(_)) => Code::AlreadyExists,

@@ -1,4 +1,5 @@
-//! The memory that responses may take, which follows from the limit of the process: that of its cgroup, or a flag.
+//! The memory that requests and responses may take, which follows from the limit of the process: that of its cgroup,
+//! or a flag.
 //!
 //! Invariant: without a limit, and from 1.5 GiB on, the budgets are those of `base::limits`.
 
@@ -6,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use base::limits::{RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX};
+use base::limits::{DELETE_BYTES_MAX, RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX};
 
 /// What a busy member needs for everything but large responses, with the default cache.
 const OTHER_BYTES: u64 = 192 << 20;
@@ -28,6 +29,16 @@ pub fn response_bytes_max() -> usize {
 /// Bytes of pairs in all large responses that are not sent yet.
 pub fn responses_bytes_max() -> usize {
     budgets(LIMIT.get().copied()).1
+}
+
+/// Bytes of pairs that one request may delete, if that is less than the state machine allows.
+pub fn delete_bytes_max() -> Option<usize> {
+    Some(response_bytes_max()).filter(|bytes| *bytes < DELETE_BYTES_MAX)
+}
+
+/// Bytes of all requests in progress, if the limit bounds them.
+pub fn requests_bytes_max() -> Option<usize> {
+    (responses_bytes_max() < RESPONSES_BYTES_MAX).then(|| responses_bytes_max() / 8 * 5)
 }
 
 /// The lowest memory limit of this process's cgroup and its ancestors, in version 1 or 2.

@@ -10,6 +10,8 @@ use base::limits::REQUEST_HEADER_BYTES_MAX;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use member::config::ClientPing;
+use member::memory::requests_bytes_max;
+use member::request::WAITING_REQUESTS_MAX;
 use member::shared::port::PortProtocol;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -25,6 +27,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const HEADERS_MAX: usize = 1000;
 /// Bytes a client may send ahead on one call: a large value arrives without waiting for a window update.
 const STREAM_WINDOW: u32 = 1024 * 1024;
+/// The same under a memory limit, where it is what a request holds while it waits for its permit.
+const STREAM_WINDOW_LIMITED: u32 = 128 * 1024;
+const _: () = assert!(WAITING_REQUESTS_MAX * STREAM_WINDOW_LIMITED as usize <= CONNECTION_WINDOW as usize / 2);
 /// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
 /// it how many small frames may wait to be read: each counts with the bytes by which it falls short of
 /// [`SMALL_FRAME_BYTES`], and when the sum exceeds half of this window, `h2` closes the connection. The window is large
@@ -86,7 +91,7 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(CANCELLED_AHEAD_MAX)
         .max_local_error_reset_streams(REFUSED_STREAMS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_stream_window_size(requests_bytes_max().map_or(STREAM_WINDOW, |_| STREAM_WINDOW_LIMITED))
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)

@@ -31,6 +31,7 @@ use member::state::MemberState;
 use member::watch::LocalHub;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
+use tonic::metadata::MetadataMap;
 use tower::Service as _;
 
 use crate::client_port::body::{RequestBody, ResponseBody};
@@ -40,7 +41,7 @@ use crate::client_port::open_calls;
 use crate::client_port::service::{Common, Responding, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
 use crate::client_port::standard_services::StandardServices;
-use crate::client_port::{gzip, unary, watch_call};
+use crate::client_port::{gzip, streaming, unary, watch_call};
 use crate::console::Console;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, EventsService, ImportService, InsightService, KvService,
@@ -50,7 +51,6 @@ use crate::grpc::{
 use crate::http::{Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::JobsService;
 
-const KV: &str = "/etcdserverpb.KV/";
 const LEASE: &str = "/etcdserverpb.Lease/";
 const MAINTENANCE: &str = "/etcdserverpb.Maintenance/";
 const CLUSTER: &str = "/etcdserverpb.Cluster/";
@@ -74,6 +74,8 @@ const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, Infallible>> + Send>>;
 /// What a handler of one of the generated traits returns.
 type HandlerFuture<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
+/// The start of a stream of responses.
+type Opened = Result<Response<Body>, tonic::Status>;
 type Handler<M, R> = for<'a> fn(&'a Services, tonic::Request<M>) -> HandlerFuture<'a, R>;
 
 /// Everything a client thread serves.
@@ -91,7 +93,6 @@ pub(crate) struct Services {
     receive_max: usize,
     kv_calls: KvService,
     lease_calls: LeaseService,
-    kv: pb::kv_server::KvServer<KvService>,
     lease: pb::lease_server::LeaseServer<LeaseService>,
     maintenance: pb::maintenance_server::MaintenanceServer<MaintenanceService>,
     cluster: pb::cluster_server::ClusterServer<ClusterService>,
@@ -116,10 +117,6 @@ impl Services {
         let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
         let kv_calls = KvService::new(path);
         let lease_calls = LeaseService::new(path);
-        let kv = pb::kv_server::KvServer::new(kv_calls.clone())
-            .max_decoding_message_size(receive_max)
-            .max_encoding_message_size(i32::MAX as usize)
-            .accept_compressed(GZIP);
         let lease = pb::lease_server::LeaseServer::new(lease_calls.clone())
             .max_encoding_message_size(i32::MAX as usize)
             .accept_compressed(GZIP);
@@ -154,7 +151,6 @@ impl Services {
             receive_max,
             kv_calls,
             lease_calls,
-            kv,
             lease,
             maintenance,
             cluster,
@@ -248,7 +244,10 @@ impl Services {
             "/etcdserverpb.Lease/LeaseRevoke" => {
                 self.unary(request, call, |services, input| services.lease_calls.lease_revoke(input))
             }
-            "/etcdserverpb.Watch/Watch" => self.watch(connection, request, call),
+            "/etcdserverpb.KV/RangeStream" => self.stream(request, call, Self::range_stream),
+            "/etcdserverpb.Watch/Watch" => {
+                self.stream(request, call, move |services, request| services.watch(connection, request))
+            }
             _ => self.other(request, call),
         }
     }
@@ -279,22 +278,16 @@ impl Services {
         })
     }
 
-    /// Serves a watch stream.
-    fn watch(
+    /// Serves a call with a stream of responses, which `open` starts.
+    fn stream<F: Future<Output = Opened> + Send>(
         self: Arc<Self>,
-        connection: ConnectionId,
         request: Request<RequestBody>,
         call: Option<Call>,
+        open: impl FnOnce(Arc<Self>, Request<Body>) -> F + Send + 'static,
     ) -> ResponseFuture {
         Box::pin(async move {
             let options = CallOptions::read(request.headers());
-            let open = async {
-                let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
-                let context = self.authorizer.context_of(request.headers(), request.extensions());
-                let body = Body::new(counted::request(call.as_ref(), request.into_body()));
-                let open = |requests| Ok(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?);
-                watch_call::respond(body, encoding, self.receive_max, open).await
-            };
+            let open = open(Arc::clone(&self), request.map(|body| Body::new(counted::request(call.as_ref(), body))));
             let opening = async { open.await.unwrap_or_else(tonic::Status::into_http).map(ResponseBody::from) };
             let response = match options {
                 None => opening.await,
@@ -302,6 +295,21 @@ impl Services {
             };
             Ok(counted::response(call, response))
         })
+    }
+
+    async fn watch(self: Arc<Self>, connection: ConnectionId, request: Request<Body>) -> Opened {
+        let encoding = gzip::is_used(request.headers())?.then_some(GZIP);
+        let context = self.authorizer.context_of(request.headers(), request.extensions());
+        let open = |requests| Ok(WatchStream::open(Arc::clone(&self.watches), context, connection, requests)?);
+        watch_call::respond(request.into_body(), encoding, self.receive_max, open).await
+    }
+
+    async fn range_stream(self: Arc<Self>, request: Request<Body>) -> Opened {
+        let (head, body) = request.into_parts();
+        let (message, _permit) = unary::receive(body, self.receive_max, gzip::is_used(&head.headers)?).await?;
+        let metadata = MetadataMap::from_headers(head.headers);
+        let request = tonic::Request::from_parts(metadata, head.extensions, unary::decode(message)?);
+        Ok(streaming::respond(self.kv_calls.range_stream(request).await?))
     }
 
     fn other(self: Arc<Self>, request: Request<RequestBody>, call: Option<Call>) -> ResponseFuture {
@@ -344,9 +352,7 @@ impl Services {
         grpc: bool,
     ) -> Result<Response<ResponseBody>, Infallible> {
         let path = request.uri().path();
-        let response = if grpc && path.starts_with(KV) {
-            self.kv.clone().call(request).await?
-        } else if grpc && path.starts_with(LEASE) {
+        let response = if grpc && path.starts_with(LEASE) {
             self.lease.clone().call(request).await?
         } else if grpc && path.starts_with(MAINTENANCE) {
             self.maintenance.clone().call(request).await?

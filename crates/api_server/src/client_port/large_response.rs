@@ -1,29 +1,31 @@
 //! Sends a response that holds a share of the memory budget, and resets it if its client stops reading.
 //!
-//! Invariant: the connection gets small copies, so the share and the memory are released together: when the last byte
-//! is taken, when the client leaves, or at a reset. The HTTP library cannot be made to drop what it has buffered.
+//! Invariant: the connection gets [small pieces](Pieces), so the share and the memory are released together: with each
+//! piece that is taken, when the client leaves, or at a reset. The HTTP library cannot be made to drop what it has
+//! buffered. A body with a permit holds nothing but the frame that it returns.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::Response;
 use http_body::{Body, Frame, SizeHint};
 use member::request::ResponsePermit;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tracing::debug;
 
 use crate::client_port::body::ResponseBody;
 use crate::client_port::open_calls::OpenBody;
+use crate::pieces::{Pieces, STALL_TIMEOUT};
 
-const PIECE_BYTES: usize = 64 * 1024;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A response is reset if it has not advanced in this many checks, and another connection waits for its memory.
-const STALLED_CHECKS_MAX: u32 = 3;
 
 type Inner = OpenBody<ResponseBody>;
 
@@ -32,11 +34,12 @@ type Shared = Mutex<Option<Unsent>>;
 
 struct Unsent {
     body: Inner,
-    /// The rest of the body's last frame.
-    rest: Bytes,
+    /// The body's last frame, until it has been cut.
+    cutting: Option<BoxFuture<'static, Pieces>>,
+    rest: Pieces,
     permit: ResponsePermit,
-    /// The checks since the connection last took a piece; `None` while it waits for the body.
-    stalled_checks: Option<u32>,
+    /// When the connection last took a piece; `None` while it waits for the body.
+    taken_at: Option<Instant>,
 }
 
 struct LargeBody {
@@ -48,7 +51,8 @@ struct LargeBody {
 pub(super) fn maybe_guard(mut response: Response<Inner>) -> Response<Inner> {
     let Some(permit) = response.extensions_mut().remove::<ResponsePermit>() else { return response };
     response.map(|body| {
-        let unsent = Arc::new(Mutex::new(Some(Unsent { body, rest: Bytes::new(), permit, stalled_checks: Some(0) })));
+        let unsent = Unsent { body, cutting: None, rest: Pieces::default(), permit, taken_at: Some(Instant::now()) };
+        let unsent = Arc::new(Mutex::new(Some(unsent)));
         let checks = AbortOnDropHandle::new(tokio::spawn(reset_when_stalled(Arc::downgrade(&unsent))));
         OpenBody::uncounted(tonic::body::Body::new(LargeBody { unsent, _checks: checks }).into())
     })
@@ -59,8 +63,7 @@ async fn reset_when_stalled(unsent: Weak<Shared>) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(unsent) = unsent.upgrade() else { return };
         let is_blocking = |unsent: &mut Unsent| {
-            unsent.stalled_checks = unsent.stalled_checks.map(|checks| checks.saturating_add(1));
-            unsent.stalled_checks > Some(STALLED_CHECKS_MAX) && unsent.permit.is_needed_elsewhere()
+            unsent.taken_at.is_some_and(|at| at.elapsed() > STALL_TIMEOUT) && unsent.permit.is_needed_elsewhere()
         };
         if unsent.lock().take_if(is_blocking).is_some() {
             return debug!("a response was reset, because its client does not read it and others need the memory");
@@ -76,24 +79,34 @@ impl Body for LargeBody {
         let Some(unsent) = &mut *self.unsent.lock() else {
             return Poll::Ready(Some(Err(Status::internal("the client stopped reading a large response"))));
         };
-        if unsent.rest.is_empty() {
-            unsent.stalled_checks = None;
-            match Pin::new(&mut unsent.body).poll_frame(context) {
-                Poll::Ready(Some(Ok(frame))) if frame.is_data() => unsent.rest = frame.into_data().unwrap_or_default(),
-                other => return other,
+        loop {
+            if let Some(piece) = unsent.rest.next(&unsent.permit) {
+                unsent.taken_at = Some(Instant::now());
+                return Poll::Ready(Some(Ok(Frame::data(piece))));
+            }
+            unsent.taken_at = None;
+            if let Some(cutting) = &mut unsent.cutting {
+                unsent.rest = ready!(cutting.poll_unpin(context));
+                unsent.cutting = None;
+                continue;
+            }
+            match ready!(Pin::new(&mut unsent.body).poll_frame(context)) {
+                Some(Ok(frame)) if frame.is_data() => {
+                    unsent.cutting = Some(Pieces::cut(frame.into_data().unwrap_or_default()).boxed());
+                }
+                other => return Poll::Ready(other),
             }
         }
-        unsent.stalled_checks = Some(0);
-        let piece = unsent.rest.split_to(unsent.rest.len().min(PIECE_BYTES));
-        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&piece)))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.unsent.lock().as_ref().is_some_and(|unsent| unsent.rest.is_empty() && unsent.body.is_end_stream())
+        let has_ended = |unsent: &Unsent| unsent.rest.is_empty() && unsent.body.is_end_stream();
+        self.unsent.lock().as_ref().is_some_and(|unsent| unsent.cutting.is_none() && has_ended(unsent))
     }
 
     fn size_hint(&self) -> SizeHint {
-        let exact = |unsent: &Unsent| Some(unsent.body.size_hint().exact()? + unsent.rest.len() as u64);
-        self.unsent.lock().as_ref().and_then(exact).map_or_else(SizeHint::default, SizeHint::with_exact)
+        let exact = |unsent: &Unsent| Some(unsent.body.size_hint().exact()? + unsent.rest.bytes() as u64);
+        let exact = self.unsent.lock().as_ref().filter(|unsent| unsent.cutting.is_none()).and_then(exact);
+        exact.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
 }

@@ -40,6 +40,19 @@ where
     response
 }
 
+/// Like [`response`], for the stream that a handler has returned with its metadata and extensions.
+pub fn respond<S, M>(handled: tonic::Response<S>) -> http::Response<tonic::body::Body>
+where
+    S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
+    M: Message,
+{
+    let (metadata, messages, extensions) = handled.into_parts();
+    let mut response = response(messages);
+    *response.extensions_mut() = extensions;
+    response.headers_mut().extend(metadata.into_headers());
+    response
+}
+
 struct StreamedBody<S> {
     messages: S,
     deliveries: Option<Waiter>,

@@ -14,8 +14,9 @@ use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use member::errors;
-use member::request::ResponsePermit;
+use member::request::{ResponsePermit, request_permit};
 use member::shared::call_timing::{self, Stage};
+use member::shared::fair_queue::Permit;
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -46,11 +47,11 @@ where
         Err(status) => return status.into_http(),
     };
     let compresses = is_compressed && gzip::is_accepted(&head.headers);
-    let message =
-        match call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_compressed)).await.and_then(decode) {
-            Ok(message) => message,
-            Err(status) => return status.into_http(),
-        };
+    let received = call_timing::waits(Stage::Receiving, receive(body, bytes_max, is_compressed)).await;
+    let (message, _permit) = match received.and_then(|(message, permit)| Ok((decode(message)?, permit))) {
+        Ok(received) => received,
+        Err(status) => return status.into_http(),
+    };
     let request = Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message);
     match handler(request).await {
         Ok(response) => respond(response, compresses).await,
@@ -76,19 +77,23 @@ pub async fn respond<R: Message + 'static>(mut response: Response<R>, compresses
     reply
 }
 
-/// The one message of a call, which may be compressed if the call `is_compressed`.
-pub async fn receive<B>(mut body: B, bytes_max: usize, is_compressed: bool) -> Result<Bytes, Status>
+/// The one message of a call, which may be compressed if the call `is_compressed`. The permit covers its memory.
+pub async fn receive<B>(mut body: B, bytes_max: usize, is_compressed: bool) -> Result<(Bytes, Option<Permit>), Status>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
-    let mut whole = Bytes::new();
+    let (mut whole, mut permit) = (Bytes::new(), None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::cancelled(format!("the request ended early: {error}")))?;
         // Clients send no trailers that mean anything.
         let Ok(data) = frame.into_data() else { continue };
         whole = if whole.is_empty() { data } else { joined(whole, &data) };
         check_prefix(&whole, bytes_max, is_compressed)?;
+        // A message that arrives at once is small, or comes from the gateway, which has its permit.
+        if permit.is_none() && whole.len() >= PREFIX_BYTES && whole.len() < PREFIX_BYTES + length(&whole) {
+            permit = request_permit(length(&whole)).await?;
+        }
     }
     if whole.is_empty() {
         return Err(Status::internal("the request contains no message"));
@@ -102,7 +107,7 @@ where
         whole = gzip::unpack(&whole, bytes_max)?;
     }
     call_timing::received(&whole);
-    Ok(whole)
+    Ok((whole, permit))
 }
 
 /// Decodes a request's message, or returns the status for a malformed one.

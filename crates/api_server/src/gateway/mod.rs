@@ -31,7 +31,8 @@ use http::header::{ALLOW, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
+use member::request::request_permit;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -97,6 +98,13 @@ impl Gateway {
             return response;
         }
         let (head, body) = request.into_parts();
+        let bytes = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+        // A stream of requests may stay open for long. The message of any other is in memory beside its JSON.
+        let bytes = if route.receives_many { 0 } else { 2 * bytes.min(self.request_bytes_max) };
+        let _permit = match request_permit(bytes).await {
+            Ok(permit) => permit,
+            Err(error) => return refusal(&error.into()),
+        };
         // Not `Cancelled`, which tonic takes for the regular end of a request stream.
         let incomplete = |error| Status::invalid_argument(format!("sinew: the request body is incomplete: {error}"));
         let input = body.into_data_stream().map(move |data| data.map_err(incomplete));

@@ -23,7 +23,7 @@ use super::workers::Workers;
 use super::{PREFIX_BYTES, encode, metadata, status};
 
 /// A large body is passed to the connection in slices of this size, because the connection copies what it is given.
-pub(super) const SLICE_BYTES: usize = 64 * 1024;
+const SLICE_BYTES: usize = 64 * 1024;
 
 /// The response to a call, for HTTP or a WebSocket.
 pub(super) struct Reply {
@@ -42,7 +42,7 @@ enum Content {
 
 impl Reply {
     pub(super) fn error(error: &Status) -> Self {
-        let content = Content::Single(SingleBody { json: status::body(error), _call: None });
+        let content = Content::Single(SingleBody { json: status::body(error), frame_bytes: SLICE_BYTES, _call: None });
         Self { status: status::http_status(error.code()), headers: metadata::error(error), content, permit: None }
     }
 
@@ -59,7 +59,9 @@ impl Reply {
         }
         match responses.only_json().await {
             Ok(json) => {
-                let content = Content::Single(SingleBody { json, _call: Some(responses.body) });
+                // The client port cuts a response that has a permit.
+                let frame_bytes = if Option::is_some(&permit) { usize::MAX } else { SLICE_BYTES };
+                let content = Content::Single(SingleBody { json, frame_bytes, _call: Some(responses.body) });
                 Self { status: StatusCode::OK, headers, content, permit }
             }
             Err(error) if responses.route.is_range => Self::error(&error),
@@ -82,13 +84,14 @@ impl Reply {
         response
     }
 
-    /// The JSON texts, without newlines. The call stays open as long as the stream exists.
-    pub(super) fn into_texts(self) -> BoxStream<'static, Bytes> {
+    /// The JSON texts without newlines, each with the permit of the response. The call stays open as long as the stream
+    /// exists.
+    pub(super) fn into_texts(self) -> BoxStream<'static, (Bytes, ResponsePermit)> {
         let texts = match self.content {
-            Content::Single(body) => stream::iter([()]).map(move |()| body.whole()).boxed(),
+            Content::Single(mut body) => stream::iter([()]).map(move |()| body.take_whole()).boxed(),
             Content::Lines(lines) => lines.map(|line| line.slice(..line.len() - 1)).boxed(),
         };
-        texts.zip(stream::repeat(self.permit)).map(|(text, _permit)| text).boxed()
+        texts.zip(stream::repeat(self.permit.unwrap_or_default())).boxed()
     }
 }
 
@@ -182,13 +185,14 @@ impl Responses {
 /// A body of known length.
 struct SingleBody {
     json: Bytes,
+    frame_bytes: usize,
     /// Keeps the call open until the body is sent.
     _call: Option<Body>,
 }
 
 impl SingleBody {
-    fn whole(&self) -> Bytes {
-        self.json.clone()
+    fn take_whole(&mut self) -> Bytes {
+        std::mem::take(&mut self.json)
     }
 }
 
@@ -197,7 +201,7 @@ impl http_body::Body for SingleBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let length = self.json.len().min(SLICE_BYTES);
+        let length = self.json.len().min(self.frame_bytes);
         Poll::Ready((length > 0).then(|| Ok(Frame::data(self.json.split_to(length)))))
     }
 

@@ -3,6 +3,8 @@
 //!
 //! Invariant: the call ends when the WebSocket is closed, and the WebSocket is closed when the call ends.
 
+use std::io::ErrorKind;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +19,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use member::request::ResponsePermit;
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,8 +32,8 @@ use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
 use tonic::body::Body;
 use tracing::debug;
 
-use super::responses::SLICE_BYTES;
 use super::{Call, Dispatch, requests, status, text};
+use crate::pieces::{Pieces, STALL_TIMEOUT};
 
 /// The version of the protocol in RFC 6455.
 const VERSION: &str = "13";
@@ -125,14 +128,14 @@ async fn serve(upgraded: Upgraded, head: Parts, call: Call, dispatch: impl Dispa
 async fn relay(
     socket: &mut Socket,
     requests: mpsc::Sender<Bytes>,
-    mut texts: BoxStream<'static, Bytes>,
+    mut texts: BoxStream<'static, (Bytes, ResponsePermit)>,
 ) -> Result<(), Error> {
     // A message that the call has not accepted yet. Meanwhile no other is read.
     let mut pending = None;
     loop {
         tokio::select! {
             json = texts.next() => match json {
-                Some(json) => send_text(socket, json).await?,
+                Some((json, permit)) => send_text(socket, json, &permit).await?,
                 None => return Ok(()),
             },
             // If the call reads no more requests, the message is discarded.
@@ -152,12 +155,20 @@ async fn relay(
     }
 }
 
-/// Sends one text message, in fragments if it is large.
-async fn send_text(socket: &mut Socket, mut json: Bytes) -> Result<(), Error> {
-    let mut kind = Data::Text;
-    while !json.is_empty() {
-        let fragment = json.split_to(json.len().min(SLICE_BYTES));
-        socket.send(Message::Frame(Frame::message(fragment, OpCode::Data(kind), json.is_empty()))).await?;
+/// Sends one text message, in fragments if it is large. Fails if the client has stopped reading it, and another
+/// connection waits for its memory.
+async fn send_text(socket: &mut Socket, json: Bytes, permit: &ResponsePermit) -> Result<(), Error> {
+    let (mut kind, mut rest) = (Data::Text, Pieces::cut(json).await);
+    while let Some(fragment) = rest.next(permit) {
+        let frame = Frame::message(fragment, OpCode::Data(kind), rest.is_empty());
+        let mut sending = pin!(socket.send(Message::Frame(frame)));
+        loop {
+            match tokio::time::timeout(STALL_TIMEOUT, sending.as_mut()).await {
+                Ok(sent) => break sent?,
+                Err(_) if permit.is_needed_elsewhere() => return Err(Error::Io(ErrorKind::TimedOut.into())),
+                Err(_) => {}
+            }
+        }
         kind = Data::Continue;
     }
     Ok(())
@@ -166,7 +177,7 @@ async fn send_text(socket: &mut Socket, mut json: Bytes) -> Result<(), Error> {
 /// Sends a `last` line, and completes the closing handshake, so that the client receives everything that was sent.
 async fn close(socket: &mut Socket, code: CloseCode, last: Option<Bytes>) -> Result<(), Error> {
     if let Some(line) = last {
-        send_text(socket, line.slice(..line.len() - 1)).await?;
+        send_text(socket, line.slice(..line.len() - 1), &ResponsePermit::default()).await?;
     }
     match socket.close(Some(CloseFrame { code, reason: Utf8Bytes::default() })).await {
         // If the client has begun the handshake, the library refuses to begin another, and replies on the next read.

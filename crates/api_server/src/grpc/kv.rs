@@ -8,18 +8,13 @@ use base::Revision;
 use member::convert;
 use member::errors::{self, Error};
 use member::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, ResponsePermit, Writer};
-use member::shared::requester::Requester;
 use member::state::MemberState;
 use mvcc::{Command, Op, OpResult, OutcomeResult};
 use prost::Message;
 use tokio_stream::Stream;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::grpc::range_stream;
-
-/// Chunks of a range stream read ahead of the client.
-const STREAM_AHEAD: usize = 1;
 
 /// Serves `etcdserverpb.KV`.
 #[derive(Clone)]
@@ -75,12 +70,9 @@ impl pb::kv_server::Kv for KvService {
         self.state.metrics.ranges.add(1);
         let context = self.authorizer.context(&request).for_read(request.metadata())?;
         let opened = self.reader.open_cursor(context, convert::range_request(request.into_inner())).await;
-        let mut cursor = opened.map_err(|error| self.state.read_error(error))?;
-        let permit = cursor.permit.take();
-        let (sender, chunks) = tokio::sync::mpsc::channel(STREAM_AHEAD);
-        let sending = range_stream::send(Arc::clone(&self.reader), Arc::clone(&self.state), cursor, sender);
-        tokio::spawn(Requester::current().scope(sending));
-        Ok(with_permit(Box::pin(ReceiverStream::new(chunks)) as _, permit))
+        let cursor = opened.map_err(|error| self.state.read_error(error))?;
+        let permit = Some(cursor.permit.clone());
+        Ok(with_permit(range_stream::chunks(Arc::clone(&self.reader), Arc::clone(&self.state), cursor), permit))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {

@@ -104,17 +104,21 @@ fn bytes_of_txn(txn: &Txn) -> usize {
 pub(super) fn puts<'a>(command: &'a Command, each: &mut dyn FnMut(&'a Put)) {
     match command {
         Command::Put(put) => each(put),
-        Command::Txn(txn) => puts_of_txn(txn, each),
+        Command::Txn(txn) => operations(txn, &mut |op| {
+            if let Op::Put(put) = op {
+                each(put);
+            }
+        }),
         _ => {}
     }
 }
 
-fn puts_of_txn<'a>(txn: &'a Txn, each: &mut dyn FnMut(&'a Put)) {
+/// Visits the operations of all branches of a transaction.
+pub(super) fn operations<'a>(txn: &'a Txn, each: &mut dyn FnMut(&'a Op)) {
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
-            Op::Put(put) => each(put),
-            Op::Txn(nested) => puts_of_txn(nested, each),
-            Op::Range(_) | Op::DeleteRange(_) | Op::Empty => {}
+            Op::Txn(nested) => operations(nested, each),
+            _ => each(op),
         }
     }
 }

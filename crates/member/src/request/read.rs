@@ -52,9 +52,12 @@ pub struct Cursor {
     /// `None` once the last chunk has been returned.
     source: Option<ChunkSource>,
     progress: Box<Progress>,
-    /// The memory of the chunks that are on their way to the client.
-    pub permit: Option<ResponsePermit>,
+    /// The memory of the last chunk.
+    pub permit: ResponsePermit,
 }
+
+/// The most pairs and bytes of a chunk.
+type ChunkSize = (usize, usize);
 
 enum ChunkSource {
     Local {
@@ -192,14 +195,19 @@ impl Reader {
             return Err(Error::unsupported("range stream does not support sorting by a field or filters by revision"));
         }
         let charges = self.throttle.admit_read(&context, Subject::Range(&request)).await?;
-        let permit = self.blocking.stream_permit(self.state.config.max_request_bytes).await?;
         self.count(&request);
         let open = || self.open_source(&context, &request, Subject::Range(&request).recency(context.consistency));
         let (verdict, source, opened_at) = retry_moved(&self.host(None), open).await?;
         let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
         let rest = RangeRequest { revision, ..request };
         let progress = Progress { rest, returned: 0, skipped: 0, opened_at, charges, pause: None };
-        Ok(Cursor { context, verdict, source: Some(source), progress: Box::new(progress), permit })
+        Ok(Cursor {
+            context,
+            verdict,
+            source: Some(source),
+            progress: Box::new(progress),
+            permit: ResponsePermit::default(),
+        })
     }
 
     /// Reads the next chunk of at most `keys_max` pairs; `None` at the end of the range.
@@ -208,15 +216,18 @@ impl Reader {
         if let Some(pause) = progress.pause.take() {
             pause.await;
         }
-        let read = match self.read_chunk(source, keys_max).await {
-            Err(Error::Rejected(Reject::Moved)) => {
-                progress.skipped = progress.returned;
-                let rest = &progress.rest;
-                boxed(retry_moved(&self.host(None), || self.resume(rest, keys_max))).await
+        let (rest, returned, skipped) = (&progress.rest, progress.returned, &mut progress.skipped);
+        let read = |bytes_max: usize| async move {
+            let size = (keys_max, bytes_max.min(self.state.config.max_request_bytes));
+            match self.read_chunk(source, size).await {
+                Err(Error::Rejected(Reject::Moved)) => {
+                    *skipped = returned;
+                    boxed(retry_moved(&self.host(None), || self.resume(rest, size))).await
+                }
+                read => read,
             }
-            read => read,
         };
-        let (source, Some(mut chunk)) = read? else { return Ok(None) };
+        let (source, Some(mut chunk)) = self.blocking.read_chunk(&permit, read).await? else { return Ok(None) };
         progress.advance(&mut chunk);
         self.authorizer.confirm(&context, &verdict)?;
         let source = chunk.end.is_none().then_some(source);
@@ -249,8 +260,8 @@ impl Reader {
     }
 
     /// Fails with [`Reject::Moved`] if the source no longer has the keys.
-    async fn read_chunk(&self, source: ChunkSource, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
-        let bytes_max = self.state.config.max_request_bytes;
+    async fn read_chunk(&self, source: ChunkSource, size: ChunkSize) -> Result<(ChunkSource, Option<Chunk>), Error> {
+        let (keys_max, bytes_max) = size;
         match source {
             ChunkSource::Local { mut stream, first, bookmark } => {
                 let view = match first.map_or_else(|| bookmark.reopen(&self.state.stores), Ok) {
@@ -269,10 +280,10 @@ impl Reader {
     }
 
     /// Reads the first chunk of the `rest` of a range, wherever its keys are now. The cursor keeps its verdict.
-    async fn resume(&self, rest: &RangeRequest, keys_max: usize) -> Result<(ChunkSource, Option<Chunk>), Error> {
+    async fn resume(&self, rest: &RangeRequest, size: ChunkSize) -> Result<(ChunkSource, Option<Chunk>), Error> {
         let recency = Recency { revision: rest.revision, ..Recency::at(Consistency::Snapshot) };
         let (_, source, _) = self.open_source(&Context::MEMBER, rest, recency).await?;
-        self.read_chunk(source, keys_max).await
+        self.read_chunk(source, size).await
     }
 
     /// Reads a page of the history of one key. The history includes every change that has woken a waiting request.

@@ -11,9 +11,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use base::limits::WATCH_HISTORY_READS_MAX;
-use mvcc::{ListCounts, ResponseLimit, ScanLimit, View};
+use mvcc::{Chunk, ListCounts, ResponseLimit, ScanLimit, View};
 use node::read::ReadView;
 
+use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
 use crate::memory::{response_bytes_max, responses_bytes_max};
 use crate::shared::call_timing::{self, Stage};
@@ -28,16 +29,12 @@ const LARGE_READS_MAX: usize = 4;
 const SNAPSHOTS_MAX: usize = 4;
 /// Concurrent reads of remote ranges per member, and for each client. Their first pages arrive before any reservation.
 const REMOTE_READS_MAX: (usize, usize) = (256, 64);
-/// The unit of the response budget. A smaller response does not count.
-const UNIT_BYTES: usize = 64 * 1024;
+/// The size of a chunk of a stream, unless one pair is larger.
+const CHUNK_BYTES: usize = 1024 * 1024;
 /// What a read on a blocking thread may hold before it has reserved memory.
 const UNRESERVED_BYTES: usize = 1024 * 1024;
 /// The waiting requests of a client are refused if none of them has got a permit for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Holds a large response's share of the budget until the client has received the response or has disconnected.
-#[derive(Clone)]
-pub struct ResponsePermit(Arc<Permit>);
 
 /// The memory of a response that is being read.
 pub(crate) struct Reservation {
@@ -47,26 +44,6 @@ pub(crate) struct Reservation {
     permit: Option<Permit>,
     /// The size that the reservation could not cover without waiting.
     lacking: Option<usize>,
-}
-
-impl ResponsePermit {
-    /// Puts a permit into the extensions of its response, where the client port finds it.
-    pub fn attach<M>(permit: Option<Self>, mut response: tonic::Response<M>) -> tonic::Response<M> {
-        if let Some(permit) = permit {
-            response.extensions_mut().insert(permit);
-        }
-        response
-    }
-
-    /// The size of the response, rounded down.
-    pub fn bytes(&self) -> usize {
-        self.0.units() * UNIT_BYTES
-    }
-
-    /// Whether a request of another connection waits for the memory.
-    pub fn is_needed_elsewhere(&self) -> bool {
-        self.0.is_needed_elsewhere()
-    }
 }
 
 impl Reservation {
@@ -110,7 +87,7 @@ impl Reservation {
     pub(super) fn finish(self, bytes: usize) -> Option<ResponsePermit> {
         let mut permit = self.permit.filter(|_| units(bytes) > 0)?;
         permit.shrink_to(units(bytes));
-        Some(ResponsePermit(Arc::new(permit)))
+        Some(ResponsePermit::new(permit))
     }
 }
 
@@ -131,9 +108,9 @@ pub struct ReadPermits {
     history_reads: FairQueue,
     /// In units of [`UNIT_BYTES`].
     large_responses: FairQueue,
-    /// Likewise. A stream may stay open for long, and must not hold up a list that needs a client's whole share.
+    /// Likewise, for chunks. A stream may stall for long, and must not hold up a list that needs a client's whole share.
     streams: FairQueue,
-    /// Likewise, for responses to writes, which occupy memory while they wait for `large_responses`.
+    /// Likewise, for responses to writes and for chunks, which occupy memory while they wait for a permit.
     waiting_responses: FairQueue,
     /// The bytes of all rows that these reads have scanned.
     scanned_bytes: Arc<AtomicU64>,
@@ -253,10 +230,24 @@ impl ReadPermits {
         acquire(&self.snapshots, 1).await
     }
 
-    /// The permit for a stream of chunks of up to this size: those that are read ahead, encoded and being sent.
-    pub async fn stream_permit(&self, chunk_bytes: usize) -> Result<Option<ResponsePermit>, Error> {
-        let units = units((4 * chunk_bytes).min(response_bytes_max() / 4 * 3));
-        Ok(Some(ResponsePermit(Arc::new(acquire(&self.streams, units.max(1)).await?))))
+    /// Reads the next chunk of a stream, and makes `held` cover it. `read` gets the size limit of the chunk, which is
+    /// below a unit of the budget while that is used up. So only a pair that is larger has to wait for other streams.
+    pub async fn read_chunk<T, F: Future<Output = Result<(T, Option<Chunk>), Error>>>(
+        &self,
+        held: &ResponsePermit,
+        read: impl FnOnce(usize) -> F,
+    ) -> Result<(T, Option<Chunk>), Error> {
+        held.replace(None);
+        let mut permit = self.streams.try_acquire(&Requester::current(), units(CHUNK_BYTES));
+        let (rest, chunk) = read(if permit.is_some() { CHUNK_BYTES } else { UNIT_BYTES / 2 }).await?;
+        let needed = units(chunk.iter().flat_map(|chunk| &chunk.kvs).map(mvcc::stored_bytes).sum());
+        if !permit.as_mut().map_or(needed == 0, |permit| permit.try_grow_to(needed)) {
+            drop(permit);
+            permit = Some(self.acquire_for_finished(&self.streams, needed).await?);
+        }
+        held.replace(permit);
+        held.shrink_to(needed * UNIT_BYTES);
+        Ok((rest, chunk))
     }
 
     /// The permit that the finished response to a write must hold; a small response needs none.
@@ -264,10 +255,17 @@ impl ReadPermits {
         if bytes < UNRESERVED_BYTES {
             return Ok(None);
         }
-        let units = units(bytes.min(response_bytes_max()));
+        if bytes > response_bytes_max() {
+            return Err(errors::response_too_large());
+        }
+        Ok(Some(ResponsePermit::new(self.acquire_for_finished(&self.large_responses, units(bytes)).await?)))
+    }
+
+    /// Waits for a permit for something that already occupies its memory.
+    async fn acquire_for_finished(&self, queue: &FairQueue, units: usize) -> Result<Permit, Error> {
         let _waiting =
             self.waiting_responses.try_acquire(&Requester::current(), units).ok_or_else(errors::overloaded)?;
-        Ok(Some(ResponsePermit(Arc::new(acquire(&self.large_responses, units).await?))))
+        acquire(queue, units).await
     }
 }
 
@@ -295,11 +293,7 @@ impl Drop for CancelOnDrop {
     }
 }
 
-const fn units(bytes: usize) -> usize {
-    bytes / UNIT_BYTES
-}
-
-async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {
+pub(super) async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {
     queue.acquire(&Requester::current(), units, Some(STALL_TIMEOUT)).await.ok_or_else(errors::overloaded)
 }
 

@@ -14,6 +14,7 @@ use node::read::Subject;
 use super::{Authorizer, Context, accesses};
 use crate::errors::{self, Error};
 use crate::limits::{Charges, Cost, Enforced};
+use crate::memory;
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::fair_queue::{FairQueue, Permit};
@@ -38,7 +39,9 @@ pub(super) struct Throttle {
 
 /// The queue of a member's writes.
 pub(super) fn write_queue() -> FairQueue {
-    FairQueue::new(WRITES_MAX, WRITES_PER_CLIENT_MAX).with_waiting_max(WRITES_WAITING_MAX)
+    let units_max = memory::requests_bytes_max().map_or(usize::MAX, |bytes| bytes / ADMISSION_UNIT_BYTES);
+    FairQueue::new(WRITES_MAX.min(units_max), WRITES_PER_CLIENT_MAX.min(units_max / 2))
+        .with_waiting_max(WRITES_WAITING_MAX.min(units_max))
 }
 
 impl Throttle {

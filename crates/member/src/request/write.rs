@@ -18,8 +18,9 @@ use node::routing::Layout;
 use super::context::Sender;
 use super::throttle::Throttle;
 use super::write_limits::WriteLimits;
-use super::{Acks, Authorizer, Context, NodeClient, Partitioned, Reader, accesses, quota_check};
+use super::{Acks, Authorizer, Context, NodeClient, Partitioned, Reader, accesses, delete_check, quota_check};
 use crate::errors::{self, Error};
+use crate::memory;
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
 use crate::state::MemberState;
@@ -124,6 +125,12 @@ impl WriteContext<Error> for ServerWrite<'_> {
         }
         if writer.state.limits.has_exceeded_quota() && !matches!(context.sender, Sender::Member) {
             Box::pin(quota_check::check(&writer.reader, command)).await?;
+        }
+        if let Some(bytes_max) = memory::delete_bytes_max()
+            && !matches!(context.sender, Sender::Member)
+            && matches!(command, Command::DeleteRange(_) | Command::Txn(_))
+        {
+            Box::pin(delete_check::check(&writer.reader, command, bytes_max)).await?;
         }
         accesses::of_command(command, &mut |access| access.count(&writer.heat));
         // A learner rejects the proposal itself.

@@ -170,8 +170,8 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "BYTES", default_value_t = CACHE_BYTES, help_heading = "Limits")]
     #[arg(value_parser = connect::flags::go_size::<u64>)]
     pub(crate) cache_bytes: u64,
-    /// Memory that the member may use, in bytes, which limits the size of responses; 0 for no limit [default: the limit
-    /// of its cgroup]
+    /// Memory that the member may use, in bytes, which limits requests and responses; 0 for no limit [default: the
+    /// limit of its cgroup]
     #[arg(long, value_name = "BYTES", value_parser = connect::flags::go_size::<u64>, help_heading = "Limits")]
     pub(crate) memory_limit: Option<u64>,
     /// Interval between scrubs, in which the member verifies the checksums of its stored data; 0 disables them

@@ -5,8 +5,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base::limits::RESPONSES_BYTES_MAX;
+use base::limits::ENTRY_BYTES_MAX;
 use bytes::Bytes;
+
+use crate::memory::responses_bytes_max;
 
 /// The bytes in use. Its clones share them.
 #[derive(Clone, Default)]
@@ -16,7 +18,8 @@ impl Budget {
     /// Takes a share, unless the budget does not cover it.
     pub(super) fn reserve(&self, bytes: usize) -> Option<Charge> {
         let charge = self.charge(bytes);
-        (self.0.load(Ordering::Relaxed) <= RESPONSES_BYTES_MAX).then_some(charge)
+        // Under any memory limit, the largest write must fit.
+        (self.0.load(Ordering::Relaxed) <= responses_bytes_max().max(2 * ENTRY_BYTES_MAX)).then_some(charge)
     }
 
     /// Counts encoded replies until the connection drops them. Their calls have been executed, so they are sent even if
