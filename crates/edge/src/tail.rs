@@ -135,12 +135,12 @@ impl<'a> Tail<'a> {
 
     /// Applies a response, and those that have arrived with it.
     async fn on_responses(&mut self, first: Update) -> Result<(), Interruption> {
-        let mut bytes = self.take(first)?;
+        self.take(first)?;
         let mut outcome = Ok(());
         for _ in 1..RESPONSES_PER_BATCH_MAX {
             let Some(update) = self.feed.next().now_or_never() else { break };
             match update {
-                Ok(update) => bytes += self.take(update)?,
+                Ok(update) => self.take(update)?,
                 Err(ended) => {
                     outcome = Err(ended);
                     break;
@@ -150,23 +150,21 @@ impl<'a> Tail<'a> {
         let changes = self.batcher.take();
         self.import(changes)?;
         outcome?;
-        let delay = self.copy.store.engine.write_delay(bytes);
+        let delay = self.copy.store.engine.take_write_delay();
         if !delay.is_zero() {
             sleep(delay).await;
         }
         Ok(())
     }
 
-    /// Passes a response to the batcher, and returns the bytes of its pairs.
-    fn take(&mut self, update: Update) -> Result<usize, Interruption> {
-        let mut bytes = 0;
+    /// Passes a response to the batcher.
+    fn take(&mut self, update: Update) -> Result<(), Interruption> {
         for event in update.events {
-            bytes += event.kv.as_ref().map_or(0, |pair| pair.key.len() + pair.value.len());
             let full = self.batcher.push(import_event(event));
             self.import(full)?;
         }
         self.batcher.complete(Revision(update.complete));
-        Ok(bytes)
+        Ok(())
     }
 
     fn import(&mut self, changes: Option<ImportChanges>) -> Result<(), Interruption> {

@@ -161,10 +161,9 @@ impl Applier {
         self.dependencies.stores.engine().write_stall()
     }
 
-    /// How long to wait before these commands are applied, so that compaction can keep up.
-    pub(crate) fn write_delay(&self, round: &[Decided]) -> Duration {
-        let commands = round.iter().flat_map(|decided| &decided.commands);
-        self.dependencies.stores.engine().write_delay(commands.map(|task| task.payload.len()).sum())
+    /// How long to wait before more commands are applied, so that compaction can keep up.
+    pub(crate) fn take_write_delay(&self) -> Duration {
+        self.dependencies.stores.engine().take_write_delay()
     }
 
     /// Wakes the maintenance thread.

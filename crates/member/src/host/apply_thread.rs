@@ -51,7 +51,7 @@ impl ApplyThread {
     /// Applies commands in as few rounds as possible. Breaks if the node stops.
     fn apply(&mut self, mut waiting: VecDeque<Decided>) -> Result<ControlFlow<()>, Fault> {
         while let Some(round) = next_round(&mut waiting) {
-            std::thread::sleep(self.applier.write_delay(&round));
+            std::thread::sleep(self.applier.take_write_delay());
             if self.wait_for_flushes().is_break() {
                 // No more commands: the next batch depends on this one. The next start applies both from the log.
                 return Ok(ControlFlow::Break(()));

@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::Fault;
+use bytes::Bytes;
 use lsm_tree::AbstractTree;
+use mvcc::Batch;
 
 use super::store::Store;
 use crate::disk::DISK_FULL;
@@ -58,8 +60,18 @@ impl Store {
         }
     }
 
-    pub(super) fn write_delay(&self, bytes: usize) -> Duration {
-        let delay = delay(self.level0_runs.load(Ordering::Relaxed), bytes as f64 / self.options.memtable_bytes as f64);
+    /// Counts the rows of a batch towards the next delay. A command that deletes or replaces values writes them again
+    /// as history, so its own size says little.
+    pub(super) fn charge(&self, batch: &Batch) {
+        if self.level0_runs.load(Ordering::Relaxed) >= LEVEL0_RUNS_HIGH {
+            let sizes = batch.rows.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
+            self.undelayed_bytes.fetch_add(sizes.sum(), Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn take_write_delay(&self) -> Duration {
+        let buffers = self.undelayed_bytes.swap(0, Ordering::Relaxed) as f64 / self.options.memtable_bytes as f64;
+        let delay = delay(self.level0_runs.load(Ordering::Relaxed), buffers);
         // Without disk space no compaction would end the delays.
         if delay.is_zero() || self.disk_full.is_short() { Duration::ZERO } else { delay }
     }

@@ -259,10 +259,10 @@ impl LsmEngine {
         self.store().is_compaction_behind() || self.is_compaction_awaited.load(Ordering::Relaxed)
     }
 
-    /// How long a writer should wait before it writes this many bytes, so that compaction can keep up.
+    /// How long a writer should wait for what was written since the last call, so that compaction can keep up.
     #[must_use]
-    pub fn write_delay(&self, bytes: usize) -> std::time::Duration {
-        self.store().write_delay(bytes)
+    pub fn take_write_delay(&self) -> std::time::Duration {
+        self.store().take_write_delay()
     }
 
     /// Whether the last flush failed because the disk is full.

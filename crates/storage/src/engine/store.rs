@@ -103,6 +103,8 @@ pub(super) struct Store {
     /// Runs in level 0 after the last flush or compaction. The tree itself reports this only while neither is
     /// persisting its result, which takes several disk syncs.
     pub(super) level0_runs: AtomicUsize,
+    /// What was written while compaction was behind, and no writer has waited for yet.
+    pub(super) undelayed_bytes: AtomicUsize,
     /// The runs at which compaction is behind, for the size of the tree before the last one.
     pub(super) urgent_runs: AtomicUsize,
     /// Seeks in level 0 since its last compaction, beyond one for each scan. A scan seeks in every run, and a range at
@@ -189,6 +191,7 @@ impl Store {
             spare,
             doomed: AtomicBool::new(false),
             level0_runs,
+            undelayed_bytes: AtomicUsize::new(0),
             urgent_runs: AtomicUsize::new(urgent_runs(0, options.table_bytes)),
             extra_seeks: AtomicU64::new(0),
             replaced: Mutex::default(),
@@ -257,6 +260,7 @@ impl Store {
         }
         active.write(&batch.rows, seqno);
         self.ledger.lock().written(buffer, &batch);
+        self.charge(&batch);
         let mut snapshots = self.snapshots.lock();
         if active.bytes() >= self.options.memtable_bytes {
             self.seal_locked(&mut snapshots);

@@ -385,3 +385,16 @@ fn tables_that_a_view_kept_through_a_compaction_are_deleted_by_the_compaction_th
     assert_eq!(store.compact(), Ok(false));
     assert_eq!(files(), store.tree.table_count());
 }
+
+#[test]
+fn a_writer_waits_once_for_the_rows_that_were_written_while_compaction_is_behind() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = store(directory.path());
+    let delay_after = |runs, bytes| {
+        store.level0_runs.store(runs, Ordering::Relaxed);
+        store.write(Batch { rows: vec![("h".into(), Some(vec![0; bytes].into()))] }).unwrap();
+        store.take_write_delay().as_millis()
+    };
+    store.write(Batch { rows: vec![("h".into(), Some(vec![0; 1 << 20].into()))] }).unwrap();
+    assert_eq!([delay_after(96, 10), delay_after(96, 1 << 20), delay_after(96, 10)], [0, 800, 0]);
+}
