@@ -34,6 +34,8 @@ const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const RUNNING_MAX: usize = 64;
 /// A batch that is undecided for this long is aborted, so that a blocked request does not delay the others further.
 pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How much longer a batch gathers requests for each undecided one beyond the first.
+const BACKLOG_DELAY: Duration = Duration::from_millis(200);
 
 /// The node that has delegated a request, and the id that it gave it.
 type Origin = (NodeId, u64);
@@ -78,9 +80,13 @@ impl Batches {
         self.queue.is_empty() && self.running.is_empty()
     }
 
-    /// When the next batch is due.
+    /// When the next batch is due, unless it is full before. Undecided batches usually wait for each other's locks, so
+    /// the more there are, the longer it gathers requests. Otherwise small batches that take longer than the pace
+    /// would never merge again.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.pace.due()
+        let behind = u32::try_from(self.running.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let delay = BACKLOG_DELAY.saturating_mul(behind).min(DECISION_TIMEOUT / 2);
+        self.pace.due().map(|due| due + delay)
     }
 
     /// Whether a batch that begins now has its decision record in group 0.
@@ -143,7 +149,7 @@ impl Transactions {
     }
 
     pub(super) fn maybe_start_batch(&mut self, turn: &Turn) {
-        if self.batches.pace.due().is_some_and(|due| due <= turn.now) {
+        if self.batches.next_deadline().is_some_and(|due| due <= turn.now) {
             self.start_batch(turn);
         }
     }

@@ -1,8 +1,8 @@
 //! On a client's node: chooses the transactions that run in [batches](super::batches), and waits for their results.
 //!
-//! A transaction that cannot join a batch runs alone, but not behind many others that need the same keys. It waits for
-//! the next batch instead. Otherwise the requests of one aborted batch would form a queue for locks that outlasts the
-//! timeout of the next batch, whose requests would refill it.
+//! A transaction that cannot join a batch runs alone, but on a busy node not behind another that needs the same keys.
+//! It waits for the next batch instead. Otherwise the requests of one aborted batch would form a queue for locks
+//! that outlasts the timeout of the next batch, whose requests would refill it.
 //!
 //! Invariant: a delegated transaction runs again only after its batch has returned it as not applied.
 
@@ -21,8 +21,6 @@ use crate::turn::Turn;
 /// How long a node keeps delegating after it had many transactions. The clients of a batch get their responses
 /// together, so the count often drops to zero under a steady load.
 const BUSY_PERIOD: Duration = Duration::from_millis(500);
-/// A node starts no transaction alone that conflicts with this many of its undecided ones.
-const CONFLICTS_MAX: usize = 4;
 /// How many of the newest undecided transactions are searched for conflicts.
 const COMPARED_MAX: usize = 128;
 
@@ -72,14 +70,15 @@ impl Transactions {
 
     /// Keeps a transaction for a later batch, or returns it if it may start alone.
     pub(super) fn maybe_defer(&mut self, turn: &Turn, client: Client) -> Option<Client> {
-        let conflicts = |other: &&Client| {
+        let conflicts = |other: &Client| {
             let shared =
                 client.transact.parts.iter().filter_map(|(id, own)| Some((own, other.transact.parts.get(id)?)));
             matches!(other.requester, Requester::Client(_))
                 && shared.into_iter().any(|(own, other)| own.footprint.conflicts(&other.footprint))
         };
         let is_deferred = client.transact.may_batch
-            && self.coordinators.undecided().take(COMPARED_MAX).filter(conflicts).nth(CONFLICTS_MAX - 1).is_some()
+            && turn.now < self.delegation.busy_until
+            && self.coordinators.undecided().take(COMPARED_MAX).any(conflicts)
             && self.batches.decode(turn, &operations(&client)).is_some()
             && !planted(Defect::ReturnedRequestsPileUp);
         if !is_deferred {
@@ -144,6 +143,8 @@ impl Transactions {
         if client.deadline <= turn.now {
             return self.respond(turn, &client, Response::TimedOut);
         }
+        // Its clients may all have waited for longer than the period.
+        self.delegation.busy_until = turn.now + BUSY_PERIOD;
         self.unlocated.push(client);
         self.must_locate = true;
     }
