@@ -81,7 +81,7 @@ impl ClusterVersion {
     pub const SEVERAL_BOUNDS: Self = Self(5);
     /// A member sets a damaged engine aside, and requests snapshots for its replicas.
     pub const REPAIRS: Self = Self(5);
-    /// The reach in a pong counts all members, and also decides who leads group 0.
+    /// The reach in a pong counts all members, and also decides who leads group 0. Nodes report broken links.
     pub const REACH_OF_ALL: Self = Self(5);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(5);

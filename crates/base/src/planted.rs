@@ -102,6 +102,8 @@ defects! {
     ReachOfVotersOnly = "C28",
     /// Group 0 stays with a leader that some members cannot reach.
     OracleIgnoresReach = "C29",
+    /// Leaders are chosen by their own links alone, so those of different groups may serve different nodes.
+    LeadersIgnoreCore = "C30",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

@@ -173,6 +173,7 @@ impl PeerMessage {
             }
             Self::Batch(BatchMessage::Response { .. }) => ClusterVersion::TRANSACTION_BATCHES,
             Self::SnapshotRequest { .. } => ClusterVersion::REPAIRS,
+            Self::Links { .. } => ClusterVersion::REACH_OF_ALL,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
             Self::Report(report) if report.measures.as_ref().is_some_and(|it| !it.halvings.is_empty()) => {
                 ClusterVersion::SEVERAL_BOUNDS

@@ -327,11 +327,14 @@ impl Node {
                 turn.peers.on_response(turn.now, from);
                 partitioned.colocation.balance.on_pong(turn, from, reach);
             }
+            (PeerMessage::Links { unreached, excluded }, Some(partitioned)) => {
+                partitioned.colocation.balance.cores.on_report(turn.now, from, unreached, excluded);
+            }
             (PeerMessage::Holder(message), Some(partitioned)) => partitioned.on_holder_message(turn, from, message),
             // A cluster with one partition sends none of these.
             (PeerMessage::Ping | PeerMessage::Pong { .. } | PeerMessage::Holder(_), None) => {}
             (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_) | PeerMessage::Batch(_), None) => {}
-            (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. }, None) => {}
+            (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. } | PeerMessage::Links { .. }, None) => {}
         }
     }
 

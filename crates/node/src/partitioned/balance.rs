@@ -6,6 +6,9 @@
 //! up for a while. Group 0 has no order, and moves only to a higher reach. So the ends of a broken link lead nothing
 //! that another node can lead, and every node keeps its direct link to each leader.
 //!
+//! With several broken links, there may be no node that all others reach. The [core](super::core_set) therefore counts
+//! before the reach: its size for group 0, and for a partition whether the node is in the core of that group's leader.
+//!
 //! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
 //! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
 //! reach of 0, and is given none.
@@ -18,6 +21,7 @@ use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId};
 use kernel::Membership;
 use placement::{Intent, Row, Topology};
 
+use super::core_set::Cores;
 use crate::group::Group;
 use crate::peer_liveness::{PEERS_PER_ROUND, Peers};
 use crate::protocol::Condition;
@@ -41,6 +45,7 @@ pub(crate) struct Balance {
     candidates: BTreeSet<NodeId>,
     /// The order of the voters of each partition that has a row.
     placed: BTreeMap<GroupId, Vec<NodeId>>,
+    pub(crate) cores: Cores,
 }
 
 /// The reach of a node, and the period over which it was observed.
@@ -98,25 +103,39 @@ impl Balance {
     /// The reach of this node. It is 0 without the leader of group 0, because no write would get a revision.
     pub(super) fn reach(&self, turn: &Turn) -> u64 {
         let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return 0 };
-        let responds = |node: NodeId| node == turn.config.id || turn.peers.is_responsive(turn.now, node);
         let record = turn.config.topology.nodes.get(&turn.config.id);
         let is_removed = meta.is_removed() || record.is_some_and(|record| record.intent == Intent::Remove);
         let is_repairing = turn.groups.awake().any(|group| group.replica.lacks_state());
-        let may_lead =
-            self.condition == Condition::Healthy && !is_repairing && !is_removed && meta.leader().is_some_and(responds);
-        // In a large cluster, a learner is not pinged in every round.
-        let is_reached = |node: &NodeId| {
-            responds(*node)
-                || counts_all_members(turn)
-                    && turn.peers.last_response(*node).is_some()
-                    && !turn.peers.is_unresponsive(turn.now, *node, turn.peers.silence_max)
+        let may_lead = self.condition == Condition::Healthy
+            && !is_repairing
+            && !is_removed
+            && meta.leader().is_some_and(|leader| responds(turn, leader));
+        if may_lead { counted(turn).filter(|node| is_reached(turn, *node)).count() as u64 } else { 0 }
+    }
+
+    /// Reports this node's broken links, if that is due.
+    fn report_links(&mut self, turn: &mut Turn) {
+        let meta = turn.groups.get(GroupId::META).filter(|_| self.cores.is_due(turn.now) && counts_all_members(turn));
+        let Some(voters) = meta.map(|meta| voters(meta.replica.membership()).collect()) else { return };
+        let members: Vec<_> = counted(turn).map(|node| (node, is_reached(turn, node))).collect();
+        self.cores.tick(turn, &voters, &members);
+    }
+
+    /// How good a leader of a group a node with this reach is, before the order of the group counts.
+    fn merit(&self, group: GroupId, meta_leader: Option<NodeId>, node: NodeId, reach: u64) -> (u64, u64) {
+        let core = match meta_leader.filter(|_| reach > 0) {
+            None => 0,
+            Some(_) if group == GroupId::META => reach.saturating_sub(self.cores.excluded_by(node).count() as u64),
+            Some(leader) => u64::from(self.cores.excluded_by(leader).all(|excluded| excluded != node)),
         };
-        if may_lead { counted(turn).filter(is_reached).count() as u64 } else { 0 }
+        (core, reach)
     }
 
     /// Transfers those of the groups `led` that have a better leader.
     pub(super) fn rebalance(&mut self, turn: &mut Turn, led: &[GroupId]) {
+        self.report_links(turn);
         let (now, me, reach) = (turn.now, turn.config.id, self.reach(turn));
+        let meta_leader = turn.groups.leader(GroupId::META);
         let since = if reach == self.own.reach { self.own.since } else { now };
         self.own = Report { reach, since, last: now };
         self.candidates.clear();
@@ -135,11 +154,13 @@ impl Balance {
             // No voter has a higher reach than one that reaches all.
             let rivals = if reach < reach_max { &order[..] } else { &order[..own_rank] };
             self.candidates.extend(rivals.iter().filter(|node| **node != me));
+            let merit = |node, reach| self.merit(*id, meta_leader, node, reach);
             let mut better: Vec<_> = (rivals.iter().enumerate())
                 .filter_map(|(rank, node)| {
-                    Some((self.settled_reach(*node, reach_max, &turn.peers)?, Reverse(rank), *node))
+                    Some((merit(*node, self.settled_reach(*node, reach_max, &turn.peers)?), Reverse(rank), *node))
                 })
-                .filter(|(other, rank, _)| (*other, *rank) > (reach, Reverse(own_rank)) && now >= tenure.transfer_at)
+                .filter(|(other, rank, _)| (*other, *rank) > (merit(me, reach), Reverse(own_rank)))
+                .filter(|_| now >= tenure.transfer_at)
                 .collect();
             better.sort_unstable();
             if better.iter().rev().any(|(.., node)| tenure.try_transfer(group, now, *node)) {
@@ -213,6 +234,18 @@ fn placed_preferences(topology: &Topology) -> BTreeMap<GroupId, Vec<NodeId>> {
 /// Release 0.4 counts only voters, and all nodes must use the same measure.
 fn counts_all_members(turn: &Turn) -> bool {
     turn.groups.supported() >= ClusterVersion::REACH_OF_ALL && !planted(Defect::ReachOfVotersOnly)
+}
+
+fn responds(turn: &Turn, node: NodeId) -> bool {
+    node == turn.config.id || turn.peers.is_responsive(turn.now, node)
+}
+
+/// In a large cluster, a learner is not pinged in every round.
+fn is_reached(turn: &Turn, node: NodeId) -> bool {
+    responds(turn, node)
+        || counts_all_members(turn)
+            && turn.peers.last_response(node).is_some()
+            && !turn.peers.is_unresponsive(turn.now, node, turn.peers.silence_max)
 }
 
 /// The members that count towards the reach.

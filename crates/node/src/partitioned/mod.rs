@@ -8,6 +8,7 @@
 //! - `pings`: failure detection between nodes whose partitions are idle.
 //! - `colocation`: partitions follow the membership and the leader of group 0.
 //! - `balance`: spreads the leaders of partitions over the voters instead.
+//! - `core_set`: the nodes that get the leaders when several links are broken.
 //! - `holders`: the messages about partitions that a node does not hold.
 //!
 //! A write to a partition takes its locks in `transactions`, then its revision in `oracle_driver`, and is then
@@ -19,6 +20,7 @@
 
 mod balance;
 mod colocation;
+mod core_set;
 mod holders;
 mod lease_copies;
 mod oracle_driver;

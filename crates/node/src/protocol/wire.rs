@@ -4,7 +4,7 @@
 //! message needs a new [`ClusterVersion`]: older members would disconnect. [`PeerMessage::since`] states it.
 
 use base::codec::put_bytes;
-use base::{Ballot, ClusterVersion, Code, DecodeError, GroupId, Index, LeaseId, Reader, ReplicaId, codec, put};
+use base::{Ballot, ClusterVersion, Code, DecodeError, GroupId, Index, LeaseId, NodeId, Reader, ReplicaId, codec, put};
 use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 use placement::Report;
@@ -123,8 +123,15 @@ pub enum PeerMessage {
     Ping,
     /// The response to [`PeerMessage::Ping`].
     Pong {
-        /// The number of voters that respond to the sender, itself included; 0 if it must not be given partitions.
+        /// The number of members that respond to the sender, itself included; 0 if it must not be given partitions.
         reach: u64,
+    },
+    /// The sender's broken links. It is sent from cluster version 5 on, and only under a placement table.
+    Links {
+        /// The members that do not respond to the sender.
+        unreached: Vec<NodeId>,
+        /// Those that do, but are not in the largest connected set around the sender. Only voters of group 0 name any.
+        excluded: Vec<NodeId>,
     },
     /// About a partition of which the sender or the receiver has no replica. It is sent only under a placement table.
     Holder(HolderMessage),
@@ -198,6 +205,7 @@ const HOLDER: u8 = 18;
 const REPORT: u8 = 19;
 const SNAPSHOT_CHUNK_TO: u8 = 20;
 const SNAPSHOT_REQUEST: u8 = 21;
+const LINKS: u8 = 22;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -223,6 +231,7 @@ codec!(enum PeerMessage {
     BATCH => Batch(message),
     PING => Ping,
     PONG => Pong { reach },
+    LINKS => Links { unreached, excluded },
     HOLDER => Holder(message),
     REPORT => Report(report),
     SNAPSHOT_REQUEST => SnapshotRequest { group, replica },
@@ -436,6 +445,7 @@ mod tests {
         let value = [SNAPSHOT_REFUSED, 0xac, 0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0xc0, 1];
         check(PeerMessage::Host(300), &value);
         check(PeerMessage::Ping, &[PING]);
+        check(PeerMessage::Links { unreached: vec![NodeId(4), NodeId(5)], excluded: vec![] }, &[22, 2, 4, 5, 0]);
         check(PeerMessage::Pong { reach: 3 }, &[PONG, 3]);
         check(PeerMessage::SnapshotRequest { group: GroupId(2), replica: ReplicaId(7) }, &[21, 2, 7]);
         for (kind, code) in [(LeaseRequestKind::KeepAlive, 1), (LeaseRequestKind::TimeToLive, 2)] {
