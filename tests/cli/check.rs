@@ -22,6 +22,20 @@ fn check(lines: &[&str], flags: &[&str]) -> Ran {
 }
 
 #[test]
+fn a_refusal_that_the_request_provokes_is_not_a_failure() {
+    let failed = |id: u32, reason: &str| {
+        let request = r#""request":{"put":{"key":"b","value":"1"}}"#;
+        format!(
+            r#"{{"id":{id},"client":{id},"node":0,"invoked":3,"returned":4,{request},"outcome":{{"failed":{{"reason":"{reason}"}}}}}}"#
+        )
+    };
+    let lease = failed(2, "etcdserver: requested lease not found");
+    let fence = failed(3, "sinew: fence does not hold, nothing was done: k=1");
+    let ran = check(&[HEADER, PUT, &lease, &fence, &failed(4, "etcdserver: too many requests")], &[]);
+    assert!(ran.out.starts_with("4 operations: 3 done, 1 failed"), "{ran:?}");
+}
+
+#[test]
 fn the_exit_code_reports_the_verdict_on_a_file() {
     run(async {
         let good = check(&[HEADER, PUT, TRUE_READ], &[]);

@@ -8,7 +8,10 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 use std::time::{Duration, Instant};
 
+use api::ErrorCode;
 use check::history::{Header, Lease, Lock, Operation, Outcome, Request, Response, Writer};
+use connect::server_error::ServerError;
+use tonic::Status;
 
 /// The file and the counters.
 pub(crate) struct Recorder {
@@ -38,6 +41,16 @@ pub(crate) struct Counts {
     last_write: Duration,
     /// Longest time without an acknowledged write.
     pub(crate) longest_gap: Duration,
+}
+
+/// Whether this is the correct response to a request that the workload sends on purpose, such as a write with a lost
+/// lock. It is counted as done, so that only a problem of the cluster shows as a failure.
+pub(crate) fn is_provoked(reason: &str) -> bool {
+    use ServerError::{Compacted, FutureRevision, LeaseNotFound, Own};
+    matches!(
+        ServerError::of(&Status::unknown(reason)),
+        Some(Compacted | FutureRevision | LeaseNotFound | Own(ErrorCode::FenceLost))
+    )
 }
 
 /// The client, node and connection of a request.
@@ -81,6 +94,7 @@ impl Recorder {
         let mut counts = self.counts.borrow_mut();
         match outcome {
             Outcome::Done { .. } => counts.done += 1,
+            Outcome::Failed { reason } if is_provoked(reason) => counts.done += 1,
             Outcome::Failed { .. } => counts.failed += 1,
             Outcome::Unknown => counts.unknown += 1,
         }

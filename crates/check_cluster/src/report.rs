@@ -9,7 +9,7 @@ use check::{Outcome, Property, Verdict};
 use serde_json::{Value, json};
 
 use crate::Judged;
-use crate::recorder::Counts;
+use crate::recorder::{Counts, is_provoked};
 
 /// Statistics of a run against a cluster.
 pub(crate) struct Run {
@@ -84,8 +84,9 @@ impl Report {
     fn outcomes(&self) -> [usize; 3] {
         let mut outcomes = [0; 3];
         for operation in &self.judged.history.operations {
-            let at = match operation.outcome {
+            let at = match &operation.outcome {
                 Outcome::Done { .. } => 0,
+                Outcome::Failed { reason } if is_provoked(reason) => 0,
                 Outcome::Failed { .. } => 1,
                 Outcome::Unknown => 2,
             };

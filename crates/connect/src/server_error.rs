@@ -56,6 +56,10 @@ pub enum ServerError {
     DeadlineExceeded,
     /// The requested revision is compacted.
     Compacted,
+    /// The requested revision does not exist yet.
+    FutureRevision,
+    /// The lease has ended, or has never existed.
+    LeaseNotFound,
     /// The server does not implement the method.
     Unimplemented,
     /// An error that etcd does not have.
@@ -63,7 +67,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 22] = [
+const PREFIXES: [(&str, ServerError); 24] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -81,6 +85,8 @@ const PREFIXES: [(&str, ServerError); 22] = [
     ("etcdserver: no leader", ServerError::NoLeader),
     ("etcdserver: request timed out", ServerError::TimedOut),
     ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
+    ("etcdserver: mvcc: required revision is a future revision", ServerError::FutureRevision),
+    ("etcdserver: requested lease not found", ServerError::LeaseNotFound),
     // Parts of a successful response of Sinew, so they have no code.
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     ("a replica is missing in ", ServerError::ReplicasMissing),
