@@ -336,7 +336,9 @@ fn with_sources(error: clap::Error, sources: &Sources) -> clap::Error {
         return error;
     }
     let text = error.to_string();
-    let rewritten = sources.substitute(&text);
+    // The usage line shows what to type, so it keeps its flags.
+    let (message, usage) = text.split_at(text.find("\nUsage: ").unwrap_or(text.len()));
+    let rewritten = sources.substitute(message) + usage;
     if rewritten == text {
         return error;
     }
@@ -361,6 +363,13 @@ mod tests {
 
     fn read(args: &[&str]) -> Result<Invocation, clap::Error> {
         parse(args.iter().map(OsString::from).collect(), &no_environment)
+    }
+
+    #[test]
+    fn the_usage_line_names_no_variable() {
+        let lookup = |name: &str| (name == "SINEW_DATA_DIR").then(|| "d".into());
+        let error = parse(["sinew", "edge"].map(OsString::from).into(), &lookup).expect_err("no upstream").to_string();
+        assert!(error.contains("--data-dir <DIR>") && !error.contains("SINEW_"), "{error}");
     }
 
     fn endpoints(invocation: Invocation) -> Vec<String> {
