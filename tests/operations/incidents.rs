@@ -1,5 +1,7 @@
 //! What an operator asks during an incident: what is wrong, what has changed, and what is safe to do.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use crate::support::client::put;
@@ -44,6 +46,46 @@ fn events_explain_a_failure_outlast_a_restart_and_use_no_revision() {
         assert_eq!([count("a limit was set"), count("the list of events begins")], [1, 1], "{listed}");
         assert_eq!(cluster.succeeds(leader, &["events", "--since=2999-01-01T00:00:00Z"]).await, "");
         assert_eq!(put(&cluster.client(0), "k", "v").await, before + 1);
+    });
+}
+
+#[test]
+fn a_paused_leader_records_no_false_election() {
+    run(async {
+        let cluster = Cluster::start_with(3, &["--partitions=1"]).await;
+        until(&cluster, 0, "events", 0, "the list of events begins").await;
+        for _ in 0..3 {
+            let leader = cluster.leader().await;
+            let (id, others) = (cluster.client(leader).id().await, [(leader + 1) % 3, (leader + 2) % 3]);
+            cluster.pause(leader);
+            let status = eventually("an election", || async {
+                let status = cluster.client(others[0]).status().await.map_err(|status| status.to_string())?;
+                if status.leader == 0 || status.leader == id { Err(String::new()) } else { Ok(status) }
+            })
+            .await;
+            until(&cluster, others[0], "events", 0, &format!("in term {}", status.raft_term)).await;
+            // The old leader catches up while its next observation waits for the report of a silent follower.
+            let silent = others[usize::from(status.leader == cluster.client(others[0]).id().await)];
+            cluster.pause(silent);
+            cluster.resume(leader);
+            tokio::time::sleep(Duration::from_millis(2500)).await;
+            cluster.resume(silent);
+        }
+        let events = cluster.succeeds(0, &["events"]).await;
+        let terms = events.split("to lead the cluster, in term ").skip(1);
+        let terms: Vec<u64> = terms.filter_map(|rest| rest.split_whitespace().next()?.parse().ok()).collect();
+        assert!(terms.len() >= 2 && terms.is_sorted_by(|earlier, later| earlier < later), "{events}");
+    });
+}
+
+#[test]
+fn a_flood_is_an_event() {
+    run(async {
+        let cluster = Cluster::start_with(1, &["--partitions=1"]).await;
+        cluster.succeeds(0, &["limit", "set", "slow", "--prefix=bench/", "--writes-per-second=1"]).await;
+        let flood = format!("bench --clients=200 --duration=5m --endpoints={}", cluster.nodes[0].endpoint());
+        let _flood = start_follower(&flood, &[]);
+        until(&cluster, 0, "events", 0, "! node      n0 is overloaded").await;
     });
 }
 

@@ -258,6 +258,11 @@ fn a_quota_refuses_new_keys_and_equals_a_scan_after_a_split_a_merge_a_move_and_a
         assert_eq!(metrics(&cluster, 2).await.values("sinew_limit_used", "\"keys\""), [keys as f64]);
         set("--bytes 7kB --keys 1000").await;
         assert_refused(client.put("q/old", vec![7; 9501]).await, NO_SPACE, "q");
+        eventually("an event", || async {
+            let events = cluster.succeeds(0, &["events"]).await;
+            if events.contains("the quota q refuses larger values") { Ok(()) } else { Err(events) }
+        })
+        .await;
         client.put("q/old", vec![7; 9400]).await.expect("a value may shrink");
         cluster.succeeds(1, &arguments("del --prefix q/")).await;
         eventually("writes resume", || async { client.put("q/new", "v").await.map_err(|it| it.to_string()) }).await;

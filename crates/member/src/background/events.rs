@@ -1,5 +1,5 @@
 //! Records events: on the leader of group 0 the changes of the cluster, and on every member its own start and the times
-//! in which it had no leader.
+//! in which it had no leader or was overloaded.
 //!
 //! Invariant: no event is recorded twice. A change is recorded by compare-and-swap on the stored observation, and a
 //! member's own events are not proposed again after an unknown outcome.
@@ -20,8 +20,9 @@ use crate::clock::unix_ms;
 use crate::errors::Error;
 use crate::events::changes::{Changes, abridged};
 use crate::events::observation::{Facts, Observation};
+use crate::events::overload::{Change, Overload};
 use crate::events::{entry, warning};
-use crate::request::{Context, Peers, RequestPath, TopologyEditor, Writer, replication_status};
+use crate::request::{Context, NodeClient, Peers, RequestPath, TopologyEditor, Writer, replication_status};
 use crate::state::MemberState;
 
 /// How often a member looks at its own state, and how often the leader fetches the reports of all.
@@ -38,6 +39,7 @@ pub(super) struct EventRecorder {
     writer: Arc<Writer>,
     editor: Arc<TopologyEditor>,
     peers: Arc<Peers>,
+    node: Arc<NodeClient>,
 }
 
 /// What a leader remembers between two observations.
@@ -53,7 +55,8 @@ struct Leadership {
 impl EventRecorder {
     pub(super) fn new(path: &RequestPath) -> Self {
         let (state, writer) = (Arc::clone(&path.state), Arc::clone(&path.writer));
-        Self { state, writer, editor: Arc::clone(&path.topology_editor), peers: Arc::clone(&path.peers) }
+        let (editor, peers) = (Arc::clone(&path.topology_editor), Arc::clone(&path.peers));
+        Self { state, writer, editor, peers, node: Arc::clone(&path.node) }
     }
 
     /// Runs until `stop` changes.
@@ -75,6 +78,7 @@ impl EventRecorder {
         let mut entries = vec![entry(state.started_unix_ms, "node", &format!("{name} started"), &release)];
         // Since when it has had no leader, and which nodes have not responded since. The start is an event of its own.
         let (mut leaderless, mut has_had_leader) = (None::<(Instant, BTreeSet<NodeId>)>, false);
+        let mut overload = Overload::default();
         loop {
             sleep(TICK).await;
             if !state.node_status.has_leader() {
@@ -92,6 +96,7 @@ impl EventRecorder {
                 );
             }
             has_had_leader = true;
+            entries.extend(self.overload_event(&name, &mut overload).filter(|_| entries.len() < OWN_EVENTS_MAX));
             if !entries.is_empty() && self.is_enabled() && !state.node_status.is_learner() {
                 match self.append(JournalAppend { entries: entries.clone(), observation: None }).await {
                     Err(error) if !error.is_unknown() => sleep(OBSERVATION_INTERVAL).await,
@@ -110,6 +115,17 @@ impl EventRecorder {
         };
         let text = format!("{name} lost its leader, for {} s", lasted.as_secs());
         (lasted >= ABSENCE_MIN).then(|| warning(unix_ms_at(since), "node", &text, &reason))
+    }
+
+    fn overload_event(&self, name: &str, overload: &mut Overload) -> Option<JournalEntry> {
+        let (waiting, writes) = (self.state.clients.queued(), self.node.pending_proposals() as u64);
+        Some(match overload.sample(Instant::now().into_std(), waiting, writes)? {
+            Change::Began(at) => {
+                let reason = format!("{waiting} requests wait, and {writes} writes are in flight; see `sinew top`");
+                warning(unix_ms_at(at.into()), "node", &format!("{name} is overloaded"), &reason)
+            }
+            Change::Ended(at) => entry(unix_ms_at(at.into()), "node", &format!("{name} is no longer overloaded"), ""),
+        })
     }
 
     async fn record_changes(&self) {
@@ -179,6 +195,7 @@ impl EventRecorder {
             partitions: state.stores.routing.partitions(),
             alarms: state.quota.alarms(),
             limits: limits.map(|limit| (limit.name.clone(), limit.to_string())).collect(),
+            quotas: state.limits.quota_fills(),
             replication: replication_status(state)?,
         })
     }

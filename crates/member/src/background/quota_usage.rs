@@ -1,22 +1,24 @@
 //! Measures the usage of quotas: scans each prefix in each replica once, and exchanges the sums with the leader of
 //! group 0.
 //!
-//! Invariant: nothing is sent without a quota, and nothing is written to a log. A member that cannot reach the leader
+//! Invariant: nothing is sent without a quota, and no usage is written to a log. A member that cannot reach the leader
 //! keeps the last state of each quota.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{ClusterVersion, GroupId, NodeId};
 use bytes::Bytes;
-use mvcc::{Usage, View};
+use mvcc::{Journal, Limit, Usage, View};
 use placement::Role;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use crate::errors::Error;
+use crate::events::observation::Observation;
 use crate::host::applier::position_of;
-use crate::limits::USAGE;
+use crate::limits::{Fill, USAGE};
 use crate::request::{BlockingReads, Peers, RequestPath};
 use crate::state::MemberState;
 
@@ -105,7 +107,14 @@ impl QuotaUsage {
         let held: Vec<_> = live.iter().copied().filter(|group| stores.is_complete(*group)).collect();
         let leader = node_status.look(|status| status.leader);
         if leader == Some(*me) {
-            return limits.decide_quotas(&held, &live, Instant::now());
+            let is_one_lost = self.state.locator.with(|locator| locator.has_unavailable_partition());
+            let observed = LazyCell::new(|| {
+                let journal = Journal::load(&*stores.cluster());
+                journal.inspect_err(|fault| warn!(%fault, "cannot read the last state of the quotas")).ok()
+            });
+            let recorded =
+                |limit: &Limit| observed.as_ref().map_or(Fill::Below, |it| Observation::of(it).fill_of(limit));
+            return limits.decide_quotas((&held, &live), is_one_lost, &recorded, Instant::now());
         }
         limits.forget_reports();
         let Some(leader) = leader else { return };

@@ -267,6 +267,7 @@ mod tests {
         topology.rows = [1, 2].map(|group| (GroupId(group), row([1, 2, 3]))).into();
         let reports = nodes.map(|id| (id, Report { is_healthy: true, ..Report::default() })).into();
         Facts {
+            quotas: Vec::new(),
             broken_links: Vec::new(),
             leader: (nodes[0], 1),
             version: ClusterVersion(4),

@@ -7,6 +7,7 @@
 
 pub(crate) mod changes;
 pub(crate) mod observation;
+pub(crate) mod overload;
 
 use api::sinew::v1::{ClusterEvent, ListEventsRequest, ListEventsResponse};
 use base::{ClusterVersion, HistoryId, NodeId};

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::sinew::v1::ReplicationStatusResponse;
 use base::{ClusterVersion, GroupId, NodeId, codec};
 use bytesize::ByteSize;
-use mvcc::{Alarm, AlarmKind, Journal};
+use mvcc::{Alarm, AlarmKind, Journal, Limit};
 use placement::admin::{self, Cluster};
 use placement::{Intent, NodeRecord, Report};
 
 use super::LIMIT;
+use crate::limits::Fill;
 
 /// A member that uses this percentage of its quota has an alarm because of that, and not because of its disk.
 const QUOTA_USED_PERCENT: u64 = 80;
@@ -88,6 +89,8 @@ pub(crate) struct Facts {
     pub(crate) alarms: Vec<Alarm>,
     /// The name and the description of each limit that applies.
     pub(crate) limits: Vec<(String, String)>,
+    /// Each quota, with what it refuses if that is known.
+    pub(crate) quotas: Vec<(Limit, Option<Fill>)>,
     pub(crate) replication: ReplicationStatusResponse,
 }
 
@@ -120,6 +123,9 @@ impl Observation {
         next.add_links(facts);
         next.add_alarms(facts);
         next.add_settings(facts);
+        for (limit, fill) in &facts.quotas {
+            next.add_quota(limit, fill.unwrap_or_else(|| self.fill_of(limit)));
+        }
         next.add_copies(&facts.replication);
         // A reason has figures of the moment at which its condition began.
         for (id, condition) in &mut next.conditions {
@@ -134,6 +140,22 @@ impl Observation {
     pub(crate) fn name(&self, id: NodeId) -> String {
         let name = self.nodes.get(&id).map(|node| &node.name).or_else(|| self.removed.get(&id));
         name.cloned().unwrap_or_else(|| format!("{:x}", id.0))
+    }
+
+    /// What a quota refused when its usage was last known.
+    pub(crate) fn fill_of(&self, limit: &Limit) -> Fill {
+        let is_recorded = |fill: &Fill| self.conditions.contains_key(&quota_id(limit, *fill));
+        [Fill::Full, Fill::Exceeded].into_iter().find(is_recorded).unwrap_or(Fill::Below)
+    }
+
+    fn add_quota(&mut self, limit: &Limit, fill: Fill) {
+        for (level, refused) in [(Fill::Exceeded, "new keys"), (Fill::Full, "larger values")] {
+            if fill >= level {
+                let [begins, ends] = ["refuses", "no longer refuses"].map(|it| format!("{it} {refused}"));
+                let [text, end] = [begins, ends].map(|it| format!("the quota {} {it}", limit.name));
+                self.add(quota_id(limit, level), (LIMIT, true), [text, String::new(), end]);
+            }
+        }
     }
 
     fn add(&mut self, id: String, (kind, is_warning): (&str, bool), [text, reason, end]: [String; 3]) {
@@ -222,6 +244,11 @@ impl Observation {
             self.add("fence".to_owned(), ("standby", true), texts);
         }
     }
+}
+
+/// It includes the bounds, so a quota that is set again does not inherit the condition.
+fn quota_id(limit: &Limit, fill: Fill) -> String {
+    format!("quota {} {limit}", fill as u8)
 }
 
 fn stage(cluster: &Cluster, id: NodeId, record: &NodeRecord) -> Stage {

@@ -25,7 +25,7 @@ use std::time::Instant;
 use api::sinew::v1::LimitStatus;
 use base::{DecodeError, GroupId, codec};
 use bytes::Bytes;
-use mvcc::{AddressRange, LimitSet, LimitSubject, Span};
+use mvcc::{AddressRange, Limit, LimitSet, LimitSubject, Span};
 use parking_lot::{Mutex, RwLock};
 
 use crate::shared::accounts::Account;
@@ -34,7 +34,7 @@ pub use enforced::Charges;
 pub(crate) use enforced::Enforced;
 use meters::Meters;
 pub(crate) use quotas::Fill;
-use quotas::{Ledger, QuotaState};
+use quotas::{Ledger, Partitions, QuotaState};
 pub(crate) use rates::Cost;
 
 /// The method with which a member reports its usage to the leader of group 0, and learns the state of each quota.
@@ -159,11 +159,26 @@ impl ClientLimits {
     }
 
     /// Decides the states of the quotas, as the leader of group 0 that has the `held` ones of the `live` partitions.
-    pub(crate) fn decide_quotas(&self, held: &[GroupId], live: &[GroupId], now: Instant) {
+    /// `recorded` returns what a quota refused when its usage was last known.
+    pub(crate) fn decide_quotas(
+        &self,
+        (held, live): (&[GroupId], &[GroupId]),
+        is_one_lost: bool,
+        recorded: &dyn Fn(&Limit) -> Fill,
+        now: Instant,
+    ) {
         let mut ledger = self.ledger.lock();
         ledger.record(self.meters.report(held));
         ledger.retain(&self.quota_prefixes(), live);
-        self.update_quotas(|enforced| ledger.next(&enforced.limit, enforced.quota(), live.len(), now));
+        let partitions = Partitions { count: live.len(), is_one_lost };
+        self.update_quotas(|it| ledger.next(&it.limit, (it.quota(), || recorded(&it.limit)), partitions, now));
+    }
+
+    /// Each quota, with what it refuses unless that may change when its scans end.
+    pub(crate) fn quota_fills(&self) -> Vec<(Limit, Option<Fill>)> {
+        let quotas = self.current().into_iter().filter(|enforced| enforced.limit.quota_prefix().is_some());
+        let known = |state: QuotaState| Some(state.fill).filter(|fill| state.is_complete || *fill > Fill::Below);
+        quotas.map(|enforced| (enforced.limit.clone(), known(enforced.quota()))).collect()
     }
 
     /// Forgets the reports of other members, which would be out of date when this one leads again.

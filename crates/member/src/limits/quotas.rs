@@ -1,7 +1,8 @@
 //! Adds up the usage that members report, and decides which quotas are exceeded. The leader of group 0 does this.
 //!
 //! Invariant: each live partition counts once, with its newest report. While one is missing, the sum is a lower bound:
-//! it may close a quota, but opens it only after [`INCOMPLETE_MAX`], so that a lost partition cannot block writes.
+//! it may close a quota, but not open it, even after a restart of all members. A lost partition must not block writes,
+//! so with one that holds only for [`INCOMPLETE_MAX`].
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,10 +47,18 @@ codec!(enum Fill {
 });
 codec!(struct QuotaState { usage, is_complete, fill });
 
+/// The live partitions of the cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Partitions {
+    pub(super) count: usize,
+    pub(super) is_one_lost: bool,
+}
+
 /// The newest reports.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     newest: Report,
+    /// Since when a report has been missing while a partition was lost.
     incomplete_since: BTreeMap<Bytes, Instant>,
 }
 
@@ -73,18 +82,27 @@ impl Ledger {
         self.newest.values_mut().for_each(|known| known.retain(|group, _| live.binary_search(group).is_ok()));
     }
 
-    /// The next state of a quota, in a cluster with this many partitions. Call [`Self::retain`] first.
-    pub(super) fn next(&mut self, limit: &Limit, before: QuotaState, partitions: usize, now: Instant) -> QuotaState {
+    /// The next state of a quota. `recorded` is what it refused when its usage was last known, which is needed only
+    /// while a report is missing. Call [`Self::retain`] first.
+    pub(super) fn next(
+        &mut self,
+        limit: &Limit,
+        (before, recorded): (QuotaState, impl FnOnce() -> Fill),
+        partitions: Partitions,
+        now: Instant,
+    ) -> QuotaState {
         let Some(prefix) = limit.quota_prefix() else { return before };
         let (known, mut usage) = (self.newest.entry(prefix.clone()).or_default(), Usage::default());
         known.values().for_each(|(_, part)| usage += *part);
-        let is_complete = known.len() == partitions;
-        if is_complete {
-            self.incomplete_since.remove(prefix);
-        } else if now < *self.incomplete_since.entry(prefix.clone()).or_insert(now) + INCOMPLETE_MAX {
-            usage = Usage { keys: usage.keys.max(before.usage.keys), bytes: usage.bytes.max(before.usage.bytes) };
+        let is_complete = known.len() == partitions.count;
+        if is_complete || !partitions.is_one_lost {
+            self.incomplete_since.insert(prefix.clone(), now);
         }
-        QuotaState { usage, is_complete, fill: fill(limit, usage, before.fill) }
+        if is_complete || now >= *self.incomplete_since.entry(prefix.clone()).or_insert(now) + INCOMPLETE_MAX {
+            return QuotaState { usage, is_complete, fill: fill(limit, usage, before.fill) };
+        }
+        let usage = Usage { keys: usage.keys.max(before.usage.keys), bytes: usage.bytes.max(before.usage.bytes) };
+        QuotaState { usage, is_complete, fill: fill(limit, usage, before.fill).max(recorded()) }
     }
 }
 
@@ -141,7 +159,8 @@ mod tests {
         let mut check = |reports: &[Report], live: [u64; 2], seconds| {
             reports.iter().for_each(|report| ledger.record(report.clone()));
             ledger.retain(&["p".into()], &live.map(GroupId));
-            state = ledger.next(&quota(), state, live.len(), start + Duration::from_secs(seconds));
+            let partitions = Partitions { count: live.len(), is_one_lost: true };
+            state = ledger.next(&quota(), (state, Fill::default), partitions, start + Duration::from_secs(seconds));
             (state.usage.bytes, state.is_complete, state.fill)
         };
         assert_eq!(
@@ -152,6 +171,19 @@ mod tests {
         assert_eq!(check(&[report(2, 9, 50)], [1, 3], 61), (110, false, Fill::Exceeded), "3 has replaced 2");
         assert_eq!(check(&[], [1, 3], 71), (60, false, Fill::Below));
         assert_eq!(check(&[report(3, 9, 35)], [1, 3], 72), (95, true, Fill::Below));
+    }
+
+    #[test]
+    fn after_a_restart_a_quota_stays_closed_until_its_scans_have_ended() {
+        let (mut ledger, start) = (Ledger::default(), Instant::now());
+        let mut fill_after = |report: Report, seconds| {
+            ledger.record(report);
+            let (before, now) = ((QuotaState::default(), || Fill::Exceeded), start + Duration::from_secs(seconds));
+            ledger.next(&quota(), before, Partitions { count: 2, is_one_lost: false }, now).fill
+        };
+        assert_eq!(fill_after(Report::new(), 0), Fill::Exceeded);
+        assert_eq!(fill_after(report(1, 5, 10), 600), Fill::Exceeded);
+        assert_eq!(fill_after(report(2, 5, 10), 601), Fill::Below);
     }
 
     #[test]
