@@ -7,11 +7,22 @@
 //! refused a candidate whose log is shorter, because the group may have no other way to get those entries. It then
 //! leads until a voter has them.
 
-use base::{Instant, ReplicaId};
+use base::{Index, Instant, ReplicaId};
 
-use crate::entry::Mark;
+use crate::entry::{Mark, Position};
 use crate::message::Body;
 use crate::replica::{Replica, RoleState};
+
+impl Mark {
+    /// The mark from which `replica` continues without its state: the `last` one that its host can still read, or else
+    /// the `base` of its log.
+    #[must_use]
+    pub fn without_state(last: Option<Self>, replica: ReplicaId, base: Position) -> Self {
+        // A replica that was created during the repair must not inherit the mark of its predecessor.
+        let is_own = |mark: &Self| mark.membership.contains(replica) && mark.position.index >= base.index.max(Index(1));
+        last.filter(is_own).unwrap_or_else(|| Self { position: base, ..Self::default() })
+    }
+}
 
 impl Replica {
     /// Whether this replica waits for a snapshot, see [`Recovered::lacks_state`](crate::Recovered::lacks_state).

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use base::{ClusterVersion, Fault, GroupId, Index, ReplicaId};
+use base::{ClusterVersion, Fault, GroupId, ReplicaId};
 use kernel::{Mark, Position};
 use mvcc::{Engine as _, Space};
 use storage::{DamagedEngines, DataDir, EngineOptions, LsmEngine};
@@ -44,12 +44,10 @@ impl Salvage {
         with_state.into_iter().find_map(|engine| mvcc::members(&*engine.view()).ok())
     }
 
-    /// The mark from which a replica continues without its state: the last one, or else the `base` of its log.
+    /// The mark from which a replica continues without its state. `base` is that of its log.
     pub(crate) fn mark(&self, group: GroupId, replica: ReplicaId, base: Position) -> Result<Mark, Fault> {
         let space = Space::of(group)?;
         let last = self.0.iter().find_map(|engine| engine.persisted_mark(space).ok()?);
-        // A replica that was created during the repair must not inherit the mark of its predecessor.
-        let is_own = |mark: &Mark| mark.membership.contains(replica) && mark.position.index >= base.index.max(Index(1));
-        Ok(last.filter(is_own).unwrap_or_else(|| Mark { position: base, ..Mark::default() }))
+        Ok(Mark::without_state(last, replica, base))
     }
 }

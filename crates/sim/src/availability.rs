@@ -3,6 +3,8 @@
 //! Invariant: a run is identical to the fault-free run until the fault starts, so the fault-free run shows which node
 //! is the leader at that time.
 
+mod links;
+mod rate;
 mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +25,8 @@ use crate::run::run;
 use crate::timeline::SpanKind;
 use crate::workload::{Intent, PlannedOperation, key_bytes};
 use crate::world::START_US;
+pub use links::BrokenLinks;
+pub use rate::Saturated;
 pub use services::{Services, Victim};
 
 /// When the fault begins, which is after the first election.
@@ -67,6 +71,8 @@ pub enum Outage {
     PowerLoss,
     /// Its disk completes no write.
     StalledDisk,
+    /// Its state is damaged, so it restarts and gets snapshots.
+    Damaged,
 }
 
 impl Outage {
@@ -83,13 +89,11 @@ impl Outage {
         Self::Killed,
         Self::PowerLoss,
         Self::StalledDisk,
+        Self::Damaged,
     ];
 
     fn fault(self, node: NodeId, leader: NodeId, nodes: u64, for_us: u64) -> Fault {
-        let cut = |is_cut: &dyn Fn(Link) -> bool| {
-            let links = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (NodeId(from), NodeId(to))));
-            Fault::Cut { links: links.filter(|link| link.0 != link.1 && is_cut(*link)).collect(), for_us }
-        };
+        let cut = |is_cut: &dyn Fn(Link) -> bool| Fault::Cut { links: links_where(nodes, is_cut), for_us };
         match self {
             Self::ReceivesNothing => cut(&|(_, to)| to == node),
             Self::SendsNothing => cut(&|(from, _)| from == node),
@@ -102,6 +106,7 @@ impl Outage {
             Self::Killed => Fault::Crash { node, power: false, down_us: for_us },
             Self::PowerLoss => Fault::Crash { node, power: true, down_us: for_us },
             Self::StalledDisk => Fault::Stall { node, for_us },
+            Self::Damaged => Fault::DamageState { node, keeps_marks: true, down_us: for_us / 10 },
         }
     }
 }
@@ -277,6 +282,11 @@ impl Scenario {
     fn play_fault(&self, fault: Fault) -> Result<Report, Failure> {
         passed(&self.config, Plan { faults: vec![PlannedFault { at: self.fault.start, fault }], ..self.plan.clone() })
     }
+}
+
+fn links_where(nodes: u64, is_wanted: impl Fn(Link) -> bool) -> Vec<Link> {
+    let links = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (NodeId(from), NodeId(to))));
+    links.filter(|link| link.0 != link.1 && is_wanted(*link)).collect()
 }
 
 fn is_late(operation: &&Operation) -> bool {

@@ -81,6 +81,8 @@ counters! {
     TornTails = "torn tails cut",
     /// Starts that were refused because of damage.
     Refusals = "damaged starts refused",
+    /// Nodes that have replaced a damaged state.
+    Repairs = "damaged states repaired",
     /// Starts that the simulator prevented, because the damage is undetectable and therefore outside the fault model.
     UndetectableDamage = "undetectable damage kept out",
     /// Nodes that stopped on a fault while running.

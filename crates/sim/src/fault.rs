@@ -178,6 +178,15 @@ pub enum Fault {
         /// The seed that selects the bits.
         seed: u64,
     },
+    /// The node finds its state damaged, and restarts with its log alone.
+    DamageState {
+        /// The affected node.
+        node: NodeId,
+        /// Whether it can still read the log position and the membership of each state.
+        keeps_marks: bool,
+        /// The time until it restarts.
+        down_us: u64,
+    },
     /// The disk is full.
     Full {
         /// The affected node.
@@ -357,6 +366,8 @@ kinds! {
     Grow = "growth",
     /// [`Fault::DisruptSplit`].
     DisruptSplit = "disrupted split",
+    /// [`Fault::DamageState`].
+    DamageState = "damaged state",
 }
 
 impl Fault {
@@ -385,6 +396,7 @@ impl Fault {
             | Self::Replay { .. }
             | Self::SyncError { .. }
             | Self::WriteError { .. }
+            | Self::DamageState { .. }
             | Self::Full { .. }
             | Self::Stall { .. }
             | Self::Deafen { .. }
@@ -430,6 +442,7 @@ impl Fault {
             Self::LostWrite { .. } => FaultKind::LostWrite,
             Self::MisdirectedWrite { .. } => FaultKind::MisdirectedWrite,
             Self::Rot { .. } => FaultKind::Rot,
+            Self::DamageState { .. } => FaultKind::DamageState,
             Self::Full { .. } => FaultKind::Full,
             Self::Stall { .. } => FaultKind::Stall,
             Self::Deafen { .. } => FaultKind::Deafen,
@@ -505,6 +518,9 @@ impl fmt::Display for Fault {
                 write!(f, "{name} {node} after {nth}")
             }
             Self::MisdirectedWrite { node, nth, block } => write!(f, "{name} {node} after {nth} to block {block}"),
+            Self::DamageState { node, keeps_marks, down_us } => {
+                write!(f, "{name} {node}{} down {}", if *keeps_marks { "" } else { " without marks" }, Ms(*down_us))
+            }
             Self::Rot { node, seed } => write!(f, "{name} {node} seed {seed:x}"),
             Self::Full { node, spare_bytes, for_us } => {
                 write!(f, "{name} {node} {spare_bytes} bytes left for {}", Ms(*for_us))

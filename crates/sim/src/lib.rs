@@ -62,7 +62,7 @@ mod watches;
 mod workload;
 mod world;
 
-pub use availability::{Outage, Scenario, Services, Victim};
+pub use availability::{BrokenLinks, Outage, Saturated, Scenario, Services, Victim};
 pub use commit::{CommitFault, CommitRow};
 pub use compare::{Measurements, Play, Row, Script, play};
 pub use config::{Config, JobWork, Profile};

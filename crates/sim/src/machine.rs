@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use base::{ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
-use kernel::{LoadRequest, Mark, Member, Membership, Record, Recovered, Remains};
+use kernel::{LoadRequest, Mark, Member, Membership, Position, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, ListCounts, MemEngine, Space, State, View};
 use node::consistency::Freshness;
 use node::measure::{Meter, RequestSample};
@@ -237,6 +237,8 @@ pub(crate) struct Machine {
     /// The ledger and checkpoints from before the disk was wiped. Other nodes may still receive those promises.
     pub(crate) wiped: Option<(Ledger, Checkpoints)>,
     pub(crate) injected: InjectedFaults,
+    /// During a repair, the marks that can be read from the damaged state.
+    pub(crate) salvage: Option<BTreeMap<GroupId, Mark>>,
     /// An earlier copy of the disk, kept to be put back.
     pub(crate) copy: Option<DiskCopy>,
     /// If the machine runs from an old copy, the life in which that copy was made.
@@ -277,6 +279,7 @@ impl Machine {
             ledger: Ledger::default(),
             wiped: None,
             injected: InjectedFaults::default(),
+            salvage: None,
             copy: None,
             copied_in: None,
             founder,
@@ -354,9 +357,32 @@ impl Machine {
         self.engine.crash();
     }
 
+    /// Replaces the engine with an empty one, and begins a repair.
+    pub(crate) fn set_state_aside(&mut self, keeps_marks: bool) -> Result<(), Fault> {
+        let mut marks = self.salvage.take().unwrap_or_default();
+        for group in self.groups().filter(|_| keeps_marks) {
+            marks.extend(mvcc::mark(&*self.view(group))?.map(decode_mark).transpose()?.map(|mark| (group, mark)));
+        }
+        (self.engine, self.salvage) = (Arc::default(), Some(marks));
+        if !keeps_marks {
+            self.directory.forget();
+        }
+        Ok(())
+    }
+
+    /// Whether one of its replicas may lack its state.
+    pub(crate) const fn is_repairing(&self) -> bool {
+        self.salvage.is_some()
+    }
+
+    /// Whether its process is running, and may serve data.
+    pub(crate) const fn has_data(&self) -> bool {
+        self.process.is_some() && !self.is_repairing()
+    }
+
     /// Replaces the disk and the engine with empty ones.
     pub(crate) fn wipe(&mut self, seed: u64) {
-        (self.disk, self.engine) = (MemDisk::new(seed), Arc::default());
+        (self.disk, self.engine, self.salvage) = (MemDisk::new(seed), Arc::default(), None);
         self.wiped = Some((std::mem::take(&mut self.ledger), std::mem::take(&mut self.checkpoints)));
         self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
     }
@@ -426,12 +452,17 @@ impl Machine {
         let topology = applied.filter(|applied| moves::is_newer(applied, &holdings.topology));
         let topology = topology.unwrap_or_else(|| Arc::clone(&holdings.topology));
         self.routes.replace(Rc::new(Routes::of(config, &topology)));
-        self.directory.load(&*self.view(GroupId::META))?;
+        self.load_directory()?;
         let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: !finished };
         let (mut wal, log) = Wal::open(Arc::clone(&disk), identity(self.id, incarnation), options)?;
         self.wipe_unlisted(&mut wal, &log)?;
-        self.groups().try_for_each(|group| self.maybe_begin_import(config, group))?;
-        let recover = |group| Ok((group, log.group(&mut wal, group, self.mark(&self.engine, group, config)?)?));
+        self.groups().filter(|_| !self.is_repairing()).try_for_each(|group| self.maybe_begin_import(config, group))?;
+        let recover = |group| {
+            let salvaged = self.salvaged_mark(group, wal.reader().base(group))?;
+            let lacks_state = salvaged.is_some();
+            let mark = salvaged.map_or_else(|| self.mark(&self.engine, group, config), Ok)?;
+            Ok((group, Recovered { lacks_state, ..log.group(&mut wal, group, mark)? }))
+        };
         let recovered = self.groups().map(recover).collect::<Result<BTreeMap<_, _>, Fault>>()?;
         if !finished {
             Identity { incarnation, is_ready: true, holdings: None }.write(&*disk)?;
@@ -486,6 +517,19 @@ impl Machine {
             leaves: false,
         };
         Ok(Started { process: Box::new(process), torn: log.torn().cloned(), fresh: !finished })
+    }
+
+    /// Reads the members. During a repair it keeps those that it knows, until it has the state of group 0.
+    pub(crate) fn load_directory(&mut self) -> Result<(), Fault> {
+        let view = self.view(GroupId::META);
+        if self.is_repairing() && mvcc::mark(&*view)?.is_none() { Ok(()) } else { self.directory.load(&*view) }
+    }
+
+    /// The mark from which a replica continues, if it lacks its state.
+    fn salvaged_mark(&self, group: GroupId, base: Position) -> Result<Option<Mark>, Fault> {
+        let (Some(marks), Some(replica)) = (&self.salvage, self.replica_id(group)) else { return Ok(None) };
+        let lacks_state = mvcc::mark(&*self.view(group))?.is_none();
+        Ok(lacks_state.then(|| Mark::without_state(marks.get(&group).cloned(), replica, base)))
     }
 
     /// A replica that a move or a split has created is readable at once only if its stored state includes its promotion
@@ -601,7 +645,9 @@ impl Machine {
         self.engine.checkpoint();
         for group in self.groups() {
             let mark = mvcc::mark(&*self.view(group))?.map(decode_mark).transpose()?;
-            self.checkpoints.insert(group, mark.unwrap_or_default().position.index);
+            if mark.is_some() || !self.is_repairing() {
+                self.checkpoints.insert(group, mark.unwrap_or_default().position.index);
+            }
         }
         Ok(())
     }

@@ -35,6 +35,11 @@ impl Directory {
         Ok(())
     }
 
+    /// Returns to the members that the process was started with.
+    pub(crate) fn forget(&mut self) {
+        *self = Self::new(std::mem::take(&mut self.initial));
+    }
+
     /// Adds members that peers have reported, before the store has them.
     pub(crate) fn meet(&mut self, members: BTreeSet<NodeId>) {
         self.members.extend(members.difference(&self.removed));

@@ -252,8 +252,36 @@ impl<'a> Draw<'a> {
                 at += between(&mut self.prng, pause.0.max(1), pause.1.max(1));
             }
         }
+        faults.extend(self.held_cut());
+        faults.extend(self.damaged_states());
         faults.sort_by_key(|planned| planned.at);
         faults
+    }
+
+    /// In a fifth of the runs with cuts, some links stay broken until the healing.
+    fn held_cut(&mut self) -> Option<PlannedFault> {
+        self.prng = stream(self.config.seed, 67);
+        (matches!(self.config.profile, Profile::Network | Profile::Swarm) && percent(&mut self.prng, 20)).then(|| {
+            let mut links = self.all_links();
+            shuffle(&mut self.prng, &mut links);
+            links.truncate(between(&mut self.prng, 1, 3) as usize);
+            let at = between(&mut self.prng, WARM_UP_US, WARM_UP_US.max(self.end / 3));
+            PlannedFault { at, fault: Fault::Cut { links, for_us: self.end } }
+        })
+    }
+
+    /// In a third of the runs with faults of disks, any node may find its state damaged. A partition that is to lose
+    /// its majority needs the state of its last holder.
+    fn damaged_states(&mut self) -> Vec<PlannedFault> {
+        self.prng = stream(self.config.seed, 68);
+        let is_possible = matches!(self.config.profile, Profile::Disk | Profile::Swarm) && !self.config.loses_partition;
+        let count = if is_possible && percent(&mut self.prng, 33) { 1 + self.end / 5_000_000 } else { 0 };
+        let damage = |_| {
+            let (node, keeps_marks) = (self.node(), percent(&mut self.prng, 50));
+            let fault = Fault::DamageState { node, keeps_marks, down_us: log_uniform(&mut self.prng, 10_000, 500_000) };
+            PlannedFault { at: between(&mut self.prng, WARM_UP_US, self.end - 1), fault }
+        };
+        (0..count).map(damage).collect()
     }
 
     fn choose_kinds(&mut self) -> Vec<FaultKind> {
@@ -273,6 +301,7 @@ impl<'a> Draw<'a> {
         // partition has no cross-partition commits, and the members of a managed cluster change only by its script.
         let is_possible = |kind: &FaultKind| match kind {
             FaultKind::OldCopy | FaultKind::Administer | FaultKind::Grow | FaultKind::DisruptSplit => false,
+            FaultKind::DamageState => false,
             FaultKind::CrashInMove => self.config.is_elastic,
             FaultKind::CrashInCommit => self.config.is_ever_partitioned(),
             FaultKind::Join | FaultKind::Leave | FaultKind::Replace => !self.config.is_managed(),
@@ -383,8 +412,8 @@ impl<'a> Draw<'a> {
                 push(Fault::CrashInCommit { node, is_pause, is_decided, down_us });
             }
             FaultKind::CrashInMove => push(Fault::CrashInMove { step: *pick(prng, MoveStep::ALL), down_us }),
-            FaultKind::Administer | FaultKind::Grow | FaultKind::DisruptSplit => {
-                unreachable!("{kind:?} comes from a script")
+            FaultKind::Administer | FaultKind::Grow | FaultKind::DisruptSplit | FaultKind::DamageState => {
+                unreachable!("{kind:?} has its own schedule")
             }
             FaultKind::Transfer => push(Fault::Transfer { to: percent(prng, 70).then_some(node) }),
             FaultKind::Join => {

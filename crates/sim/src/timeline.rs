@@ -91,6 +91,8 @@ pub struct Timeline {
     pub healed_at: Option<u64>,
     /// The voters of group 0 at the end of the run.
     pub(crate) final_voters: Vec<NodeId>,
+    /// The holders of each partition with a row in the topology, at the end of the run.
+    pub(crate) final_holders: BTreeMap<GroupId, Vec<NodeId>>,
     traffic: BTreeMap<u64, Traffic>,
     /// The elections of all groups, in order.
     elections: Vec<(u64, GroupId, NodeId)>,

@@ -139,7 +139,7 @@ impl World<'_> {
                 process.topology.version == self.topology.version
                     && process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::TOPOLOGY
             });
-            let serves = self.operator.is_member(machine.id) && machine.is_working(now);
+            let serves = self.operator.is_member(machine.id) && machine.is_working(now) && !machine.is_repairing();
             is_current && serves && self.network.are_connected(&[machine.id, leader])
         };
         let usable: Vec<&Machine> = self.machines.iter().filter(is_usable).collect();

@@ -223,6 +223,9 @@ impl World<'_> {
     fn serve_call(&mut self, machine: usize, origin: Origin, call: Call) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.calls.serving.insert(ticket, Serving { holder: machine, origin, partitions: call.partitions.clone() });
+        if self.machines[machine].is_repairing() {
+            return self.finish_call(ticket, Err(HolderError::NotHere));
+        }
         if call.service == Service::Split {
             return self.serve_split(machine, ticket, call);
         }

@@ -37,7 +37,8 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         PeerMessage::Holder(message) => format!("{message:?}"),
         PeerMessage::Report(report) => format!("report of topology {}", report.topology_version),
         PeerMessage::Ping => "ping".to_owned(),
-        PeerMessage::Pong { reach } => format!("pong, reaches {reach} voters"),
+        PeerMessage::Pong { reach } => format!("pong, reaches {reach} members"),
+        PeerMessage::Links { unreached, excluded } => format!("does not reach {unreached:?}, excludes {excluded:?}"),
         PeerMessage::Quiesce(offers) => format!("quiesce {} groups", offers.len()),
         PeerMessage::Quiesced { accepted, awake } => {
             format!("{} groups quiesced, {} awake", accepted.len(), awake.len())

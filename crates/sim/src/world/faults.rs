@@ -73,6 +73,7 @@ impl World<'_> {
             }
             Fault::Lose { node } => self.lose(*node),
             Fault::Wipe { node, down_us } => self.wipe(*node, *down_us),
+            Fault::DamageState { node, keeps_marks, down_us } => self.damage_state(*node, *keeps_marks, *down_us),
             Fault::OldCopy { node, after_us } => {
                 let index = self.index_of(*node);
                 if self.machines[index].process.is_some() && self.machines[index].copy.is_none() {

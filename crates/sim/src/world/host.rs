@@ -157,6 +157,7 @@ impl World<'_> {
             }
         }
         self.observe(machine);
+        self.maybe_end_repair(machine);
         self.arm(machine);
     }
 
@@ -406,7 +407,7 @@ impl World<'_> {
     fn audit(&mut self, machine: usize) {
         let state = &self.machines[machine];
         // A disk with lost writes or corruption is checked when the node starts from it.
-        if state.injected.lies || state.injected.damage || state.disk.is_off() {
+        if state.injected.lies || state.injected.damage || state.disk.is_off() || state.is_repairing() {
             return;
         }
         let result = state.audit(self.config, &self.plan.shape).map_err(|detail| format!("{}: {detail}", state.id));

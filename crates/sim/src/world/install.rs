@@ -88,7 +88,7 @@ impl World<'_> {
             return Ok(());
         }
         let state = &mut self.machines[machine];
-        state.directory.load(&*state.view(GroupId::META))?;
+        state.load_directory()?;
         let Some(process) = &mut state.process else { return Ok(()) };
         let running = &mut process.groups[group];
         running.state = mvcc::Machine::open(&store)?;

@@ -31,7 +31,7 @@ impl World<'_> {
     pub(super) fn job_request(&mut self, ticket: u64, node: NodeId, request: ClientRequest) {
         let machine = self.index_of(node);
         let state = &self.machines[machine];
-        if state.process.is_none() {
+        if !state.has_data() {
             return self.reply_to_job(ticket, ClientReply::NotApplied);
         }
         let group = state.routes().group_of(&request).unwrap_or(GroupId::META);

@@ -47,6 +47,7 @@ impl World<'_> {
             | PeerMessage::Report(_)
             | PeerMessage::Ping
             | PeerMessage::Pong { .. }
+            | PeerMessage::Links { .. }
             | PeerMessage::Quiesce(_)
             | PeerMessage::Quiesced { .. }
             | PeerMessage::Transaction(_) => true,

@@ -41,6 +41,7 @@ mod procedure_host;
 mod procedures;
 mod reads;
 mod remote_backup;
+mod repairs;
 mod replicas;
 mod requests;
 mod rules;
@@ -482,6 +483,7 @@ impl<'a> World<'a> {
         if let Some(members) = self.checkers[GroupId::META].memberships.current().last() {
             self.timeline.final_voters = members.voters.iter().map(|voter| members.nodes[voter]).collect();
         }
+        self.timeline.final_holders = self.topology.rows.iter().map(|(group, row)| (*group, row.holders())).collect();
         let with_leases = self.leases.deletions().iter().map(|(_, deletion)| deletion.keys.len() as u64).sum();
         self.counters.add(Counter::KeysEnded, with_leases);
         self.counters.add(Counter::Decided, self.checkers.iter().map(|(_, checker)| checker.decided_count()).sum());
@@ -541,7 +543,7 @@ impl<'a> World<'a> {
     /// Whether a machine is running and, in a managed cluster, accepts clients.
     pub(crate) fn is_serving(&self, machine: usize) -> bool {
         let state = &self.machines[machine];
-        state.process.is_some() && (!self.config.is_managed() || self.operator.is_member(state.id))
+        state.has_data() && (!self.config.is_managed() || self.operator.is_member(state.id))
     }
 
     /// The running machines that have a replica of a group.

@@ -45,8 +45,8 @@ impl World<'_> {
     pub(super) fn arrive(&mut self, ticket: u64, node: NodeId, client: u64, request: ClientRequest) {
         let machine = self.index_of(node);
         let state = &self.machines[machine];
-        if state.process.is_none() {
-            // The connection is refused, so the request is not applied.
+        if !state.has_data() {
+            // The connection or the call is refused, so the request is not applied.
             return self.send_reply(client, ticket, ClientReply::NotApplied);
         }
         self.clients.arrived(client, ticket, (node, state.life));

@@ -106,7 +106,7 @@ impl World<'_> {
         }
         let (action, machine) = (users.draw_action(), users.random.below(self.machines.len() as u64) as usize);
         let state = &self.machines[machine];
-        if !state.is_working(now) || !self.operator.is_member(state.id) {
+        if !state.is_working(now) || state.is_repairing() || !self.operator.is_member(state.id) {
             return;
         }
         users.next_action_at = now + between(&mut users.random, INTERVAL_US.0, INTERVAL_US.1);

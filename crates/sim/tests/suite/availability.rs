@@ -6,8 +6,8 @@ use base::{Defect, NodeId};
 use node::LeaderPolicy;
 use placement::Factor;
 use sim::{
-    Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Scenario, Services, Shape, Verdict,
-    Victim, Weather,
+    BrokenLinks, Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Saturated, Scenario,
+    Services, Shape, Verdict, Victim, Weather,
 };
 use txn::CommitProtocol;
 
@@ -60,6 +60,39 @@ fn all_nodes_serve_within_five_seconds_after_a_link_breaks_for_good() {
             "{correct:?}, {defect:?} {planted:?}"
         );
     }
+}
+
+fn broken_links(seed: u64, defect: Option<Defect>) -> BrokenLinks {
+    let config = Config { defect, ..Config::new(seed) }.with_partitions(8);
+    BrokenLinks::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
+}
+
+#[test]
+fn a_largest_set_of_connected_nodes_serves_while_random_links_stay_broken() {
+    let scenario = broken_links(0, None);
+    for cut in 0..5 {
+        scenario.check(&scenario.draw(cut)).unwrap_or_else(|failure| panic!("cut {cut}: {failure}"));
+    }
+}
+
+#[test]
+fn leaders_that_stay_outside_the_core_set_are_found() {
+    let scenario = broken_links(0, Some(Defect::LeadersIgnoreCore));
+    assert_eq!(scenario.check(&scenario.draw(2)).unwrap_err().kind, FailureKind::Availability);
+}
+
+#[test]
+fn the_rate_of_contended_transactions_returns_after_an_outage() {
+    let rates = |defect, outage, is_leader| {
+        let cluster = Saturated::new(Config { defect, ..Config::new(1) }.with_partitions(4)).unwrap();
+        cluster.rates(outage, is_leader).unwrap()
+    };
+    let (before, after) = rates(None, Outage::Paused, true);
+    assert!(5 * after >= 4 * before, "{before}/s before a pause of the leader, and {after}/s afterwards");
+    let (_, planted) = rates(Some(Defect::ReturnedRequestsPileUp), Outage::Paused, true);
+    assert!(5 * planted < before, "{planted}/s with the defect, and {before}/s without it");
+    let (before, after) = rates(None, Outage::Damaged, false);
+    assert!(5 * after >= 4 * before, "{before}/s before damage on a follower, and {after}/s afterwards");
 }
 
 fn services(seed: u64, defect: Option<Defect>) -> Services {

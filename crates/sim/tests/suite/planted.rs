@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use base::Defect;
-use sim::{Config, FailureKind, Profile, Verdict};
+use sim::{Config, FailureKind, FaultKind, Profile, Verdict};
 
 fn config(seed: u64, profile: Profile, defect: Option<Defect>) -> Config {
     Config { duration: Duration::from_secs(20), defect, ..Config::new(seed).with_profile(profile) }
@@ -38,6 +38,15 @@ fn first(defect: Defect, configs: impl Iterator<Item = Config>, kinds: &[Failure
 #[test]
 fn an_early_acknowledgement_is_found_by_the_ledger() {
     found(Defect::EarlyAppendAck, Profile::Calm, &[FailureKind::Durability]);
+}
+
+#[test]
+fn a_replica_that_applies_entries_without_its_state_is_found() {
+    let defect = Defect::AppliesWithoutState;
+    let config = |seed| Config { defect: Some(defect), ..Config::in_turn(seed, Duration::from_secs(15)) };
+    let has_damage = |it: &Config| sim::plan(it).faults.iter().any(|it| it.fault.kind() == FaultKind::DamageState);
+    let configs = (0..60).map(|seed| config(seed).with_profile(Profile::Disk)).filter(has_damage);
+    first(defect, configs, &[FailureKind::Panic, FailureKind::Liveness]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn every_protocol_survives_every_profile() {
     }
     let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
     // Crashes inside an installation need more runs, and the soak checks them.
-    let installs = [Counter::AppliesInInstalls];
+    let installs = [Counter::AppliesInInstalls, Counter::Repairs];
     let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
     let levels = [Counter::SessionReads, Counter::BoundedReads];
     assert!(tally.counters.get(Counter::BatchPrepares) > 0, "no run has a batch of transactions");
