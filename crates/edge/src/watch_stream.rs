@@ -13,7 +13,7 @@ use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::methods::{Effect, Method};
 use api_server::client_port::unary::framed;
-use api_server::client_port::watch_call::WatchRequests;
+use api_server::grpc::WatchRequests;
 use api_server::grpc::input_readiness::InputReadiness;
 use api_server::grpc::watch_fragments::fragments;
 use base::{Revision, limits};

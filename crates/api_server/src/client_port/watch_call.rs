@@ -9,19 +9,17 @@ use std::time::Duration;
 
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchRequest, WatchResponse};
-use futures_util::stream::{self, Peekable, Stream, StreamExt as _};
+use futures_util::stream::{self, Stream, StreamExt as _};
 use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::client_port::streaming;
+use crate::grpc::WatchRequests;
 
 /// How long the headers wait for the first request. Unlike etcd, Sinew also serves a client that sends nothing until it
 /// has the headers.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// The requests of a watch stream.
-pub type WatchRequests = Peekable<Streaming<WatchRequest>>;
 
 /// Responds to a call with the stream that `open` makes of its requests.
 pub async fn respond<S>(

@@ -41,4 +41,5 @@ pub(crate) use maintenance::MaintenanceService;
 pub(crate) use nodes::NodesService;
 pub(crate) use partitions::PartitionsService;
 pub(crate) use replication::ReplicationService;
+pub use watch_stream::WatchRequests;
 pub(crate) use watch_stream::{WatchService, WatchStream};

@@ -16,6 +16,7 @@ use base::{Revision, limits};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use futures_util::stream::Peekable;
 use member::convert;
 use member::errors::{self, Error};
 use member::request::{self, Authorizer, BlockingReads, Feeds, RequestPath};
@@ -27,17 +28,19 @@ use node::remote::feed::Page;
 use prost::Message as _;
 use tokio_stream::Stream;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::Status;
+use tonic::{Status, Streaming};
 use watch_hub::{Next, PageRead, ResponseKind, StreamId, WatcherId};
 
 use super::input_readiness::InputReadiness;
 use super::watch_fragments::fragments;
-use crate::client_port::watch_call::WatchRequests;
 
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
 /// The backoff before a page of history is requested again while its partition is being split.
 const POSTPONED_BACKOFF: Duration = Duration::from_millis(20);
+
+/// The requests of a watch stream.
+pub type WatchRequests = Peekable<Streaming<pb::WatchRequest>>;
 
 /// A page of history that is being read for a watch. It has its own task, because the stream of a slow client is not
 /// polled, and would keep its turn to read.
