@@ -210,7 +210,8 @@ async fn check_events(cluster: &Cluster) {
     // Events are listed by time, so the stored ones need not come first.
     let (kept, added): (Vec<_>, Vec<_>) = listed.split_inclusive('\n').partition(|line| stored.contains(line));
     assert_eq!(kept.concat(), stored);
-    let added = added.concat();
+    // The stored quota is exceeded, which release 0.4 did not record.
+    let added: String = added.into_iter().filter(|line| !line.contains("quota refuses new keys")).collect();
     // If the stored observation were lost or misread, the list would begin again, or report changes that nobody made.
     assert!(!added.contains("the list of events begins"), "{added}");
     for kind in ["split", "merge", "limit", "setting"] {

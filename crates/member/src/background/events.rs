@@ -185,9 +185,10 @@ impl EventRecorder {
         let broken_links = self.broken_links(reports.keys().copied().collect()).await;
         let limits = mvcc::LimitSet::load(&*state.stores.cluster())?;
         let limits = limits.all().iter().filter(|limit| limit.applies_at(unix_ms()));
+        let version = state.member_list.cluster_version();
         Ok(Facts {
             leader: (state.me, leadership.term),
-            version: state.member_list.cluster_version(),
+            version,
             cluster: self.editor.cluster(reports),
             names,
             silent,
@@ -195,7 +196,8 @@ impl EventRecorder {
             partitions: state.stores.routing.partitions(),
             alarms: state.quota.alarms(),
             limits: limits.map(|limit| (limit.name.clone(), limit.to_string())).collect(),
-            quotas: state.limits.quota_fills(),
+            // An older leader would record the end of a condition that it does not know.
+            quotas: if version >= ClusterVersion::REPAIRS { state.limits.quota_fills() } else { Vec::new() },
             replication: replication_status(state)?,
         })
     }

@@ -108,7 +108,7 @@ pub struct ReadPermits {
     history_reads: FairQueue,
     /// In units of [`UNIT_BYTES`].
     large_responses: FairQueue,
-    /// Likewise, for chunks. A stream may stall for long, and must not hold up a list that needs a client's whole share.
+    /// Likewise, for chunks. A stream may stall, and must not delay a list that needs a client's whole share.
     streams: FairQueue,
     /// Likewise, for responses to writes and for chunks, which occupy memory while they wait for a permit.
     waiting_responses: FairQueue,
