@@ -157,6 +157,27 @@ fn a_read_of_damaged_data_sends_the_client_to_another_member_and_starts_the_repa
 }
 
 #[test]
+fn damage_that_a_compaction_or_a_write_meets_is_repaired() {
+    run(async {
+        let cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
+        damage(&cluster, 1, "tables", |size| size / 2);
+        put(&cluster.client(0), "warm", "v").await;
+        // It fails if it meets the damage itself.
+        cluster.command(1, &["defrag"]).await;
+        repaired(&cluster, 1, 1).await;
+
+        flush(&cluster, 2).await;
+        damage(&cluster, 2, "large", |size| size / 2);
+        // Each replica reads the old values to keep them as history.
+        for number in 0..KEYS {
+            let attempt = || async { cluster.client(1).put(&format!("cold/{number}/key"), "v").await };
+            eventually("a put", || async { attempt().await.map_err(|status| status.to_string()) }).await;
+        }
+        repaired(&cluster, 2, 1).await;
+    });
+}
+
+#[test]
 fn a_leader_that_cannot_read_its_snapshot_does_not_stop_a_replacement() {
     run(async {
         let mut cluster = filled(3, &["--partitions=1"], &mut seed(665)).await;

@@ -185,6 +185,24 @@ async fn alarmed(cluster: &Cluster) -> (u64, AlarmType) {
     (alarm.member_id, alarm.alarm())
 }
 
+#[test]
+fn a_comparison_that_leaves_out_a_member_is_reported_as_incomplete() {
+    run(async {
+        let mut cluster = Cluster::start_with(3, &["--partitions=1", "--corrupt-check-time=1s"]).await;
+        let leader = cluster.leader().await;
+        cluster.kill((leader + 1) % 3);
+        eventually("an incomplete comparison", || async {
+            let mut incomplete = 0.0;
+            for at in cluster.running() {
+                incomplete += metrics(&cluster, at).await.sum("sinew_member_comparisons_incomplete_total");
+            }
+            let is_logged = cluster.running().iter().any(|at| cluster.output(*at).contains("member was not compared"));
+            (incomplete > 0.0 && is_logged).then_some(()).ok_or_else(|| format!("{incomplete} so far"))
+        })
+        .await;
+    });
+}
+
 /// As after etcd's #13766: a member has applied what all have applied, and its revision is lower. It never reaches the
 /// one at which members are compared, and is not taken for one that lags.
 #[test]

@@ -108,6 +108,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_purge_deletes_the_settings_that_the_units_read() {
+        let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging");
+        let script = std::fs::read_to_string(packaging.join("debian/postrm")).expect("the script");
+        let deleted: Vec<_> =
+            script.lines().filter(|it| it.trim().starts_with("rm ")).flat_map(|it| it.split(' ')).collect();
+        // dpkg itself deletes the settings of the member.
+        for name in ["sinew-backup", "sinew-migrate"] {
+            let unit = std::fs::read_to_string(packaging.join(format!("{name}.service"))).expect("a unit");
+            let settings = unit.lines().find_map(|line| line.strip_prefix("EnvironmentFile=")).expect("a file");
+            assert!(deleted.contains(&settings.trim_start_matches('-')), "{settings}");
+        }
+    }
+
+    #[test]
     fn members_of_an_archive_have_headers_of_sixty_bytes_and_begin_at_even_offsets() {
         let mut archive = Vec::new();
         member(&mut archive, "debian-binary", 1_700_000_000, b"2.0").expect("memory");
