@@ -17,6 +17,7 @@ mod leases;
 mod limits;
 mod options;
 mod ranges;
+mod recovery;
 mod scale_out;
 mod scenario;
 mod side;

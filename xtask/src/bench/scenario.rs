@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, scale_out, size};
+use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, recovery, scale_out, size};
 use crate::cluster::{clear, get};
 use crate::conformance::{console, run_command};
 use crate::deployment::{Deployment, Setup};
@@ -38,6 +38,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),
     Scenario::new("many-nodes", "messages and flushes of up to 30 nodes", scale_out::many_nodes),
     Scenario::new("floods", "a small client's latency beside a greedy one", floods::latencies).with_etcd(),
+    Scenario::new("recovery", "the rate ten seconds after a disturbance", recovery::rates),
     Scenario::new("limits", "the cost and the accuracy of rates and quotas", limits::measure),
     Scenario::new("backup", "the lag and the cost of a backup and a standby", backup::measure),
     Scenario::new("moves", "latency while a node joins", elastic::moves),
