@@ -1,7 +1,7 @@
 //! Damages the state of a node, which then repairs it from the others (decision 0052).
 //!
-//! Invariant: as in the server, a node gives up its state only if each of its groups has another voter with an intact
-//! one, and it serves no data until all its replicas have their state again.
+//! Invariant: a node gives up its state only if all other voters of its groups have an intact one, and it serves no
+//! data until all its replicas have their state again.
 
 use base::{ClusterVersion, GroupId, NodeId};
 
@@ -31,17 +31,19 @@ impl World<'_> {
         }
     }
 
-    /// The copy that a repair relies on must not be on a node that the plan destroys.
+    /// A repair may not finish after a second failure in a group, so the plan must not destroy another of its voters.
     fn may_repair(&self, machine: &Machine) -> bool {
         let Some(process) = &machine.process else { return false };
         let (cluster, victims) = (cluster!(self), self.plan.victims());
         let is_intact = |node: &NodeId| {
             let other = cluster.machine(*node);
-            *node != machine.id && !victims.contains(node) && other.process.is_some() && !other.is_repairing()
+            !victims.contains(node) && other.process.is_some() && !other.is_repairing()
         };
         let has_copy = |group: GroupId| {
             let Some(members) = process.node.replica(group).map(kernel::Replica::membership) else { return false };
-            members.voters.iter().filter_map(|voter| members.nodes.get(voter)).any(is_intact)
+            let voters = members.voters.iter().filter_map(|voter| members.nodes.get(voter));
+            let mut others = voters.filter(|node| **node != machine.id).peekable();
+            others.peek().is_some() && others.all(is_intact)
         };
         process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::REPAIRS
             && !machine.injected.wiped
