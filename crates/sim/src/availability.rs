@@ -17,7 +17,7 @@ use node::LeaderPolicy;
 
 use crate::compare::leader_at;
 use crate::config::{Config, Profile};
-use crate::fault::{Fault, Link, Weather};
+use crate::fault::{Fault, Link, Weather, links_between};
 use crate::history::Operation;
 use crate::plan::{Plan, PlannedFault, Shape, plan};
 use crate::report::{Failure, FailureKind, Report};
@@ -285,8 +285,7 @@ impl Scenario {
 }
 
 fn links_where(nodes: u64, is_wanted: impl Fn(Link) -> bool) -> Vec<Link> {
-    let links = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (NodeId(from), NodeId(to))));
-    links.filter(|link| link.0 != link.1 && is_wanted(*link)).collect()
+    links_between((1..=nodes).map(NodeId)).filter(|link| is_wanted(*link)).collect()
 }
 
 fn is_late(operation: &&Operation) -> bool {

@@ -10,6 +10,11 @@ use crate::growth::{Disruption, Goal, SplitStep};
 /// A directed link: sender and receiver.
 pub type Link = (NodeId, NodeId);
 
+/// The links between these nodes, in both directions.
+pub(crate) fn links_between(nodes: impl Iterator<Item = NodeId> + Clone) -> impl Iterator<Item = Link> {
+    nodes.clone().flat_map(move |from| nodes.clone().map(move |to| (from, to))).filter(|(from, to)| from != to)
+}
+
 /// The delay and reliability of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Weather {

@@ -13,7 +13,7 @@ use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile};
 use crate::elastic::{self, MoveStep, Task};
-use crate::fault::{Fault, FaultKind, Link, Weather};
+use crate::fault::{Fault, FaultKind, Link, Weather, links_between};
 use crate::growth;
 use crate::random::{between, log_uniform, percent, pick, shuffle, stream};
 use crate::workload::{self, PlannedOperation};
@@ -446,8 +446,7 @@ impl<'a> Draw<'a> {
     }
 
     fn all_links(&self) -> Vec<Link> {
-        let pairs = self.nodes.iter().flat_map(|from| self.nodes.iter().map(move |to| (*from, *to)));
-        pairs.filter(|(from, to)| from != to).collect()
+        links_between(self.nodes.iter().copied()).collect()
     }
 
     /// A set of links that break together: one, an island, a ring, a chain, one direction only.
