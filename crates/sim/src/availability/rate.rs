@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use base::{ClusterVersion, NodeId};
 
-use super::{MARGIN_US, Outage, SPREAD_FAULT_US, Scenario, passed};
+use super::{MARGIN_US, Outage, SPREAD_FAULT_US, Scenario, passed, unavailable};
 use crate::config::Config;
+use crate::counters::Counter;
 use crate::fault::{Fault, Weather};
 use crate::plan::{Plan, PlannedFault};
 use crate::report::{Failure, Report};
@@ -70,6 +71,9 @@ impl Saturated {
         let faults = [(start - 2 * MEASURED_US - 1, slow), (start, scenario.outage(node, outage))];
         let faults = faults.map(|(at, fault)| PlannedFault { at, fault }).into();
         let report = passed(&scenario.config, Plan { faults, ..plan })?;
+        if matches!(outage, Outage::Damaged) && report.counters.get(Counter::Repairs) == 0 {
+            return Err(unavailable(format!("{node} has not repaired a state")));
+        }
         Ok((rate(&report, start - MEASURED_US), rate(&report, end + RECOVERY_US)))
     }
 }
