@@ -104,6 +104,10 @@ defects! {
     OracleIgnoresReach = "C29",
     /// Leaders are chosen by their own links alone, so those of different groups may serve different nodes.
     LeadersIgnoreCore = "C30",
+    /// A replica without its membership takes a mark although its log has another entry there.
+    MarkOfOtherHistory = "C31",
+    /// A member gives up its damaged state although the intact voters have applied less.
+    RepairFromLaggard = "C32",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

@@ -93,6 +93,8 @@ pub struct Config {
     pub crash_prone: Vec<u64>,
     /// A crash destroys the state machine, and leaves the log.
     pub crashes_lose_state: bool,
+    /// Such a crash destroys the mark too.
+    pub crashes_lose_marks: bool,
     /// Commands are so large that each travels alone.
     pub large_commands: bool,
     /// Where a change of membership leads.
@@ -122,6 +124,7 @@ impl Config {
             slow_disks: false,
             crash_prone: Vec::new(),
             crashes_lose_state: false,
+            crashes_lose_marks: false,
             large_commands: false,
             target: Target::default(),
             bounds: Bounds { rounds: 2, in_flight: 3, ..Bounds::default() },

@@ -87,6 +87,8 @@ situations! {
     RepairedBehindCommit,
     /// a replica without a state machine was elected
     LedWithoutState,
+    /// a replica that had lost its mark and the head of its log was elected
+    LedWithFetchedMark,
     /// a snapshot was installed
     SnapshotInstalled,
     /// a snapshot came too late to be of use

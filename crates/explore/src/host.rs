@@ -406,6 +406,9 @@ impl Turn<'_> {
         situations.add_if(lost.is_empty(), Situation::Restarted);
         host.incarnation += u64::from(self.config.bounds.reads > 0);
         host.disk.lacks_state |= self.config.crashes_lose_state;
+        if self.config.crashes_lose_marks {
+            host.disk.flushed = Mark::without_state(None, host.replica.replica_id(), host.disk.durable.base);
+        }
         self.lsn = Lsn(0);
         self.led = None;
         self.transition.events.push(Event::Restarted);
@@ -437,7 +440,10 @@ impl Turn<'_> {
         let leads = self.transition.host.leads();
         if let Some(ballot) = leads.filter(|_| leads != self.led) {
             self.transition.situations.add(Situation::Elected);
-            self.transition.situations.add_if(self.transition.host.disk.lacks_state, Situation::LedWithoutState);
+            let disk = &self.transition.host.disk;
+            self.transition.situations.add_if(disk.lacks_state, Situation::LedWithoutState);
+            let has_lost_mark = disk.flushed.position.index.0 > 0 && disk.flushed.membership.nodes.is_empty();
+            self.transition.situations.add_if(has_lost_mark, Situation::LedWithFetchedMark);
             self.transition.events.push(Event::Led(ballot));
             self.led = leads;
         }
@@ -545,6 +551,8 @@ fn notice_message(situations: &mut Situations, message: &Message) {
         | Body::ReadIndex { .. }
         | Body::ReadIndexReply { .. }
         | Body::SnapshotInstalled { .. }
+        | Body::FetchMark { .. }
+        | Body::FetchMarkReply { .. }
         | Body::Removed { .. } => {}
     }
 }

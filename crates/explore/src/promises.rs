@@ -35,6 +35,8 @@ pub(crate) fn broken_promise(disk: &Disk, commit: Index, message: &Message) -> O
         | Body::ReadIndex { .. }
         | Body::ReadIndexReply { .. }
         | Body::TimeoutNow { .. }
+        | Body::FetchMark { .. }
+        | Body::FetchMarkReply { .. }
         | Body::Removed { .. } => true,
     };
     (!is_kept).then(|| {

@@ -126,6 +126,14 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
                 if protocol == Protocol::Raft { &[S::LedWithoutState, S::HandedOver] } else { &[] },
             )
         },
+        Config {
+            pre_votes: true,
+            crash_prone: vec![1],
+            crashes_lose_state: true,
+            crashes_lose_marks: true,
+            bounds: Bounds { campaigns: 2, proposals: 2, compactions: 1, crashes: 1, ..bounds(1) },
+            ..challenged("lost-mark", if protocol == Protocol::Raft { &[S::LedWithFetchedMark] } else { &[] })
+        },
     ]
 }
 
@@ -277,6 +285,17 @@ pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
             leader: 1,
             crashes_lose_state: true,
             bounds: Bounds { crashes: 1, heartbeats: 1, ..bounds },
+            ..base
+        },
+        // The candidate is elected without host 1, and commits another entry before the request for its mark arrives.
+        Defect::MarkOfOtherHistory => Config {
+            leader: 1,
+            candidates: vec![2],
+            pre_votes: true,
+            crash_prone: vec![1],
+            crashes_lose_state: true,
+            crashes_lose_marks: true,
+            bounds: Bounds { campaigns: 1, proposals: 1, compactions: 1, crashes: 1, in_flight: 2, ..bounds },
             ..base
         },
         Defect::TruncateMatching => Config { leader: 1, bounds: Bounds { proposals: 2, ..bounds }, ..base },

@@ -106,6 +106,8 @@ fn body_text(body: &Body) -> String {
         | Body::ReadIndexReply { .. }
         | Body::TimeoutNow { .. }
         | Body::SnapshotInstalled { .. }
+        | Body::FetchMark { .. }
+        | Body::FetchMarkReply { .. }
         | Body::Removed { .. } => format!("{body:?}"),
     }
 }

@@ -116,6 +116,8 @@ fn reports_at_most(body: &Body, durable: Ballot) -> bool {
         | Body::ReadIndex { .. }
         | Body::ReadIndexReply { .. }
         | Body::TimeoutNow { .. }
+        | Body::FetchMark { .. }
+        | Body::FetchMarkReply { .. }
         | Body::Removed { .. } => false,
     }
 }

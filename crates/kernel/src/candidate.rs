@@ -110,7 +110,7 @@ impl Replica {
         let is_promoted = !self.votes_in_own_log() && membership > self.timeline.effective().index;
         let is_idle = !self.is_sticky(candidate) && !matches!(self.role, RoleState::Candidate(_));
         if self.lacks_state {
-            return is_idle && self.may_pass_on_log();
+            return is_idle && (self.lacks_membership() || self.is_electable());
         }
         is_promoted && is_idle && self.config.protocol.elects_laggards() && !self.is_disk_stalled()
     }
@@ -182,9 +182,17 @@ impl Replica {
         let promised = self.promised;
         self.send_promise(from, ballot, Body::PreVoteReply { granted, promised });
         if !willing && self.may_replace(from, membership) {
-            self.become_follower(promised, None);
-            self.pre_campaign();
+            self.replace(from, ballot);
         }
+    }
+
+    /// Campaigns in place of a candidate. Without a membership it requests one, and waits for the next attempt.
+    fn replace(&mut self, candidate: ReplicaId, ballot: Ballot) {
+        if self.lacks_membership() {
+            return self.send(candidate, ballot, Body::FetchMark { base: self.log.base() });
+        }
+        self.become_follower(self.promised, None);
+        self.pre_campaign();
     }
 
     /// Counts a pre-vote.
@@ -261,6 +269,10 @@ impl Replica {
     pub(crate) fn on_fetch_log(&mut self, from: ReplicaId, ballot: Ballot, first: Index) {
         let voted = ballot == self.promised && self.voted_for == Some(from) && self.leader.is_none();
         if !voted || first < self.log.cached_from() {
+            // Without state, this replica has ignored the candidate's request to lead.
+            if voted && self.lacks_state && self.may_replace(from, Index(0)) {
+                self.replace(from, ballot);
+            }
             return;
         }
         // The candidate is alive and has work to do: to campaign against it now would only make it start over.

@@ -4,7 +4,7 @@ use base::{Ballot, GroupId, Index, ReplicaId};
 
 use crate::config::Protocol;
 use crate::entries::Entries;
-use crate::entry::Position;
+use crate::entry::{Mark, Position};
 use crate::ready::{ReadId, Refusal};
 
 /// Header and body.
@@ -161,5 +161,15 @@ pub enum Body {
     Removed {
         /// The index of the membership that removed it.
         index: Index,
+    },
+    /// A replica that has lost its membership with its state requests a mark.
+    FetchMark {
+        /// The base of its log, which is committed. It has no use for an earlier mark.
+        base: Position,
+    },
+    /// Response to [`Body::FetchMark`].
+    FetchMarkReply {
+        /// The mark after a committed entry.
+        mark: Mark,
     },
 }

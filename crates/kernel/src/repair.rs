@@ -3,14 +3,18 @@
 //! Its promises and entries are intact, so it votes and acknowledges like any other replica. It hands out nothing until
 //! it has installed a snapshot, which its host requests from the leader.
 //!
-//! Invariant: such a replica commits nothing as a leader, and accepts no proposal. It campaigns only after it has
-//! refused a candidate whose log is shorter, because the group may have no other way to get those entries. It then
-//! leads until a voter has them.
+//! Invariant: such a replica commits nothing as a leader, and accepts no proposal. It campaigns only in place of a
+//! candidate that cannot get the entries that it lacks from here, because the group may have no other way to get them.
+//! It then leads until a voter has them. If it has also lost its mark, and with it the membership, it first fetches a
+//! mark from that candidate.
 
-use base::{Index, Instant, ReplicaId};
+use base::planted::{Defect, planted};
+use base::{Ballot, Index, Instant, ReplicaId};
 
 use crate::entry::{Mark, Position};
+use crate::membership::Timeline;
 use crate::message::Body;
+use crate::policy::History;
 use crate::replica::{Replica, RoleState};
 
 impl Mark {
@@ -54,10 +58,39 @@ impl Replica {
         mark
     }
 
-    /// Whether a replica without state may campaign in place of a candidate that it has refused. It needs to know the
-    /// membership, which may have been lost with the state.
-    pub(crate) fn may_pass_on_log(&self) -> bool {
-        self.lacks_state && self.timeline.mark().membership.contains(self.id()) && self.is_electable()
+    /// Whether the membership was lost with the state. Such a replica cannot campaign.
+    pub(crate) fn lacks_membership(&self) -> bool {
+        self.lacks_state && self.timeline.mark().membership.nodes.is_empty()
+    }
+
+    /// Responds with its own mark, or with that at `base` if that is later: after a restart, this replica may not know
+    /// that those entries are committed.
+    pub(crate) fn on_fetch_mark(&mut self, from: ReplicaId, ballot: Ballot, base: Position) {
+        let mut timeline = self.timeline.clone();
+        if self.has_history(base) {
+            let later = self.log.iter_from(timeline.mark().position.index.next());
+            later.take_while(|entry| entry.index <= base.index).for_each(|entry| _ = timeline.hand_out(entry));
+        }
+        if timeline.mark().membership.is_sound() {
+            self.send(from, ballot, Body::FetchMarkReply { mark: timeline.mark().clone() });
+        }
+    }
+
+    /// Continues from the mark of another replica, as if it had been salvaged here.
+    pub(crate) fn on_fetch_mark_reply(&mut self, mark: Mark) {
+        let index = mark.position.index;
+        if self.lacks_membership() && !self.installing && self.has_history(mark.position) {
+            self.commit = self.commit.max(index);
+            self.log.apply_to(index);
+            self.timeline = Timeline::new(mark, self.log.iter_from(index.next()));
+        }
+    }
+
+    /// Whether this log reaches a `committed` position, with the committed entries before it.
+    fn has_history(&self, committed: Position) -> bool {
+        let own = self.log.stamp(committed.index);
+        self.config.protocol.history(own, committed.stamp) == History::Same
+            || (planted(Defect::MarkOfOtherHistory) && own.is_some())
     }
 
     /// Tells the voters that have the whole log to campaign. Those that lack their state ignore this.

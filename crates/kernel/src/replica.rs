@@ -225,6 +225,8 @@ impl Replica {
             Body::TimeoutNow { last } => self.on_timeout_now(from, ballot, last),
             Body::SnapshotInstalled { position } => self.on_snapshot_installed(from, ballot, position),
             Body::Removed { index } => self.on_removed(index),
+            Body::FetchMark { base } => self.on_fetch_mark(from, ballot, base),
+            Body::FetchMarkReply { mark } => self.on_fetch_mark_reply(mark),
         }
     }
 

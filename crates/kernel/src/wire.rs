@@ -46,18 +46,14 @@ pub fn decode(input: Bytes) -> Result<Message, DecodeError> {
 
 /// Appends `mark`.
 pub fn encode_mark(mark: &Mark, out: &mut Vec<u8>) {
-    put!(out, VERSION, mark.position, mark.max_origin);
-    encode_membership(&mark.membership, out);
+    out.push(VERSION);
+    put_mark(out, mark);
 }
 
 /// Reads a mark that fills `input`.
 pub fn decode_mark(input: Bytes) -> Result<Mark, DecodeError> {
     let mut reader = Reader::versioned(input, VERSION, "version")?;
-    let mark = Mark {
-        position: reader.read("position")?,
-        max_origin: reader.read("max_origin")?,
-        membership: decode_membership(&mut reader)?.into(),
-    };
+    let mark = mark(&mut reader)?;
     reader.finish("end of mark")?;
     Ok(mark)
 }
@@ -131,6 +127,8 @@ const SNAPSHOT_INSTALLED: u8 = 10;
 const REMOVED: u8 = 11;
 const FETCH_LOG: u8 = 12;
 const FETCH_LOG_REPLY: u8 = 13;
+const FETCH_MARK: u8 = 14;
+const FETCH_MARK_REPLY: u8 = 15;
 
 const fn body_tag(body: &Body) -> u8 {
     match body {
@@ -147,6 +145,8 @@ const fn body_tag(body: &Body) -> u8 {
         Body::Removed { .. } => REMOVED,
         Body::FetchLog { .. } => FETCH_LOG,
         Body::FetchLogReply { .. } => FETCH_LOG_REPLY,
+        Body::FetchMark { .. } => FETCH_MARK,
+        Body::FetchMarkReply { .. } => FETCH_MARK_REPLY,
     }
 }
 
@@ -181,6 +181,8 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
             put_varint(out, from.0);
             put_entries(out, entries);
         }
+        Body::FetchMark { base } => base.put(out),
+        Body::FetchMarkReply { mark } => put_mark(out, mark),
     }
 }
 
@@ -231,7 +233,22 @@ fn body(reader: &mut Reader, tag: u8) -> Result<Body, DecodeError> {
         REMOVED => Body::Removed { index: reader.read("index")? },
         FETCH_LOG => Body::FetchLog { from: reader.read("from")? },
         FETCH_LOG_REPLY => Body::FetchLogReply { from: reader.read("from")?, entries: entries(reader)? },
+        FETCH_MARK => Body::FetchMark { base: reader.read("base")? },
+        FETCH_MARK_REPLY => Body::FetchMarkReply { mark: mark(reader)? },
         _ => return Err(reader.error("body tag")),
+    })
+}
+
+fn put_mark(out: &mut Vec<u8>, mark: &Mark) {
+    put!(out, mark.position, mark.max_origin);
+    encode_membership(&mark.membership, out);
+}
+
+fn mark(reader: &mut Reader) -> Result<Mark, DecodeError> {
+    Ok(Mark {
+        position: reader.read("position")?,
+        max_origin: reader.read("max_origin")?,
+        membership: decode_membership(reader)?.into(),
     })
 }
 

@@ -89,6 +89,9 @@ fn messages_have_these_bytes() {
     check(Body::FetchLog { from: Index(4) }, 12, &[4]);
     let part = Body::FetchLogReply { from: Index(5), entries: vec![entry(5, 6, EntryKind::Command, b"x")].into() };
     check(part, 13, &[5, 1, 5, 2, 6, 1, 6, 1, 1, b'x']);
+    check(Body::FetchMark { base: at(5, 6, 2) }, 14, &[5, 6, 2]);
+    let mark = Mark { position: at(8, 3, 1), max_origin: Ballot::new(3, NodeId(1)), membership: membership().into() };
+    check(Body::FetchMarkReply { mark }, 15, &[[8, 3, 1, 3, 1].as_slice(), &MEMBERSHIP].concat());
 }
 
 fn membership() -> Membership {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Instant, NodeId};
 use bytes::Bytes;
+use kernel::{Body, Message};
 use mvcc::cross_partition::batch::is_batch;
 
 use crate::protocol::{BatchMessage, Effect, ForwardResult, LeaseReply, LeaseRequestKind, OracleMessage, PeerMessage};
@@ -143,6 +144,9 @@ impl PeerMessage {
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
         match self {
+            Self::Group(Message { body: Body::FetchMark { .. } | Body::FetchMarkReply { .. }, .. }) => {
+                ClusterVersion::REPAIRS
+            }
             Self::Group(_)
             | Self::ForwardReply { reply: ForwardResult::Accepted { .. } | ForwardResult::Refused(_), .. }
             | Self::SnapshotChunk { to: None, .. }

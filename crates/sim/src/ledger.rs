@@ -290,6 +290,8 @@ impl Ledger {
             | Body::ReadIndex { .. }
             | Body::ReadIndexReply { .. }
             | Body::TimeoutNow { .. }
+            | Body::FetchMark { .. }
+            | Body::FetchMarkReply { .. }
             | Body::Removed { .. } => Ok(false),
         }
     }

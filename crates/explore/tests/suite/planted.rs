@@ -50,6 +50,11 @@ fn c27_applying_without_a_state_is_found() {
 }
 
 #[test]
+fn c31_a_mark_of_another_history_is_found() {
+    must_find(Defect::MarkOfOtherHistory, &["host 1 panicked: handed out"]);
+}
+
+#[test]
 fn c3_forgotten_vote_is_found() {
     must_find(Defect::ForgottenVote, &AGREEMENT);
 }

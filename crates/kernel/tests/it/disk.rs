@@ -50,6 +50,8 @@ pub(crate) struct Disk {
     pub(crate) lsn: Lsn,
     /// The state machine as last flushed.
     pub(crate) flushed: Machine,
+    /// Only the mark of the state machine is left.
+    pub(crate) lacks_state: bool,
 }
 
 impl Disk {
@@ -83,6 +85,6 @@ impl Disk {
 
     /// What a starting replica is given.
     pub(crate) fn recover(&self) -> Recovered {
-        self.durable.recover(self.flushed.mark.clone())
+        Recovered { lacks_state: self.lacks_state, ..self.durable.recover(self.flushed.mark.clone()) }
     }
 }

@@ -257,6 +257,8 @@ pub(crate) fn assert_durable(world: &World, message: &Message) {
         | Body::TimeoutNow { .. }
         | Body::FetchLog { .. }
         | Body::FetchLogReply { .. }
+        | Body::FetchMark { .. }
+        | Body::FetchMarkReply { .. }
         | Body::Removed { .. } => {}
     }
 }

@@ -4,6 +4,7 @@ mod catch_up;
 mod disk;
 mod invariants;
 mod promotion;
+mod repair;
 mod script;
 mod trace;
 mod walk;

@@ -119,6 +119,8 @@ fn describe_body(body: &Body) -> String {
         Body::TimeoutNow { last } => format!("take over, log to {}", last.index),
         Body::SnapshotInstalled { position } => format!("snapshot to {} is installed", position.index),
         Body::Removed { index } => format!("removed at {index}"),
+        Body::FetchMark { base } => format!("fetch a mark from {}", base.index),
+        Body::FetchMarkReply { mark } => format!("mark at {}", mark.position.index),
     }
 }
 
