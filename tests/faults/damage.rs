@@ -41,6 +41,16 @@ async fn flush(cluster: &Cluster, at: usize) {
     cluster.succeeds(at, &["defrag"]).await;
 }
 
+/// Makes the leader release the head of its log, without changing any key.
+async fn compact_log(cluster: &Cluster, leader: usize) {
+    let client = cluster.client(leader);
+    for _ in 0..80 {
+        client.txn(swap_request("absent", 1, vec![0; 1_400_000])).await.expect("a failed comparison");
+    }
+    flush(cluster, leader).await;
+    wait_log_compacted(cluster, leader).await;
+}
+
 /// The directory of a member's tree.
 fn tree(cluster: &Cluster, at: usize) -> PathBuf {
     let entries = fs::read_dir(cluster.nodes[at].data_dir.join("engine")).expect("an engine");
@@ -183,12 +193,7 @@ fn a_leader_that_cannot_read_its_snapshot_does_not_stop_a_replacement() {
         let mut cluster = filled(3, &["--partitions=1"], &mut seed(665)).await;
         let leader = cluster.leader().await;
         let (client, replaced) = (cluster.client(leader), (leader + 1) % 3);
-        // These fill the log, and change nothing.
-        for _ in 0..80 {
-            client.txn(swap_request("absent", 1, vec![0; 1_400_000])).await.expect("a failed comparison");
-        }
-        flush(&cluster, leader).await;
-        wait_log_compacted(&cluster, leader).await;
+        compact_log(&cluster, leader).await;
         damage(&cluster, leader, "large", |size| size / 2);
         client.remove(cluster.client(replaced).id().await).await.expect("removed");
         cluster.wait_exit(replaced).await;
@@ -199,6 +204,26 @@ fn a_leader_that_cannot_read_its_snapshot_does_not_stop_a_replacement() {
         cluster.restart(replaced);
         repaired(&cluster, leader, 1).await;
         repaired(&cluster, replaced, 0).await;
+    });
+}
+
+#[test]
+fn a_member_keeps_its_damaged_data_while_the_intact_one_is_behind_its_log() {
+    run(async {
+        let mut cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
+        let leader = cluster.leader().await;
+        let (behind, current) = ((leader + 1) % 3, (leader + 2) % 3);
+        cluster.kill(behind);
+        compact_log(&cluster, leader).await;
+        cluster.kill(current);
+        damage(&cluster, leader, "large", |size| size / 2);
+        cluster.restart(behind);
+        // Only the snapshot for that member reads the damage, so it is running when the damage is found.
+        reports(&cluster, leader, "no other running member has an intact and current copy").await;
+        assert!(!cluster.nodes[leader].data_dir.join("damaged").exists());
+        cluster.restart(current);
+        repaired(&cluster, leader, 1).await;
+        repaired(&cluster, behind, 0).await;
     });
 }
 
@@ -225,7 +250,7 @@ fn a_repair_waits_for_an_intact_copy_and_serves_no_client_meanwhile() {
         (1..3).for_each(|at| cluster.kill(at));
         damage(&cluster, 0, "large", |size| size / 2);
         cluster.command(0, &["scrub"]).await;
-        reports(&cluster, 0, "no other running member has an intact copy of its data").await;
+        reports(&cluster, 0, "no other running member has an intact and current copy of its data").await;
         assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
 
         invert(&tree(&cluster, 1).join("current"), 10, 1);

@@ -95,7 +95,8 @@ impl MemberState {
     /// What other members need to know of this one.
     pub fn health(&self) -> Health {
         let unreachable = self.node_status.unreachable().into_iter().map(|id| id.0).collect();
-        Health { member_id: self.me.0, is_intact: self.damage.is_intact(), unreachable }
+        let applied = self.stores.applied().into_iter().map(|(group, index)| (group.0, index.0)).collect();
+        Health { member_id: self.me.0, is_intact: self.damage.is_intact(), unreachable, applied }
     }
 }
 
@@ -111,4 +112,7 @@ pub struct Health {
     /// See [`NodeStatus::unreachable`].
     #[prost(uint64, repeated, tag = "3")]
     pub unreachable: Vec<u64>,
+    /// The applied index of each of its replicas, by group.
+    #[prost(btree_map = "uint64, uint64", tag = "4")]
+    pub applied: std::collections::BTreeMap<u64, u64>,
 }

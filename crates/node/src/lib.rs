@@ -70,3 +70,4 @@ pub use protocol::{
     TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;
+pub use snapshot::repair::{AppliedIndexes, applied_index, last_copy};

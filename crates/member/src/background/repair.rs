@@ -1,15 +1,16 @@
 //! Decides when a member with a damaged engine restarts to repair it, and ends the repair (decision 0052).
 //!
 //! Invariant: a member that can still serve gives up its engine only if each of its groups has another voter that has
-//! just reported its data as intact. It requests these reports only after its own damage is visible, so two members
-//! cannot each rely on the other.
+//! just reported its data as intact and current. It requests these reports only after its own damage is visible, so two
+//! members cannot each rely on the other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, GroupId, NodeId};
+use base::{ClusterVersion, Fault, GroupId, Index, NodeId};
 use mvcc::JournalEntry;
+use node::AppliedIndexes;
 use storage::DamagedEngines;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -18,7 +19,7 @@ use tracing::{debug, error, info, warn};
 use crate::clock::unix_ms;
 use crate::events::{entry, warning};
 use crate::request::{Peers, RequestPath, TopologyEditor};
-use crate::state::MemberState;
+use crate::state::{Health, MemberState};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the health of the other members is requested while the repair cannot begin.
@@ -59,11 +60,14 @@ impl Repair {
             }
         };
         error!(damage = %fault.finding(), "found damaged data");
+        // These are read before each pause, so that a follower has the time to reach them while writes continue.
+        let mut applied = self.state.stores.applied();
         self.record(warning(unix_ms(), "node", &format!("{name} found damaged data"), &fault.finding())).await;
-        while let Some(obstacle) = self.obstacle().await {
+        while let Some(obstacle) = self.obstacle(&applied).await {
             if damage.set_obstacle(&obstacle) {
                 error!("the damaged data is not repaired, because {obstacle}");
             }
+            applied = self.state.stores.applied();
             sleep(RETRY_INTERVAL).await;
         }
         let (place, detail) = ("the engine".to_owned(), "restarting to repair it".to_owned());
@@ -71,7 +75,7 @@ impl Repair {
     }
 
     /// Why the engine must not be set aside now.
-    async fn obstacle(&self) -> Option<String> {
+    async fn obstacle(&self, applied: &AppliedIndexes) -> Option<String> {
         let MemberState { me, member_list, stores, metrics, .. } = &*self.state;
         let others: BTreeSet<NodeId> = member_list.members().iter().map(|it| it.id).filter(|id| id != me).collect();
         if others.is_empty() {
@@ -80,14 +84,14 @@ impl Repair {
         if member_list.cluster_version() < ClusterVersion::REPAIRS {
             return Some("a member runs an older release; finish the upgrade, or replace this member".to_owned());
         }
-        let mut intact = self.peers.health(others).await;
-        intact.retain(|_, health| health.is_intact);
-        let has_copy = |group: &GroupId| self.voters(*group).iter().any(|voter| intact.contains_key(voter));
-        if let Some(group) = stores.each().into_keys().find(|group| !has_copy(group)) {
+        let intact = self.peers.health(others).await.into_iter().filter(|(_, health)| health.is_intact);
+        let indexes = |health: Health| health.applied.into_iter().map(|(id, at)| (GroupId(id), Index(at))).collect();
+        let intact = intact.map(|(node, health)| (node, indexes(health))).collect();
+        if let Some(group) = node::last_copy(applied, &intact, |group| self.voters(group)) {
             let what = if group == GroupId::META { "its data".to_owned() } else { format!("partition {}", group.0) };
             return Some(format!(
-                "no other running member has an intact copy of {what}; start the missing members, or restore a backup \
-                 with `sinew snapshot restore`"
+                "no other running member has an intact and current copy of {what}; start the missing members, or \
+                 restore a backup with `sinew snapshot restore`"
             ));
         }
         let (needed, free) = (stores.engine().stats().disk_bytes, metrics.fullest_disk().map(|(free, _)| free));

@@ -317,6 +317,11 @@ impl Stores {
         self.replicas.read().stores.clone()
     }
 
+    /// The applied index of each replica.
+    pub(crate) fn applied(&self) -> node::AppliedIndexes {
+        self.each().into_iter().map(|(group, store)| (group, node::applied_index(&*store.view()))).collect()
+    }
+
     /// The store of a replica, readable or not. Reads use [`Self::view`].
     ///
     /// # Errors

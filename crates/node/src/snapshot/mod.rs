@@ -16,7 +16,7 @@
 mod queue;
 mod rate;
 mod receive;
-mod repair;
+pub(crate) mod repair;
 mod send;
 
 use base::{GroupId, NodeId, ReplicaId};

@@ -1,15 +1,41 @@
-//! Requests snapshots for the replicas that [lack their state](kernel::Replica::lacks_state).
+//! Decides whether a node may give up its damaged state, and then requests snapshots for the replicas that
+//! [lack their state](kernel::Replica::lacks_state).
 //!
 //! A request may be lost, and the leader may change, so it is repeated until the transfer begins.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{GroupId, Instant, NodeId, ReplicaId};
+use base::planted::{Defect, planted};
+use base::{GroupId, Index, Instant, NodeId, ReplicaId};
 
 use crate::protocol::{Effect, PeerMessage};
 use crate::turn::Turn;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The index up to which each replica of a node has applied its log.
+pub type AppliedIndexes = BTreeMap<GroupId, Index>;
+
+/// The applied index of the store in `view`. It is zero if the mark is missing or damaged: the engine has then recorded
+/// its damage, so no other node relies on the store.
+pub fn applied_index(view: &dyn mvcc::View) -> Index {
+    let mark = mvcc::mark(view).ok().flatten().and_then(|bytes| kernel::wire::decode_mark(bytes).ok());
+    mark.unwrap_or_default().position.index
+}
+
+/// A group of which the node with the indexes `own` may have the last copy, given those of the other nodes that are
+/// `intact`. A voter that has applied less does not count: the entries between may be in no log any more.
+pub fn last_copy(
+    own: &AppliedIndexes,
+    intact: &BTreeMap<NodeId, AppliedIndexes>,
+    voters: impl Fn(GroupId) -> Vec<NodeId>,
+) -> Option<GroupId> {
+    own.keys().copied().find(|group| {
+        let mut applied = voters(*group).into_iter().filter_map(|voter| intact.get(&voter)?.get(group));
+        !applied.any(|index| *index >= own[group] || planted(Defect::RepairFromLaggard))
+    })
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Repairs {

@@ -1,12 +1,12 @@
 //! Damages the state of a node, which then repairs it from the others (decision 0052).
 //!
-//! Invariant: a node gives up its state only if all other voters of its groups have an intact one, and it serves no
-//! data until all its replicas have their state again.
+//! Invariant: a node gives up its state only if each of its groups has another voter with an intact and current one,
+//! and it serves no data until all its replicas have their state again.
 
 use base::{ClusterVersion, GroupId, NodeId};
+use node::AppliedIndexes;
 
 use super::World;
-use super::cluster::cluster;
 use crate::counters::Counter;
 use crate::fault::FaultKind;
 use crate::machine::Machine;
@@ -31,22 +31,23 @@ impl World<'_> {
         }
     }
 
-    /// A repair may not finish after a second failure in a group, so the plan must not destroy another of its voters.
+    /// Decides like a member, but does not rely on a node that the plan will destroy.
     fn may_repair(&self, machine: &Machine) -> bool {
         let Some(process) = &machine.process else { return false };
-        let (cluster, victims) = (cluster!(self), self.plan.victims());
-        let is_intact = |node: &NodeId| {
-            let other = cluster.machine(*node);
-            !victims.contains(node) && other.process.is_some() && !other.is_repairing()
-        };
-        let has_copy = |group: GroupId| {
-            let Some(members) = process.node.replica(group).map(kernel::Replica::membership) else { return false };
-            let voters = members.voters.iter().filter_map(|voter| members.nodes.get(voter));
-            let mut others = voters.filter(|node| **node != machine.id).peekable();
-            others.peek().is_some() && others.all(is_intact)
+        let victims = self.plan.victims();
+        let others = self.machines.iter().filter(|other| other.id != machine.id && !victims.contains(&other.id));
+        let intact = others.filter(|other| other.process.is_some() && !other.is_repairing());
+        let intact = intact.map(|other| (other.id, applied(other))).collect();
+        let voters = |group| {
+            let members = process.node.replica(group).map(kernel::Replica::membership);
+            members.iter().flat_map(|it| it.voters.iter().filter_map(|voter| it.nodes.get(voter).copied())).collect()
         };
         process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::REPAIRS
             && !machine.injected.wiped
-            && machine.groups().all(has_copy)
+            && node::last_copy(&applied(machine), &intact, voters).is_none()
     }
+}
+
+fn applied(machine: &Machine) -> AppliedIndexes {
+    machine.groups().map(|group| (group, node::applied_index(&*machine.view(group)))).collect()
 }

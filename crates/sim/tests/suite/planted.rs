@@ -50,6 +50,13 @@ fn a_replica_that_applies_entries_without_its_state_is_found() {
 }
 
 #[test]
+fn a_repair_that_relies_on_a_lagging_voter_is_found() {
+    let defect = Defect::RepairFromLaggard;
+    let configs = (1000..1060).map(|seed| config(seed, Profile::Disk, Some(defect)));
+    first(defect, configs, &[FailureKind::Liveness]);
+}
+
+#[test]
 fn a_write_that_passes_the_fence_is_found() {
     hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
 }
