@@ -99,9 +99,7 @@ impl Gateway {
         }
         let (head, body) = request.into_parts();
         let bytes = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-        // A stream of requests may stay open for long. The message of any other is in memory beside its JSON.
-        let bytes = if route.receives_many { 0 } else { 2 * bytes.min(self.request_bytes_max) };
-        let _permit = match request_permit(bytes).await {
+        let _permit = match request_permit(call.request_memory(bytes)).await {
             Ok(permit) => permit,
             Err(error) => return refusal(&error.into()),
         };
@@ -129,6 +127,12 @@ struct Call {
 }
 
 impl Call {
+    /// The memory to reserve for a body of up to `bytes`. A message is in memory beside its JSON. A stream of requests
+    /// may stay open for long, so it reserves nothing.
+    fn request_memory(&self, bytes: usize) -> usize {
+        if self.route.receives_many { 0 } else { 2 * bytes.min(self.request_bytes_max) }
+    }
+
     /// Reads the first request, makes the call, and waits for its first response.
     async fn run(self, head: Parts, input: Input, dispatch: impl Dispatch) -> Reply {
         let requests = Requests::new(input, self.route.request.clone(), self.workers.clone(), self.request_bytes_max);

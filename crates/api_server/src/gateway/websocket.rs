@@ -19,8 +19,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use member::request::ResponsePermit;
-use tokio::io::AsyncWriteExt as _;
+use member::request::{ResponsePermit, request_permit};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
@@ -29,6 +29,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message, Utf8Bytes};
+use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
@@ -44,7 +45,7 @@ const READ_BUFFER_BYTES: usize = 4096;
 /// How long the closing handshake may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+type Socket = WebSocketStream<BufReader<TokioIo<Upgraded>>>;
 
 /// Whether a request asks for a WebSocket.
 pub(super) fn is_requested<B>(request: &Request<B>) -> bool {
@@ -101,19 +102,10 @@ async fn serve(upgraded: Upgraded, head: Parts, call: Call, dispatch: impl Dispa
         .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(bytes_max))
         .max_frame_size(Some(bytes_max));
-    let mut socket = Socket::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-
-    let (sender, receiver) = mpsc::channel(1);
-    // A WebSocket cannot be half closed, so the first message is the whole body of a method with one request. A method
-    // with many requests and one response reads up to an empty message.
-    let (receives_many, sends_many) = (call.route.receives_many, call.route.sends_many);
-    let is_request = move |data: &Bytes| std::future::ready(!receives_many || sends_many || !data.is_empty());
-    let input = ReceiverStream::new(receiver).take(if receives_many { usize::MAX } else { 1 }).take_while(is_request);
-    let reply = call.run(head, input.map(Ok).boxed(), dispatch);
-    let texts = stream::once(reply).flat_map(|reply| reply.into_texts()).boxed();
-
-    let (code, last) = match relay(&mut socket, sender, texts).await {
-        Ok(()) => (CloseCode::Normal, None),
+    let io = BufReader::with_capacity(1, TokioIo::new(upgraded));
+    let mut socket = Socket::from_raw_socket(io, Role::Server, Some(config)).await;
+    let (code, last) = match run_call(&mut socket, head, call, dispatch).await {
+        Ok(refusal) => (CloseCode::Normal, refusal.as_ref().map(status::line)),
         Err(Error::Capacity(_)) => (CloseCode::Size, Some(status::line(&requests::too_large(bytes_max)))),
         Err(error) => return debug!(%error, "WebSocket ended"),
     };
@@ -122,6 +114,34 @@ async fn serve(upgraded: Upgraded, head: Parts, call: Call, dispatch: impl Dispa
         Ok(Err(error)) => debug!(%error, "WebSocket ended while it was being closed"),
         Err(_) => debug!("the client did not complete the closing handshake of a WebSocket"),
     }
+}
+
+/// Returns the refusal of a call for whose request there is no memory.
+async fn run_call(
+    socket: &mut Socket,
+    head: Parts,
+    call: Call,
+    dispatch: impl Dispatch,
+) -> Result<Option<Status>, Error> {
+    // The size of a message is known only when it has been read. An idle WebSocket must not hold that much memory.
+    socket.get_mut().fill_buf().await?;
+    let permit = match request_permit(call.request_memory(usize::MAX)).await {
+        Ok(permit) => permit,
+        Err(error) => return Ok(Some(error.into())),
+    };
+    let (sender, receiver) = mpsc::channel(1);
+    // A WebSocket cannot be half closed, so the first message is the whole body of a method with one request. A method
+    // with many requests and one response reads up to an empty message.
+    let (receives_many, sends_many) = (call.route.receives_many, call.route.sends_many);
+    let is_request = move |data: &Bytes| std::future::ready(!receives_many || sends_many || !data.is_empty());
+    let input = ReceiverStream::new(receiver).take(if receives_many { usize::MAX } else { 1 }).take_while(is_request);
+    // The input is dropped once the request is decoded, so a call that waits, such as a lock, holds no permit.
+    let input = input.map(move |data| {
+        let _held = &permit;
+        Ok(data)
+    });
+    let texts = stream::once(call.run(head, input.boxed(), dispatch)).flat_map(|reply| reply.into_texts()).boxed();
+    relay(socket, sender, texts).await.map(|()| None)
 }
 
 /// Passes messages in both directions, until the call ends or the client closes the WebSocket.
