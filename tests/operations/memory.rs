@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
-use api::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
-use futures_util::future::join_all;
+use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use futures_util::future::{join_all, select_all};
 use h2::RecvStream;
 use serde_json::json;
+use tokio::io::AsyncWriteExt as _;
 use tonic::Code;
 
-use crate::support::client::{Client, get_request, prefix_request, put};
+use crate::support::client::{Client, get_request, prefix_request, put, put_request};
 use crate::support::cluster::Cluster;
 use crate::support::edge::Edge;
 use crate::support::json_client::{WebSocket, base64};
 use crate::support::raw_grpc::{body_bytes, connect, read, request};
-use crate::support::scenario::{TIMEOUT, run};
+use crate::support::scenario::{TIMEOUT, eventually, run};
+use crate::support::watch::{Stream, from, prefix, revisions};
 
 const LIMITED: &str = "--memory-limit=256MiB";
 const MB: usize = 1_000_000;
@@ -73,6 +75,58 @@ fn with_256_mib_a_response_of_16_mb_succeeds_and_larger_reads_and_deletes_are_re
             assert!(refusal.code() == Code::InvalidArgument && refusal.message().contains("19 MiB"), "{refusal}");
         }
         assert_eq!(cluster.succeeds(0, &["del", "--prefix", "big/", "--in-parts"]).await.trim(), "30");
+    });
+}
+
+#[test]
+fn with_256_mib_a_lease_of_30_mb_expires_in_parts() {
+    let check = async |partitions: usize, groups: usize| {
+        let cluster = Cluster::start_with(1, &[LIMITED, &format!("--partitions={partitions}")]).await;
+        eventually("the limit in each group", || async {
+            let count = cluster.output(0).matches("set the limit for the end of a lease").count();
+            if count >= groups { Ok(()) } else { Err(format!("{count} groups")) }
+        })
+        .await;
+        let client = cluster.client(0);
+        let (lease, mut last) = (client.grant(5).await.expect("a lease"), 0);
+        for number in 0..30 {
+            let request = PutRequest { lease, ..put_request(&format!("big/{number:02}"), vec![7; MB]) };
+            last = client.put_request(request).await.expect("a put").header.expect("a header").revision;
+            client.keep_alive(lease).await.expect("a renewal");
+        }
+        if partitions == 1 {
+            let refusal = client.leases().lease_revoke(LeaseRevokeRequest { id: lease }).await.expect_err("30 MB");
+            assert!(refusal.code() == Code::InvalidArgument && refusal.message().contains("19 MiB"), "{refusal}");
+        }
+        let mut watch = Stream::open(&client).await;
+        watch.created(from(last + 1, prefix("big/"))).await;
+        let deleted_at = revisions(&watch.events(30).await);
+        assert_eq!(deleted_at.chunk_by(|a, b| a == b).map(<[i64]>::len).collect::<Vec<_>>(), [21, 9]);
+    };
+    run(async {
+        tokio::join!(check(1, 1), check(2, 3));
+    });
+}
+
+#[test]
+fn websockets_wait_for_the_memory_of_their_requests() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let endpoint = cluster.nodes[0].endpoint();
+        let mut sockets = join_all((0..140).map(|_| WebSocket::connect(&endpoint, "/v3/kv/put", None))).await;
+        for socket in &mut sockets {
+            socket.0.get_mut().write_all(&[0x81]).await.expect("the first byte of a text message");
+        }
+        let refusal = select_all(sockets.iter_mut().map(|socket| Box::pin(socket.receive()))).await.0;
+        assert!(refusal.as_ref().is_some_and(|it| it.to_string().contains("too many requests")), "{refusal:?}");
+        sockets.clear();
+        eventually("a put", || async {
+            let mut socket = WebSocket::connect(&endpoint, "/v3/kv/put", None).await;
+            socket.send(json!({ "key": base64("key"), "value": base64(vec![7; MB]) })).await;
+            let response = socket.receive().await.expect("a response");
+            if response["header"].is_object() { Ok(()) } else { Err(response.to_string()) }
+        })
+        .await;
     });
 }
 

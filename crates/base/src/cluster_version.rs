@@ -83,6 +83,10 @@ impl ClusterVersion {
     pub const REPAIRS: Self = Self(5);
     /// The reach in a pong counts all members, and also decides who leads group 0. Nodes report broken links.
     pub const REACH_OF_ALL: Self = Self(5);
+    /// Each store has the limit for the keys that the end of a lease deletes at once.
+    pub const LEASE_END_LIMIT: Self = Self(5);
+    /// The list of events shows the quotas that refuse writes.
+    pub const QUOTA_EVENTS: Self = Self(5);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(5);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

@@ -197,7 +197,7 @@ impl EventRecorder {
             alarms: state.quota.alarms(),
             limits: limits.map(|limit| (limit.name.clone(), limit.to_string())).collect(),
             // An older leader would record the end of a condition that it does not know.
-            quotas: if version >= ClusterVersion::REPAIRS { state.limits.quota_fills() } else { Vec::new() },
+            quotas: if version >= ClusterVersion::QUOTA_EVENTS { state.limits.quota_fills() } else { Vec::new() },
             replication: replication_status(state)?,
         })
     }

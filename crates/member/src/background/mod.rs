@@ -13,6 +13,7 @@ mod copiers;
 mod disk_full_handover;
 mod events;
 mod history_id;
+mod lease_end_limit;
 mod member_comparison;
 mod peer_address;
 mod quota_advice;
@@ -30,6 +31,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
     tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
     tokio::spawn(history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
+    tokio::spawn(lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
     tokio::spawn(repair::Repair::new(path).run(stop.clone()));
     tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));

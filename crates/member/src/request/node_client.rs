@@ -64,7 +64,7 @@ impl NodeClient {
     }
 
     /// Proposes an entry in one group, and waits until this member has applied it.
-    pub(super) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
+    pub(crate) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         let refusals = &self.metrics.refusals;
         let completion =
             self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {

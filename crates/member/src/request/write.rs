@@ -11,7 +11,7 @@ use std::sync::Arc;
 use base::{Ack, ClusterVersion, GroupId, Index, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult};
+use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult, Reject};
 use node::procedure::{WriteContext, authorize_and_write};
 use node::routing::Layout;
 
@@ -19,7 +19,7 @@ use super::context::Sender;
 use super::throttle::Throttle;
 use super::write_limits::WriteLimits;
 use super::{Acks, Authorizer, Context, NodeClient, Partitioned, Reader, accesses, delete_check, quota_check};
-use crate::errors::{self, Error};
+use crate::errors::{self, Denial, Error};
 use crate::memory;
 use crate::metrics::refusals::Reason;
 use crate::shared::hot_prefixes::ThreadHeat;
@@ -68,6 +68,9 @@ impl Writer {
         let (host, write) = (self.partitioned.host_for(context), ServerWrite { writer: self, context });
         let Outcome { revision, result } = authorize_and_write(&host, &write, command).await?;
         match result {
+            OutcomeResult::Rejected(Reject::TooMuchToDelete) if let Some(bytes_max) = memory::delete_bytes_max() => {
+                return Err(Denial::DeleteTooLarge(bytes_max).into());
+            }
             OutcomeResult::Rejected(reject) => return Err(self.state.metrics.refusals.rejected(reject)),
             OutcomeResult::ResponseTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}

@@ -286,6 +286,13 @@ pub fn attached_leases(view: &dyn View, first: LeaseId, count_max: usize) -> Res
     Ok(found)
 }
 
+/// The bytes of keys that the end of a lease deletes at one revision. All replicas must delete the same keys, so the
+/// limit is stored, and a leader with little memory lowers it through the log.
+pub fn lease_end_limit(view: &dyn View) -> Result<usize, Fault> {
+    let stored = usize::try_from(counter(view, keys::LEASE_END_LIMIT)?).unwrap_or(usize::MAX);
+    Ok(if stored == 0 { limits::DELETE_BYTES_MAX } else { stored.min(limits::DELETE_BYTES_MAX) })
+}
+
 /// Whether the keys of a lease can be deleted at once: see [`deleted_bytes`].
 pub(crate) fn is_deletable(view: &dyn View, id: LeaseId, mut bytes_left: usize) -> Result<bool, Fault> {
     let (from, to) = keys::attachment_bounds(id);

@@ -40,6 +40,8 @@ pub enum Command {
     LeaseCheckpoint(LeaseCheckpoint),
     /// Propagates a lease, or its end, to the partitions that hold its keys. Only with several partitions.
     LeaseStep(LeaseStep),
+    /// Sets the bytes of keys that the end of a lease deletes at once in this group; see [`crate::lease_end_limit`].
+    LeaseEndLimit(u32),
     /// Raises or clears an alarm.
     Alarm(AlarmChange),
     /// Changes the member records.
@@ -82,6 +84,7 @@ macro_rules! cluster_setting {
         $crate::Command::Alarm(_)
             | $crate::Command::Member(_)
             | $crate::Command::ClusterVersion(_)
+            | $crate::Command::LeaseEndLimit(_)
             | $crate::Command::ReserveRevisions(_)
             | $crate::Command::Topology(_)
             | $crate::Command::Recovery(..)
@@ -300,6 +303,7 @@ impl Command {
             Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
             Self::Topology(_) => ClusterVersion::TOPOLOGY,
             Self::Limit(_) => ClusterVersion::LIMITS,
+            Self::LeaseEndLimit(_) => ClusterVersion::LEASE_END_LIMIT,
             Self::Journal(_) => ClusterVersion::EVENTS,
             Self::Replication(change) => change.since(),
             Self::Recovery(..) => ClusterVersion::HISTORY_ID,
@@ -376,6 +380,7 @@ impl Command {
             | Self::Compact(_)
             | Self::LeaseStep(LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) | LeaseStep::SealAll(_))
             | Self::ClusterVersion(_)
+            | Self::LeaseEndLimit(_)
             | Self::Rule(_)
             | Self::Transaction(_)
             | Self::ByUser(_)

@@ -64,6 +64,7 @@ codec!(enum Command {
     REPLICATION => Replication(change),
     26 => Journal(append),
     27 => Recovery(change, history),
+    28 => LeaseEndLimit(bytes),
 } put(out) {
     Self::Transaction(entry) => {
         out.push(TRANSACTION);
@@ -228,6 +229,7 @@ impl Command {
             Self::Stamped(stamped) => 12 + stamped.command.size_hint(),
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::ClusterVersion(_) | Self::ReserveRevisions(_) => 16,
             Self::LeaseGrant(_) | Self::Alarm(_) | Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => 24,
+            Self::LeaseEndLimit(_) => 8,
             Self::LeaseExpire(expire) => expire.leases.len() * 16 + 8,
             Self::LeaseCheckpoint(checkpoint) => checkpoint.leases.len() * 20 + 8,
             Self::LeaseStep(LeaseStep::Note(notes)) => notes.len() * 18 + 8,

@@ -89,6 +89,8 @@ pub(crate) const ORIGIN: &[u8] = b"morigin";
 pub(crate) const LEASES_GRANTED: &[u8] = b"mlease";
 /// Up to which number a partition has seen leases end.
 pub(crate) const LEASES_ENDED: &[u8] = b"mended";
+/// The bytes of keys that the end of a lease deletes at once, if a leader has set them.
+pub(crate) const LEASE_END_LIMIT: &[u8] = b"mendlimit";
 /// The highest begin revision of any transaction whose record has been deleted.
 pub(crate) const TXN_FLOOR: &[u8] = b"mtxn";
 /// Whether authentication is enabled, and the auth revision.
@@ -357,7 +359,7 @@ pub(crate) fn is_import(row_key: &[u8]) -> bool {
 
 /// Whether a row describes the operation of this cluster, so that no copy of its data may have it.
 pub(crate) fn is_operational(row_key: &[u8]) -> bool {
-    row_key == REPLICATION || row_key.starts_with(JOURNAL)
+    row_key == REPLICATION || row_key == LEASE_END_LIMIT || row_key.starts_with(JOURNAL)
 }
 
 /// The bounds of all rows about an import.

@@ -83,6 +83,7 @@ fn lease_commands_have_these_bytes() {
     check_command(&change(update), b"\x01\x0b\x01\xac\x02\0\x01a\x01\x01u\x02\x07\x01\x01w");
     check_command(&change(MemberStep::Remove(NodeId(7))), b"\x01\x0b\x01\xac\x02\0\x01a\x01\x01u\x03\x07");
     check_command(&Command::ClusterVersion(ClusterVersion(300)), b"\x01\x0c\xac\x02");
+    check_command(&Command::LeaseEndLimit(300), b"\x01\x1c\xac\x02");
     check_command(&Command::ReserveRevisions(Revision(300)), b"\x01\x14\xd8\x04");
     let huge = b"\x01\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01";
     assert!(Command::decode(Bytes::from_static(huge)).is_err(), "a count beyond the input");

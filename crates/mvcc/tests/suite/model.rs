@@ -225,6 +225,7 @@ impl Model {
             }
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
             Command::ReserveRevisions(_)
+            | Command::LeaseEndLimit(_)
             | Command::Limit(_)
             | Command::Journal(_)
             | Command::Replication(_)
@@ -555,6 +556,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::Alarm(_)
         | Command::Member(_)
         | Command::ClusterVersion(_)
+        | Command::LeaseEndLimit(_)
         | Command::ReserveRevisions(_)
         | Command::Limit(_)
         | Command::Journal(_)

@@ -4,12 +4,12 @@
 //! a higher one. Once all noted partitions have applied its end, a lease therefore has no keys and cannot get any.
 
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, limits};
+use base::{Fault, GroupId};
 use bytes::Bytes;
 
 use super::leases::{Leases, open_lease};
 use super::staged_store::StagedStore;
-use crate::metadata::lease::{self, Lease, LeaseChange, lease};
+use crate::metadata::lease::{self, Lease, LeaseChange, lease, lease_end_limit};
 use crate::metadata::split::RetiredGroups;
 use crate::model::command::LeaseInstance;
 use crate::model::outcome::OutcomeResult;
@@ -89,7 +89,8 @@ pub(super) fn remove_closed(
     for expected in closed {
         let found = lease(&store.rows, expected.id)?;
         if found.is_some_and(|found| found.instance == expected.instance && found.is_closing) {
-            let (_, is_gone) = leases.end(store, expected.id, &mut { limits::DELETE_BYTES_MAX })?;
+            let mut bytes_left = lease_end_limit(&store.rows)?;
+            let (_, is_gone) = leases.end(store, expected.id, &mut bytes_left)?;
             removed += u64::from(is_gone);
         }
     }
@@ -126,7 +127,7 @@ pub(super) fn end(
 ) -> Result<u64, Fault> {
     let before = lease::ended(&store.rows)?;
     let (mut ended, mut gone) = (before, 0);
-    let (mut deleted, mut bytes_left) = (0, limits::DELETE_BYTES_MAX);
+    let (mut deleted, mut bytes_left) = (0, lease_end_limit(&store.rows)?);
     for end in ends {
         if deleted >= keys_max {
             break;

@@ -6,12 +6,18 @@
 use base::{Fault, LeaseId, limits};
 
 use super::staged_store::StagedStore;
-use crate::metadata::lease::{self, Lease, LeaseChange, lease};
+use crate::metadata::lease::{self, Lease, LeaseChange, lease, lease_end_limit};
 use crate::model::command::{LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance};
 use crate::model::outcome::{LeaseGrantResult, OutcomeResult};
 use crate::model::reject::{ReadError, Reject};
 use crate::store::keys;
 use crate::store::staged::Staged;
+
+/// Stores the [`lease_end_limit`].
+pub(super) fn set_end_limit(rows: &mut Staged, bytes: u32) -> OutcomeResult {
+    rows.put(keys::LEASE_END_LIMIT.into(), lease::encode_counter(bytes.into()));
+    OutcomeResult::Limit(true)
+}
 
 /// Writes the rows of leases, and collects the changes for the component that tracks their expiry.
 #[derive(Default)]
@@ -41,16 +47,17 @@ impl Leases {
             self.close(&mut store.rows, found);
             return Ok(OutcomeResult::LeaseRevoke);
         }
-        if !lease::is_deletable(&store.rows, id, limits::DELETE_BYTES_MAX)? {
+        let mut bytes_left = lease_end_limit(&store.rows)?;
+        if !lease::is_deletable(&store.rows, id, bytes_left)? {
             return Err(Reject::TooMuchToDelete.into());
         }
-        self.end(store, id, &mut { limits::DELETE_BYTES_MAX })?;
+        self.end(store, id, &mut bytes_left)?;
         Ok(OutcomeResult::LeaseRevoke)
     }
 
     /// Checks each instance, since the lease may have been revoked and granted again after the proposal.
     pub(super) fn expire(&mut self, store: &mut StagedStore, expire: &LeaseExpire) -> Result<u64, Fault> {
-        let (mut expired, mut deleted, mut bytes_left) = (0u64, 0, limits::DELETE_BYTES_MAX);
+        let (mut expired, mut deleted, mut bytes_left) = (0u64, 0, lease_end_limit(&store.rows)?);
         for expected in &expire.leases {
             if deleted >= limits::LEASE_EXPIRE_KEYS_MAX {
                 break;

@@ -469,6 +469,7 @@ impl Apply<'_> {
                 OutcomeResult::LeaseCheckpoint(leases.checkpoint(&mut store.rows, checkpoint)?)
             }
             Command::LeaseStep(step) => self.step_lease(step)?,
+            Command::LeaseEndLimit(bytes) => leases::set_end_limit(&mut store.rows, *bytes),
             Command::Transaction(entry) => self.step_transaction(entry)?,
             Command::Alarm(change) => OutcomeResult::Alarm(settings.change_alarm(&mut store.rows, *change)),
             Command::Member(change) => members.change(&mut store.rows, change)?,

@@ -129,6 +129,21 @@ fn an_expiry_stops_at_the_key_limit_but_never_inside_a_lease() {
 }
 
 #[test]
+fn a_lease_ends_within_the_stored_limit() {
+    let mut store = Store::new();
+    store.apply(&grant(1, 60));
+    for key in 0..5 {
+        store.apply(&Command::Put(Put { value: vec![0; 10_000].into(), ..put_leased(&key.to_string(), 1) }));
+    }
+    store.apply(&Command::LeaseEndLimit(20_000));
+    assert_eq!(store.reject(&revoke(1)), Reject::TooMuchToDelete);
+    assert_eq!(store.apply(&expire(&[(1, 1)])).result, OutcomeResult::LeaseExpire(0));
+    assert_eq!(store.machine.state().keys, 3);
+    store.apply(&Command::LeaseEndLimit(u32::MAX));
+    assert_eq!(store.apply(&revoke(1)).result, OutcomeResult::LeaseRevoke);
+}
+
+#[test]
 fn a_lease_with_more_keys_than_fit_in_memory_ends_in_parts() {
     let mut store = Store::new();
     store.apply(&grant(1, 60));
