@@ -94,7 +94,10 @@ pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes
         Service::Inspect | Service::Snapshot | Service::Split => caller.send(to, call).await,
     };
     if !matches!(sent, Err(CallFailure::NotSent)) {
-        caller.locator(|locator| locator.on_call_ended(to, sent.is_ok()));
+        // A holder that is cut off from its leader still replies, but only after a timeout.
+        let is_served = (sent.as_ref())
+            .is_ok_and(|reply| !matches!(reply.result, Err(HolderError::Unavailable(_) | HolderError::Unknown(_))));
+        caller.locator(|locator| locator.on_call_ended(to, is_served));
     }
     let Reply { leaders, result } = sent.map_err(CallError::Failed)?;
     // Hints about other partitions are ignored, so that a peer cannot make the locator grow.

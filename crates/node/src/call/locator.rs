@@ -58,8 +58,8 @@ pub struct Locator {
     hints: BTreeMap<GroupId, Hint>,
     /// The leader that each local replica follows or is.
     observed: BTreeMap<GroupId, NodeId>,
-    /// The members whose last call got no reply.
-    silent: BTreeSet<NodeId>,
+    /// The members whose last call got no reply or found no leader, in the order of those calls.
+    failed: Vec<NodeId>,
     /// The members that have not responded to the local node for an election timeout.
     unresponsive: BTreeSet<NodeId>,
 }
@@ -68,8 +68,8 @@ impl Locator {
     /// A member that holds everything and knows no other, until [`Self::update`] is called.
     #[must_use]
     pub fn new(me: NodeId) -> Self {
-        let (hints, observed, silent, unresponsive) = Default::default();
-        Self { me, holders: Holders::All(vec![me]), readable: None, hints, observed, silent, unresponsive }
+        let (hints, observed, failed, unresponsive) = Default::default();
+        Self { me, holders: Holders::All(vec![me]), readable: None, hints, observed, failed, unresponsive }
     }
 
     pub(crate) const fn me(&self) -> NodeId {
@@ -122,7 +122,7 @@ impl Locator {
     /// Records a leader that another member has reported. The highest ballot wins.
     pub fn learn(&mut self, partition: GroupId, leader: Leader) {
         if self.raise_hint(partition, leader) == leader {
-            self.silent.remove(&leader.node);
+            self.failed.retain(|node| *node != leader.node);
         }
     }
 
@@ -135,7 +135,9 @@ impl Locator {
         hint.leader
     }
 
+    /// A member that responds again is no longer blamed for the calls that failed meanwhile.
     pub(crate) fn set_unresponsive(&mut self, members: BTreeSet<NodeId>) {
+        self.failed.retain(|node| members.contains(node) || !self.unresponsive.contains(node));
         self.unresponsive = members;
     }
 
@@ -160,13 +162,10 @@ impl Locator {
         !self.unresponsive.is_empty() && table.partitions().any(|partition| is_unavailable(table.holders(partition)))
     }
 
-    /// Records whether a member replied to a call that was sent to it.
-    pub(super) fn on_call_ended(&mut self, holder: NodeId, has_replied: bool) {
-        if has_replied {
-            self.silent.remove(&holder);
-        } else {
-            self.silent.insert(holder);
-        }
+    /// Records whether a member was able to serve a call that was sent to it.
+    pub(super) fn on_call_ended(&mut self, holder: NodeId, is_served: bool) {
+        self.failed.retain(|node| *node != holder);
+        self.failed.extend((!is_served).then_some(holder));
     }
 
     /// Whether this member serves a partition: it is listed as a holder, and its replica is readable.
@@ -214,8 +213,9 @@ impl Locator {
     }
 
     /// The members that can serve a partition, best first. This member is the only one if the partition is not remote.
-    /// Otherwise the last known leader is first. A leader that has been lost or a member that is silent is last: it may
-    /// accept a write and never reply, which makes the outcome unknown.
+    /// Otherwise the last known leader is first. A lost leader, or a member whose last call has failed, comes after
+    /// the others: it may accept a write and never reply, which makes the outcome unknown. Those members take turns,
+    /// because any of them may be cut off from the leader.
     #[must_use]
     pub fn candidates(&self, partition: GroupId) -> Vec<NodeId> {
         if !self.is_remote(partition) {
@@ -226,7 +226,8 @@ impl Locator {
         let hint = self.hints.get(&partition);
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
-                _ if self.silent.contains(node) || self.unresponsive.contains(node) => 2,
+                _ if self.unresponsive.contains(node) => usize::MAX,
+                _ if let Some(position) = self.failed.iter().position(|failed| failed == node) => 3 + position,
                 Some(Hint { is_lost: false, .. }) => 0,
                 Some(Hint { is_lost: true, .. }) => 2,
                 None => 1,
@@ -324,6 +325,18 @@ mod tests {
         locator.on_call_ended(NodeId(1), false);
         locator.on_call_ended(NodeId(1), true);
         check(locator, &[1, 3]);
+    }
+
+    #[test]
+    fn a_holder_that_responds_again_is_not_blamed_for_earlier_calls() {
+        let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
+        let locator = &mut member_two(Holders::Table(table));
+        locator.learn(PARTITION, leader(1, 1));
+        locator.on_call_ended(NodeId(1), false);
+        for (unresponsive, expected) in [(&[][..], [3, 1]), (&[1], [3, 1]), (&[], [1, 3])] {
+            locator.set_unresponsive(unresponsive.iter().copied().map(NodeId).collect());
+            check(locator, &expected);
+        }
     }
 
     #[test]

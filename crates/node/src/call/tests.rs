@@ -68,6 +68,15 @@ fn a_hint_redirects_this_call_and_later_ones() {
 }
 
 #[test]
+fn holders_that_find_no_leader_take_turns() {
+    let timeout = || Err(CallError::Holder(HolderError::Unknown(String::new())));
+    let results = [timeout(), timeout(), timeout(), timeout(), Ok(RESPONSE), Ok(RESPONSE)].map(ending_with);
+    let caller = ScriptedCaller::new(held_by(&[2, 3, 4]), results);
+    let succeeded: Vec<_> = (0..6).map(|_| run(&caller, Service::Write).is_ok()).collect();
+    assert_eq!((&succeeded[3..], caller.called()), (&[false, true, true][..], vec![2, 3, 4, 2, 3, 3]));
+}
+
+#[test]
 fn rounds_back_off_until_the_deadline() {
     for (holders, attempts) in [(&[2, 3][..], 16), (&[], 0)] {
         let caller = ScriptedCaller::new(held_by(holders), []);
