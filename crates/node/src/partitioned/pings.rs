@@ -79,7 +79,11 @@ impl Pings {
         let is_conclusive = self.monitoring_since.is_some() && now >= since + timeout;
         let meta = turn.groups.get(GroupId::META).filter(|_| is_conclusive && !planted(Defect::SilentPeerTrusted));
         let members = meta.into_iter().flat_map(|meta| meta.replica.membership().nodes.values().copied());
-        members.filter(|node| *node != turn.config.id && turn.peers.is_unresponsive(now, *node, timeout)).collect()
+        // A new connection may be as dead as the one that it replaces, so only a response ends the suspicion.
+        let is_suspected =
+            |node: &NodeId| self.unresponsive.contains(node) && turn.peers.last_response(*node).is_none();
+        let others = members.filter(|node| *node != turn.config.id);
+        others.filter(|node| is_suspected(node) || turn.peers.is_unresponsive(now, *node, timeout)).collect()
     }
 
     /// The leader of a group has changed, so there may be new peers to monitor.

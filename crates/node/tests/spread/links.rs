@@ -3,7 +3,7 @@
 use base::planted::{Defect, plant};
 use base::{ClusterVersion, GroupId, NodeId};
 use kernel::{Membership, Protocol};
-use node::{LeaderPolicy, Response};
+use node::{Event, LeaderPolicy, Response};
 use txn::CommitProtocol;
 
 use crate::harness::{Host, START, Setup, membership};
@@ -44,6 +44,19 @@ fn failing_nodes(links: &[(u64, u64)]) -> Vec<u64> {
     cluster.run_for(seconds(12));
     assert!(failing.len() > 1 || ballots(&cluster) == before, "the leaders keep changing after {links:?}");
     failing
+}
+
+#[test]
+fn a_new_connection_on_a_broken_link_does_not_make_its_peer_reachable() {
+    let (mut cluster, node, peer) = (settled(), NodeId(4), NodeId(5));
+    let mut unreachable_after = |change: &dyn Fn(&mut Cluster), milliseconds| {
+        change(&mut cluster);
+        cluster.run_for(seconds(1) * milliseconds / 1000);
+        cluster.node(node).unreachable_members().collect::<Vec<_>>()
+    };
+    assert_eq!(unreachable_after(&|cluster| cluster.cut(peer, node), 3000), [peer]);
+    assert_eq!(unreachable_after(&|cluster| cluster.event(node, Event::PeerConnected(peer)), 500), [peer]);
+    assert_eq!(unreachable_after(&Cluster::heal, 500), []);
 }
 
 #[test]
