@@ -81,9 +81,12 @@ fn holders_make_and_renew_the_lease_copies_of_a_transaction() {
 fn a_revocation_is_acknowledged_for_the_absent_partitions_of_its_lease() {
     let cluster = with_leased_keys();
     let (member, revoke) = (cluster.member(1), Command::LeaseRevoke(LeaseRevoke { id: LEASE }));
+    run(&cluster, 2, &Command::Put(leased(&keys(&cluster, "b")[0]))).unwrap();
+    let acknowledged = || member.freshness(|known| known.acknowledged(&PARTITIONS[1..]));
+    let before = acknowledged();
     let outcome = now(write(&member, &revoke, None, &Authorization::at(Index(0)))).unwrap();
-    assert!(outcome.revision > Revision(1));
-    assert_eq!(member.freshness(|known| known.acknowledged(&PARTITIONS[1..])), outcome.revision);
+    assert!(outcome.revision > before, "the member has not seen the last write");
+    assert_eq!(acknowledged(), outcome.revision);
 }
 
 #[test]
