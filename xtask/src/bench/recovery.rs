@@ -31,6 +31,8 @@ const MISSED: &str = "--prefix=missed/ --keys=1000 --value-size=100000 --total=3
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Disturbance {
+    /// The control: the rate also changes because the store grows.
+    None,
     Retries,
     Expiries,
     Watches,
@@ -38,7 +40,8 @@ enum Disturbance {
     Snapshots,
 }
 
-const DISTURBANCES: [(&str, Disturbance); 5] = [
+const DISTURBANCES: [(&str, Disturbance); 6] = [
+    ("no disturbance", Disturbance::None),
     ("retries after a pause of all nodes", Disturbance::Retries),
     ("leases that expire together", Disturbance::Expiries),
     ("watches that have fallen behind", Disturbance::Watches),
@@ -57,6 +60,7 @@ pub(super) fn rates(run: &Run) -> Result<(), String> {
         sleep(RECOVERY);
         let before = rate(&deployment)?;
         match disturbance {
+            Disturbance::None => sleep(TIMEOUT),
             Disturbance::Retries => pause(&Vec::from_iter(deployment.cluster.pids()), Duration::from_secs(3))?,
             Disturbance::Expiries => expire_leases(&deployment)?,
             Disturbance::Watches => pause(&Vec::from_iter(watchers.iter().map(Process::id)), TIMEOUT / 2)?,
