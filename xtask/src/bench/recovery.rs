@@ -19,6 +19,8 @@ const CLUSTER: &str = "--partitions=8 --replication-factor=3";
 const LOAD: &str = "bench --workload=txn --keys=100000 --clients=512 --connections=256 --timeout=1s --duration=1h";
 const COMMITTED: &str =
     r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+/// A new store is half again as fast, until its keys are in tables and compactions have begun.
+const WARM_UP: Duration = Duration::from_secs(60);
 const RECOVERY: Duration = Duration::from_secs(10);
 const MEASURED: Duration = Duration::from_secs(10);
 const LEASES: usize = 5_000;
@@ -31,7 +33,7 @@ const MISSED: &str = "--prefix=missed/ --keys=1000 --value-size=100000 --total=3
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Disturbance {
-    /// The control: the rate also changes because the store grows.
+    /// The control: the rate also changes with the work of compactions.
     None,
     Retries,
     Expiries,
@@ -50,17 +52,18 @@ const DISTURBANCES: [(&str, Disturbance); 6] = [
 ];
 
 pub(super) fn rates(run: &Run) -> Result<(), String> {
+    let mut deployment = run.start_settled(3, CLUSTER)?;
+    let endpoints = deployment.cluster.endpoints();
+    let _load = spawn(run, "load", &format!("{LOAD} {SPREAD} --endpoints={endpoints}"))?;
+    sleep(WARM_UP);
     for (name, disturbance) in DISTURBANCES {
-        let mut deployment = run.start_settled(3, CLUSTER)?;
-        let endpoints = deployment.cluster.endpoints();
-        let _load = spawn(run, "load", &format!("{LOAD} {SPREAD} --endpoints={endpoints}"))?;
         let watch = |_| spawn(run, "watch", &format!("watch --prefix bench/00 --endpoints={endpoints}"));
         let watchers = (0..WATCHERS).filter(|_| disturbance == Disturbance::Watches).map(watch);
         let watchers = watchers.collect::<Result<Vec<_>, _>>()?;
         sleep(RECOVERY);
         let before = rate(&deployment)?;
         match disturbance {
-            Disturbance::None => sleep(TIMEOUT),
+            Disturbance::None => {}
             Disturbance::Retries => pause(&Vec::from_iter(deployment.cluster.pids()), Duration::from_secs(3))?,
             Disturbance::Expiries => expire_leases(&deployment)?,
             Disturbance::Watches => pause(&Vec::from_iter(watchers.iter().map(Process::id)), TIMEOUT / 2)?,
