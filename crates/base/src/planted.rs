@@ -108,6 +108,8 @@ defects! {
     MarkOfOtherHistory = "C31",
     /// A member gives up its damaged state although the intact voters have applied less.
     RepairFromLaggard = "C32",
+    /// A new member is listed as a voter while a partition still needs a majority of its old voters.
+    JointVoterListed = "C33",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

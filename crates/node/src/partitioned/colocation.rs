@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
@@ -164,7 +165,7 @@ impl Colocation {
         let members = meta.replica.membership();
         let differs = |group: &&Group| {
             let other = group.replica.membership();
-            other.voters != members.voters || other.nodes != members.nodes
+            other.voters != members.voters || other.nodes != members.nodes || other.is_joint()
         };
         self.diverged = groups.partitions().filter(differs).map(|group| group.id).collect();
     }
@@ -173,7 +174,12 @@ impl Colocation {
     pub(crate) fn merge_memberships(&self, turn: &Turn, status: &mut Status) {
         let members = &mut status.membership;
         let diverged = || self.diverged.iter().filter_map(|id| Some(turn.groups.get(*id)?.replica.membership()));
-        let votes_everywhere = |replica: &ReplicaId| diverged().all(|other| other.voters.contains(replica));
+        // During its promotion a member cannot replace another: decisions also need a majority of the old voters.
+        let is_promoted = |other: &Membership, replica: &ReplicaId| {
+            !other.is_joint() || other.outgoing.contains(replica) || planted(Defect::JointVoterListed)
+        };
+        let votes_everywhere =
+            |replica: &ReplicaId| diverged().all(|other| other.voters.contains(replica) && is_promoted(other, replica));
         members.learners.extend(members.voters.extract_if(.., |replica| !votes_everywhere(replica)));
         for (replica, node) in diverged().flat_map(|other| &other.nodes) {
             if members.nodes.insert(*replica, *node).is_none() {

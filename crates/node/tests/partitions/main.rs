@@ -8,6 +8,7 @@ mod failover;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod log_retention;
+mod promotion;
 mod quiescence;
 mod reads;
 mod removal;
