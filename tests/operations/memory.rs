@@ -12,13 +12,14 @@ use tonic::Code;
 
 use crate::support::client::{Client, get_request, prefix_request, put, put_request};
 use crate::support::cluster::Cluster;
-use crate::support::edge::Edge;
+use crate::support::edge::{Edge, metric};
 use crate::support::json_client::{WebSocket, base64};
 use crate::support::raw_grpc::{body_bytes, connect, read, request};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::watch::{Stream, from, prefix, revisions};
 
 const LIMITED: &str = "--memory-limit=256MiB";
+const BATCHES: &str = "etcd_disk_backend_commit_duration_seconds_count";
 const MB: usize = 1_000_000;
 
 async fn fill(client: &Client, megabytes: usize) {
@@ -105,6 +106,24 @@ fn with_256_mib_a_lease_of_30_mb_expires_in_parts() {
     };
     run(async {
         tokio::join!(check(1, 1), check(2, 3));
+    });
+}
+
+/// A write moves the pair that it replaces to history, so a small command may need a lot of memory.
+#[test]
+fn deletes_of_large_values_are_applied_in_small_batches() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0).with_timeout(TIMEOUT);
+        fill(&client, 60).await;
+        let batches = async || metric(cluster.nodes[0].client_port, BATCHES).await.expect("a metric");
+        let before = batches().await;
+        let keys: Vec<_> = (0..60).map(|number| format!("big/{number:02}")).collect();
+        for deleted in join_all(keys.iter().map(|key| client.delete(key))).await {
+            assert_eq!(deleted.expect("a delete").deleted, 1);
+        }
+        let count = batches().await - before;
+        assert!(count >= 12.0, "60 MB were deleted in {count} batches");
     });
 }
 

@@ -75,7 +75,6 @@ fn host(protocol: Protocol, member: Member, members: &[Member], now: Instant) ->
         election_timeout: Duration::from_secs(1),
         seed: member.node.0,
         leader_priority: 0,
-        weigh: kernel::Weigh::LENGTH,
     };
     let mark = Mark { membership: Membership::initial(members).into(), ..Mark::default() };
     let recovered = Recovered { mark, ..Recovered::default() };

@@ -38,7 +38,7 @@ pub const UNCOMMITTED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Payload bytes of log entries a group keeps in memory for its followers; a follower that lags by more is served from
 /// the log on disk.
 pub const ENTRY_CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of decided commands that are applied in one batch; a single larger one goes alone.
+/// Bytes of decided commands, and of the rows that they write, in one batch. Its last command may exceed this.
 pub const APPLY_BYTES_MAX: usize = 4 * APPEND_BYTES_MAX;
 /// Decided and unapplied entries per group; above it proposals are refused ("too many requests").
 pub const APPLY_BACKLOG_ENTRIES_MAX: u64 = 20_000;

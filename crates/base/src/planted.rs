@@ -164,6 +164,8 @@ defects! {
     CountStopsAtPrepared = "M1",
     /// No partition is compacted unless all are available.
     CompactionNeedsAll = "M2",
+    /// A batch that is full before its last command is stored with the position after that command.
+    FullBatchHasLastMark = "M3",
     /// A watch that starts at the compaction floor does not get the floor's own events.
     WatchFloorLost = "W1",
     /// A watch that read history ahead of what its node has handed out gets the same events again.

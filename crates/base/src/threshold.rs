@@ -73,6 +73,8 @@ thresholds! {
     ConcurrentTransactions = 4, 0..=1;
     /// Bytes of large values in the average count bucket. The production value is part of the data format.
     BucketBytes = 512 * 1024, 16..=256;
+    /// Bytes of rows after which a batch of the state machine takes no further command.
+    BatchBytes = limits::APPLY_BYTES_MAX, 512..=4096;
 }
 
 const COUNT: usize = Threshold::ALL.len();

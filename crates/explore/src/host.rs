@@ -224,7 +224,6 @@ fn start(config: &Config, number: u64, node: NodeId, incarnation: u64, disk: &Di
         election_timeout: ELECTION,
         seed,
         leader_priority: 0,
-        weigh: kernel::Weigh::LENGTH,
     };
     Replica::new(config, disk.recover(), NOW)
 }

@@ -1,12 +1,10 @@
 //! A replica's configuration: identity, protocol, timeouts and limits.
 
 use std::fmt;
-use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 use std::time::Duration;
 
 use base::{GroupId, NodeId, ReplicaId};
-use bytes::Bytes;
 
 /// The consensus protocol of a group, fixed when the group is created and stored with it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -98,31 +96,6 @@ pub struct Config {
     /// Priority for leadership: if there is a choice, the replica with the highest priority leads. 0 is no preference.
     /// A hint, never a condition.
     pub leader_priority: u8,
-    /// Estimates the cost of a command when commands are batched.
-    pub weigh: Weigh,
-}
-
-/// Estimates the memory needed to apply a command, in bytes. Commands that weigh
-/// [`APPLY_BYTES_MAX`](base::limits::APPLY_BYTES_MAX) or more are handed out alone.
-#[derive(Clone, Copy, Debug)]
-pub struct Weigh(pub fn(&Bytes) -> usize);
-
-impl Weigh {
-    /// Weighs each command by its length.
-    pub const LENGTH: Self = Self(Bytes::len);
-}
-
-// All replicas of a group use the same function, so it does not distinguish states.
-impl PartialEq for Weigh {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for Weigh {}
-
-impl Hash for Weigh {
-    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 #[cfg(test)]

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::limits::APPLY_BYTES_MAX;
 use base::{Ballot, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Synced};
 use bytes::Bytes;
 
-use crate::config::{Config, Protocol, Weigh};
+use crate::config::{Config, Protocol};
 use crate::entry::{Entry, EntryKind, Mark, Position};
 use crate::membership::{Member, Membership};
 use crate::message::{Body, Message};
@@ -47,7 +46,6 @@ fn replica() -> Replica {
         election_timeout: Duration::from_secs(1),
         seed: 1,
         leader_priority: 0,
-        weigh: Weigh::LENGTH,
     };
     Replica::new(config, recovered, NOW).expect("the state is sound")
 }
@@ -143,18 +141,6 @@ fn an_entry_of_a_superseded_leader_is_decided_and_void() {
     assert_eq!(effects, [(2, true), (1, false), (1, true)]);
     let mark = replica.mark();
     assert_eq!((mark.position.index, mark.max_origin), (Index(4), ballot(1, 2)));
-}
-
-#[test]
-fn an_entry_as_heavy_as_a_batch_is_applied_alone() {
-    let mut replica = replica();
-    replica.config.weigh = Weigh(|payload| if payload == "c" { APPLY_BYTES_MAX } else { payload.len() });
-    replica.commit = Index(4);
-    let mut handed_out = || -> Vec<Bytes> {
-        let committed = replica.ready(Lsn(1)).committed;
-        committed.iter().flat_map(|committed| committed.entries.iter().map(|entry| entry.payload.clone())).collect()
-    };
-    assert_eq!([handed_out(), handed_out(), handed_out()], [vec!["a", "b"], vec!["c"], vec!["d"]]);
 }
 
 fn message(ballot: Ballot, body: Body) -> Message {

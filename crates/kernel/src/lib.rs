@@ -52,7 +52,7 @@ mod timeless;
 #[cfg(test)]
 mod executor_tests;
 
-pub use config::{Config, Protocol, UnknownProtocol, Weigh};
+pub use config::{Config, Protocol, UnknownProtocol};
 pub use entries::Entries;
 pub use entry::{Entry, EntryKind, Mark, Position};
 pub use image::LogImage;

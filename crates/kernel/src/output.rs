@@ -7,7 +7,6 @@ use base::limits::APPLY_BYTES_MAX;
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, Instant, Lsn, ReplicaId, Synced};
 
-use crate::config::Weigh;
 use crate::entries::Entries;
 use crate::entry::EntryKind;
 use crate::membership::{Membership, Timeline};
@@ -143,7 +142,6 @@ impl Replica {
             committed: &mut ready.committed,
             capacity: decided.min(APPLY_ENTRIES_MAX),
             bytes: 0,
-            weigh: self.config.weigh,
             before: None,
         };
         while hand_out.capacity > 0 {
@@ -192,38 +190,41 @@ struct HandOut<'a> {
     committed: &'a mut Vec<Committed>,
     /// The number of entries that still fit.
     capacity: usize,
-    /// The weight of the entries so far.
+    /// The payload bytes of the entries so far.
     bytes: usize,
-    weigh: Weigh,
     /// The membership before the first config entry of this batch.
     before: Option<Arc<Membership>>,
 }
 
 impl HandOut<'_> {
-    /// Hands out `piece` from offset `from`, as far as it fits: whole, or in runs that are all effective or all void.
-    /// The rest is left for another turn.
+    /// Hands out `piece` from offset `from`, as far as it fits: whole, or in runs that are all effective or all void,
+    /// and have one membership. The rest is left for another turn.
     fn take(&mut self, piece: &Entries, from: usize) {
         let (mut start, mut end, mut effective) = (from, from, true);
+        let mut membership = self.timeline.mark().membership.clone();
         for entry in piece[from..].iter().take(self.capacity) {
-            let bytes = self.bytes + self.weigh.0(&entry.payload);
+            let bytes = self.bytes + entry.payload.len();
             if bytes > APPLY_BYTES_MAX && self.bytes > 0 {
                 self.capacity = end - from;
                 break;
             }
             self.bytes = bytes;
-            if entry.kind == EntryKind::Config && self.before.is_none() {
-                self.before = Some(self.timeline.mark().membership.clone());
-            }
+            let is_config = entry.kind == EntryKind::Config;
             let before = std::mem::replace(&mut effective, self.timeline.hand_out(entry));
-            if effective != before && end > start {
-                self.committed.push(Committed { entries: piece.part(start..end), effective: before });
+            if (effective != before || is_config) && end > start {
+                let (entries, membership) = (piece.part(start..end), membership.clone());
+                self.committed.push(Committed { entries, effective: before, membership });
                 start = end;
+            }
+            if is_config {
+                let replaced = std::mem::replace(&mut membership, self.timeline.mark().membership.clone());
+                self.before.get_or_insert(replaced);
             }
             end += 1;
         }
         self.capacity -= end - from;
         if end > start {
-            self.committed.push(Committed { entries: piece.part(start..end), effective });
+            self.committed.push(Committed { entries: piece.part(start..end), effective, membership });
         }
     }
 }

@@ -18,6 +18,8 @@
 //! `has_ready` returns whether there is anything to hand out; `tick` is due at `next_deadline` and must never wait for
 //! the disk.
 
+use std::sync::Arc;
+
 use base::{Ballot, Index, NodeId, ReplicaId};
 
 use crate::entries::Entries;
@@ -105,6 +107,16 @@ pub struct Committed {
     /// False: the origin check turns these entries into no-ops, so they certainly have no effect. See
     /// [`Mark::max_origin`].
     pub effective: bool,
+    /// The membership in effect after each of them.
+    pub membership: Arc<Membership>,
+}
+
+impl Committed {
+    /// The mark after one of these entries, if they are effective.
+    #[must_use]
+    pub fn mark_after(&self, entry: &Entry) -> Mark {
+        Mark { position: entry.position(), max_origin: entry.origin, membership: Arc::clone(&self.membership) }
+    }
 }
 
 /// The kernel needs entries it no longer holds in memory, for a follower that lags.

@@ -48,7 +48,7 @@ mod tests {
     use base::{Ballot, GroupId, Index, NodeId, ReplicaId};
 
     use super::*;
-    use crate::config::{Protocol, Weigh};
+    use crate::config::Protocol;
     use crate::entry::{Entry, Position};
     use crate::membership::{Member, Membership};
 
@@ -62,7 +62,6 @@ mod tests {
             election_timeout: Duration::from_secs(1),
             seed: 1,
             leader_priority: 0,
-            weigh: Weigh(Bytes::len),
         }
     }
 

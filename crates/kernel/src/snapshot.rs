@@ -115,9 +115,8 @@ mod tests {
     use std::time::Duration;
 
     use base::{Ballot, GroupId, Instant, Lsn, NodeId, ReplicaId, Synced};
-    use bytes::Bytes;
 
-    use crate::{Config, Protocol, Record, Recovered, Replica, Weigh};
+    use crate::{Config, Protocol, Record, Recovered, Replica};
 
     #[test]
     fn an_empty_replica_installs_a_snapshot_only_after_its_first_record_is_durable() {
@@ -130,7 +129,6 @@ mod tests {
             election_timeout: Duration::from_secs(1),
             seed: 1,
             leader_priority: 0,
-            weigh: Weigh(Bytes::len),
         };
         let mut replica = Replica::new(config, Recovered::default(), Instant(0)).unwrap();
         replica.snapshot_offered();

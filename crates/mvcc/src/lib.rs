@@ -60,7 +60,7 @@ pub use model::command::{
     SortTarget, Stamped, TopologyChange, Txn,
 };
 pub use model::command_codec::{
-    changes_permissions, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of, weigh,
+    changes_permissions, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of,
 };
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,

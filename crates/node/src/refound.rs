@@ -86,7 +86,6 @@ pub fn remains(group: GroupId, node: NodeId, protocol: Protocol, log: Recovered)
         election_timeout: Duration::from_secs(1),
         seed: 0,
         leader_priority: 0,
-        weigh: kernel::Weigh(mvcc::weigh),
     };
     Remains::read(config, log)
 }

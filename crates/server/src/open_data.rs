@@ -103,7 +103,6 @@ pub(crate) fn open(
             election_timeout: config.election_timeout,
             seed: random(),
             leader_priority: config.leader_priority,
-            weigh: kernel::Weigh(mvcc::weigh),
         };
         groups.push(GroupStart { config, recovered });
     }

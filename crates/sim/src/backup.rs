@@ -205,7 +205,6 @@ impl Restored {
                 election_timeout: 10 * STEP,
                 seed: group.0,
                 leader_priority: 0,
-                weigh: kernel::Weigh(mvcc::weigh),
             },
             recovered: Recovered {
                 promised: stamp,

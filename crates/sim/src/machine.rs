@@ -592,7 +592,6 @@ impl Machine {
             election_timeout: shape.election_timeout,
             seed,
             leader_priority: u8::from(config.preferred == Some(self.id)),
-            weigh: kernel::Weigh(mvcc::weigh),
         }
     }
 

@@ -113,7 +113,6 @@ impl World {
             election_timeout: ELECTION,
             seed: seed.wrapping_add(number * 1000 + host.incarnation),
             leader_priority: host.priority,
-            weigh: kernel::Weigh::LENGTH,
         };
         host.machine = host.disk.flushed.clone();
         let replica = Replica::new(config, host.disk.recover(), now).expect("a disk written by a replica is sound");

@@ -2,11 +2,11 @@
 //! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`]. The install thread
 //! replaces, adds or removes the state machine of one group while the others continue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Fault, GroupId, Index, Revision, limits};
+use base::{Fault, GroupId, Index, Revision};
 use bytes::Bytes;
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Command, Machine, ScanLimit, Space, View};
@@ -49,11 +49,6 @@ pub(crate) struct Decided {
 }
 
 impl Decided {
-    /// Whether the command may use a lot of memory; then it is applied alone.
-    pub(crate) fn is_heavy(&self) -> bool {
-        matches!(&self.commands[..], [task] if mvcc::weigh(&task.payload) >= limits::APPLY_BYTES_MAX)
-    }
-
     /// Whether the commands are inexpensive, unless counting their keys must step over many deleted rows.
     fn is_small(&self) -> bool {
         match &self.commands[..] {
@@ -64,6 +59,14 @@ impl Decided {
             _ => false,
         }
     }
+}
+
+/// Commands that are reported to the node together.
+pub(crate) struct Round {
+    /// The commands that are not applied yet, with one element for each group.
+    pub(crate) groups: VecDeque<Decided>,
+    /// The events of the other commands.
+    pub(crate) events: Vec<Event>,
 }
 
 /// A job for the apply thread.
@@ -171,13 +174,20 @@ impl Applier {
         self.dependencies.maintenance.wake();
     }
 
-    /// Runs the commands of each group in one atomic batch and responds to the clients that wait for them.
-    pub(crate) fn apply(&self, round: Vec<Decided>, outbox: &mut Outbox) -> Result<(), Fault> {
-        let (mut machines, mut events) = (self.machines.lock(), Vec::new());
-        for decided in round {
-            self.apply_group(&mut machines, &decided, None, outbox, &mut events)?;
+    /// Runs the commands of each group in one atomic batch and responds to the clients that wait for them. Returns
+    /// early after a full batch, and leaves the rest in the round.
+    pub(crate) fn apply(&self, round: &mut Round, outbox: &mut Outbox) -> Result<(), Fault> {
+        let mut machines = self.machines.lock();
+        while let Some(decided) = round.groups.front_mut() {
+            let count = self.apply_group(&mut machines, decided, None, outbox, &mut round.events)?;
+            decided.commands.drain(..count.expect("there is no scan limit"));
+            if !decided.commands.is_empty() {
+                self.finish_round(Vec::new(), outbox);
+                return Ok(());
+            }
+            round.groups.pop_front();
         }
-        self.finish_round(events, outbox);
+        self.finish_round(std::mem::take(&mut round.events), outbox);
         Ok(())
     }
 
@@ -189,7 +199,7 @@ impl Applier {
         };
         let mut events = Vec::new();
         let is_applied = self.pressure() == Pressure::None
-            && self.apply_group(&mut machines, decided, Some(ScanLimit::BRIEF), outbox, &mut events)?;
+            && self.apply_group(&mut machines, decided, Some(ScanLimit::BRIEF), outbox, &mut events)?.is_some();
         if is_applied {
             self.finish_round(events, outbox);
         }
@@ -337,7 +347,7 @@ impl Applier {
         }
     }
 
-    /// Returns false, and has no effect, if the commands reach `limit`.
+    /// Applies one batch, and returns the number of its commands. Has no effect if they reach `limit`.
     fn apply_group(
         &self,
         machines: &mut Machines,
@@ -345,17 +355,12 @@ impl Applier {
         limit: Option<ScanLimit>,
         outbox: &mut Outbox,
         events: &mut Vec<Event>,
-    ) -> Result<bool, Fault> {
-        let Decided { group, ref commands, ref mark, since } = *decided;
+    ) -> Result<Option<usize>, Fault> {
+        let Decided { group, since, .. } = *decided;
         let machine = machines.by_group.get_mut(&group).expect("a group applies nothing while it installs a snapshot");
         let stores = &self.dependencies.stores;
         let store = stores.of(group)?;
         let started = Instant::now();
-        let count = commands.len();
-        let command_bytes: usize = commands.iter().map(|task| task.payload.len()).sum();
-        let index = mark.position.index;
-        let mut encoded = Vec::with_capacity(MARK_BYTES);
-        kernel::wire::encode_mark(mark, &mut encoded);
         let (before, version_before) = (machine.state().revision, machine.cluster_version());
         let (keys_before, was_fenced) = (KeyStatus::of(&machine.state()), machine.is_fenced());
         let is_standby = group == GroupId::META && machine.import().is_some();
@@ -373,15 +378,21 @@ impl Applier {
         if meters.has_any(group) {
             apply.keep_usage_changes();
         }
-        let mut replies = Vec::new();
+        let (mut replies, mut count) = (Vec::new(), 0);
         let mut run = || -> Result<(), Fault> {
-            for task in commands {
+            while let Some(task) = decided.commands.get(count).filter(|_| count == 0 || !apply.is_full()) {
                 replies.extend(task.reply.zip(apply.command(&task.payload, task.reply.is_some())?));
+                count += 1;
             }
             Ok(())
         };
         let result = if let Some(limit) = limit { limit.apply(run) } else { Some(run()) };
-        let Some(()) = result.transpose()? else { return Ok(false) };
+        let Some(()) = result.transpose()? else { return Ok(None) };
+        let (commands, rest) = decided.commands.split_at(count);
+        let mark = commands.last().filter(|_| !rest.is_empty()).map_or(&decided.mark, |last| &last.mark);
+        let index = mark.position.index;
+        let mut encoded = Vec::with_capacity(MARK_BYTES);
+        kernel::wire::encode_mark(mark, &mut encoded);
         let compacted = apply.state().compacted;
         let is_stamped = apply.stamped() == count;
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
@@ -442,7 +453,7 @@ impl Applier {
         self.dependencies.metrics.engine_write.observe(took);
         self.dependencies.metrics.applied_in(took);
         self.dependencies.metrics.commands_applied.add(count as u64);
-        self.dependencies.metrics.command_bytes.add(command_bytes as u64);
+        self.dependencies.metrics.command_bytes.add(commands.iter().map(|task| task.payload.len() as u64).sum());
 
         let waited = if replies.is_empty() { Duration::ZERO } else { since.elapsed() };
         for (ticket, outcome) in replies {
@@ -455,8 +466,8 @@ impl Applier {
         let reloaded = is_reloaded.then(|| Event::reservation_of(group, &*store.view())).transpose()?;
         let changed = followed.into_iter().chain(changed).chain(stepped).chain(reloaded);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
-        events.extend(changed.chain(raised).chain([Event::Applied { group, index }]));
-        Ok(true)
+        events.extend(changed.chain(raised).chain(rest.is_empty().then_some(Event::Applied { group, index })));
+        Ok(Some(count))
     }
 
     /// Publishes that a split has sealed, reopened or retired a store.
@@ -642,7 +653,7 @@ mod tests {
     use super::*;
 
     fn task(command: &Command) -> CommittedCommand {
-        CommittedCommand { payload: command.encode(), reply: None }
+        CommittedCommand { payload: command.encode(), reply: None, mark: Mark::default() }
     }
 
     fn put(value_bytes: usize) -> CommittedCommand {
@@ -670,7 +681,7 @@ mod tests {
             (vec![put(100), put(100)], false),
             (vec![put(SMALL_BYTES_MAX)], false),
             (vec![task(&Command::DeleteRange(range))], false),
-            (vec![CommittedCommand { payload: b"nonsense".as_slice().into(), reply: None }], false),
+            (vec![CommittedCommand { payload: b"nonsense".as_slice().into(), ..put(1) }], false),
         ] {
             let mut order = Order::default();
             let ready = order.take(decided(0, 1, commands), true);

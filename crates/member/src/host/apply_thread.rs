@@ -12,11 +12,11 @@ use storage::Pressure;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
-use crate::host::applier::{Applier, ApplyJob, Decided};
+use crate::host::applier::{Applier, ApplyJob, Decided, Round};
 use crate::host::install_thread::InstallJob;
 use crate::shared::mailbox::Outbox;
 
-/// The maximum number of commands per round. Bounds the size of the overlay and the latency of the first response.
+/// The maximum number of commands per round. Bounds the latency of the first response.
 const BATCH_COMMANDS_MAX: usize = 2048;
 /// How long apply pauses at a time while the engine's flushes catch up.
 const STALL_PAUSE: Duration = Duration::from_millis(1);
@@ -50,13 +50,16 @@ impl ApplyThread {
 
     /// Applies commands in as few rounds as possible. Breaks if the node stops.
     fn apply(&mut self, mut waiting: VecDeque<Decided>) -> Result<ControlFlow<()>, Fault> {
-        while let Some(round) = next_round(&mut waiting) {
-            std::thread::sleep(self.applier.take_write_delay());
-            if self.wait_for_flushes().is_break() {
-                // No more commands: the next batch depends on this one. The next start applies both from the log.
-                return Ok(ControlFlow::Break(()));
+        while let Some(groups) = next_round(&mut waiting) {
+            let mut round = Round { groups: groups.into(), events: Vec::new() };
+            while !round.groups.is_empty() {
+                std::thread::sleep(self.applier.take_write_delay());
+                if self.wait_for_flushes().is_break() {
+                    // No more commands: the next batch depends on this one. The next start applies both from the log.
+                    return Ok(ControlFlow::Break(()));
+                }
+                self.applier.apply(&mut round, &mut self.outbox)?;
             }
-            self.applier.apply(round, &mut self.outbox)?;
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -93,9 +96,9 @@ fn gather(waiting: &mut VecDeque<Decided>, jobs: &mut UnboundedReceiver<ApplyJob
 /// watch must lose its permission before it receives later writes.
 fn next_round(waiting: &mut VecDeque<Decided>) -> Option<Vec<Decided>> {
     let first = waiting.pop_front()?;
-    let (mut commands, is_alone) = (first.commands.len(), first.is_heavy());
+    let mut commands = first.commands.len();
     let mut round = vec![first];
-    while let Some(more) = waiting.pop_front_if(|more| !is_alone && commands < BATCH_COMMANDS_MAX && !more.is_heavy()) {
+    while let Some(more) = waiting.pop_front_if(|_| commands < BATCH_COMMANDS_MAX) {
         commands += more.commands.len();
         match round.binary_search_by_key(&more.group, |decided| decided.group) {
             Ok(at) => {
@@ -112,17 +115,15 @@ fn next_round(waiting: &mut VecDeque<Decided>) -> Option<Vec<Decided>> {
 mod tests {
     use base::{GroupId, Index};
     use kernel::Mark;
-    use mvcc::{Command, DeleteRange};
     use node::CommittedCommand;
 
     use super::*;
 
-    /// Divides batches of deletes, each given as group, number of commands and range end, into rounds. Returns the
-    /// group, the number of commands and the last batch of each element.
-    fn rounds(batches: &[(u64, usize, &'static str)]) -> Vec<Vec<(u64, usize, u64)>> {
-        let batches = batches.iter().zip(0..).map(|(&(group, count, end), index)| {
-            let delete = Command::DeleteRange(DeleteRange { key: "a".into(), range_end: end.into(), prev_kv: false });
-            let commands = (0..count).map(|_| CommittedCommand { payload: delete.encode(), reply: None }).collect();
+    /// Divides batches, each given as group and number of commands, into rounds. Returns the group, the number of
+    /// commands and the last batch of each element.
+    fn rounds(batches: &[(u64, usize)]) -> Vec<Vec<(u64, usize, u64)>> {
+        let batches = batches.iter().zip(0..).map(|(&(group, count), index)| {
+            let commands = vec![CommittedCommand { payload: "".into(), reply: None, mark: Mark::default() }; count];
             let mut mark = Mark::default();
             mark.position.index = Index(index);
             Decided { group: GroupId(group), commands, mark, since: std::time::Instant::now() }
@@ -134,12 +135,11 @@ mod tests {
 
     #[test]
     fn a_round_has_each_group_once_and_group_0_first() {
-        assert_eq!(rounds(&[(2, 1, ""), (1, 2, ""), (0, 1, ""), (2, 3, "")]), [[(0, 1, 2), (1, 2, 1), (2, 4, 3)]]);
+        assert_eq!(rounds(&[(2, 1), (1, 2), (0, 1), (2, 3)]), [[(0, 1, 2), (1, 2, 1), (2, 4, 3)]]);
     }
 
     #[test]
-    fn a_round_ends_at_a_heavy_command_and_at_its_limit() {
-        assert_eq!(rounds(&[(1, 1, ""), (2, 1, "z"), (1, 1, "")]), [[(1, 1, 0)], [(2, 1, 1)], [(1, 1, 2)]]);
-        assert_eq!(rounds(&[(1, BATCH_COMMANDS_MAX, ""), (2, 1, "")]), [[(1, BATCH_COMMANDS_MAX, 0)], [(2, 1, 1)]]);
+    fn a_round_ends_at_its_limit() {
+        assert_eq!(rounds(&[(1, BATCH_COMMANDS_MAX), (2, 1)]), [[(1, BATCH_COMMANDS_MAX, 0)], [(2, 1, 1)]]);
     }
 }

@@ -228,7 +228,6 @@ pub(super) mod tests {
                 election_timeout: Duration::from_secs(1),
                 seed: 1,
                 leader_priority: 0,
-                weigh: kernel::Weigh::LENGTH,
             };
             let (data, next_lsn, log) = (Arc::new(data), wal.next_lsn(), Log::new(wal, Arc::default()));
             let files = ReplicaFiles::new(Arc::clone(&data), Arc::clone(&engine), log, template).unwrap();

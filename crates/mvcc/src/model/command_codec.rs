@@ -4,7 +4,7 @@
 //! proportion to the input. Byte strings are slices of the input. The layout is in `docs/formats/mvcc.md`.
 
 use base::codec::{put_bytes, put_varint_signed};
-use base::limits::{self, TXN_DEPTH_MAX};
+use base::limits::TXN_DEPTH_MAX;
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, Code, DecodeError, Reader, Revision, codec, put};
 use bytes::Bytes;
@@ -78,15 +78,6 @@ codec!(enum Command {
         read_inner(reader, &[STAMPED, ROUTED])?
     },
 });
-
-/// The weight of a log entry in an apply batch, in bytes. This is its length, except that a range delete may remove up
-/// to [`limits::DELETE_BYTES_MAX`] and so fills a batch. Transactions are not inspected.
-#[must_use]
-pub fn weigh(entry: &Bytes) -> usize {
-    let deletes = matches!(unwrapped(entry), [DELETE_RANGE, ..]);
-    let is_large = deletes && Command::decode(entry.clone()).is_ok_and(|command| !command.is_point());
-    if is_large { limits::APPLY_BYTES_MAX } else { entry.len() }
-}
 
 /// [`Command::since`] of a log entry. Puts, deletes and transactions are not decoded. A malformed entry counts as the
 /// first version, since no later one would accept it either.

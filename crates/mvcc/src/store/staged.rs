@@ -12,20 +12,24 @@ use bytes::Bytes;
 use crate::store::engine::{Batch, Engine as _, MemEngine, Scan, View, bounds_cross};
 use crate::store::retired::{Retired, is_discarded};
 
+/// The memory of a staged row beside its key and value.
+const ROW_BYTES: usize = 128;
+
 /// A view with rows on top.
 pub(crate) struct Staged {
     view: Box<dyn View>,
     rows: BTreeMap<Bytes, Option<Bytes>>,
+    bytes: usize,
 }
 
 impl Staged {
     pub(crate) fn new(view: Box<dyn View>) -> Self {
-        Self { view, rows: BTreeMap::new() }
+        Self { view, rows: BTreeMap::new(), bytes: 0 }
     }
 
     /// The view as it would be after the batch.
     pub(crate) fn with(view: Box<dyn View>, batch: Batch) -> Self {
-        Self { view, rows: batch.rows.into_iter().collect() }
+        Self { view, rows: batch.rows.into_iter().collect(), bytes: 0 }
     }
 
     /// The number of rows that are written or deleted.
@@ -33,17 +37,29 @@ impl Staged {
         self.rows.len()
     }
 
+    /// The memory of the writes since its creation, including those that were overwritten.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes) {
+        self.bytes += ROW_BYTES + key.len() + value.len();
         self.rows.insert(key, Some(value));
     }
 
     pub(crate) fn delete(&mut self, key: Bytes) {
+        self.bytes += ROW_BYTES + key.len();
         self.rows.insert(key, None);
     }
 
     /// Writes rows; `None` deletes one.
     pub(crate) fn write(&mut self, rows: Vec<(Bytes, Option<Bytes>)>) {
-        self.rows.extend(rows);
+        for (key, value) in rows {
+            match value {
+                Some(value) => self.put(key, value),
+                None => self.delete(key),
+            }
+        }
     }
 
     /// Deletes all rows between the bounds.

@@ -1,6 +1,5 @@
 //! Golden bytes of commands, outcomes and rows: every release must be able to read them.
 
-use base::limits::APPLY_BYTES_MAX;
 use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
@@ -254,8 +253,6 @@ fn commands_with_a_revision_have_these_bytes() {
     for command in [revoke, by_user(delete("k", "l")), put("k", "v")] {
         let entry = stamped(command.clone()).encode();
         assert_eq!(mvcc::stamp(&command.encode(), Revision(300)), entry);
-        let (weight, own) = (mvcc::weigh(&entry), mvcc::weigh(&command.encode()));
-        assert_eq!(weight, if own == APPLY_BYTES_MAX { own } else { entry.len() });
         assert!(Command::decode(stamped(stamped(command.clone())).encode()).is_err(), "two revisions");
         assert!(Command::decode(by_user(stamped(command)).encode()).is_err(), "a user who names the revision");
     }
@@ -419,16 +416,4 @@ fn a_store_with_leases_has_these_rows() {
     let found = store.engine.rows();
     let found: Vec<(&[u8], &[u8])> = found.iter().map(|(key, value)| (&key[..], &value[..])).collect();
     assert_eq!(found, rows);
-}
-
-#[test]
-fn a_range_to_be_deleted_weighs_a_whole_batch() {
-    let (point, range) = (delete("k", "").encode(), delete("k", "l").encode());
-    assert_eq!((mvcc::weigh(&point), mvcc::weigh(&range)), (point.len(), APPLY_BYTES_MAX));
-    let put = put("k", "v").encode();
-    assert_eq!(mvcc::weigh(&put), put.len());
-    let identity = Identity { user: "delete".to_owned(), revision: 2 };
-    let by_user = Command::ByUser(Box::new(ByUser { identity, command: delete("k", "l") })).encode();
-    assert_eq!(mvcc::weigh(&by_user), APPLY_BYTES_MAX);
-    assert_eq!(mvcc::weigh(&Bytes::from_static(b"\x01\x02")), 2);
 }

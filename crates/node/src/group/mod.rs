@@ -26,6 +26,7 @@ mod snapshot_flow_control;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use base::planted::{Defect, planted};
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId, Threshold, limits};
 use bytes::Bytes;
 use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
@@ -359,9 +360,7 @@ impl Group {
     pub(crate) fn apply(&mut self, committed: &mut Vec<Committed>, mark: Mark, effects: &mut Vec<Effect>) {
         let mut commands = Vec::with_capacity(committed.iter().map(|committed| committed.entries.len()).sum());
         let mut bytes = 0;
-        let entries =
-            committed.iter().flat_map(|Committed { entries, effective }| entries.iter().map(|e| (e, *effective)));
-        for (entry, effective) in entries {
+        for (run, entry) in committed.iter().flat_map(|run| run.entries.iter().map(move |entry| (run, entry))) {
             bytes += entry.payload.len();
             assert_eq!(entry.index, self.handed.next(), "entries are handed out in order");
             self.handed = entry.index;
@@ -373,9 +372,10 @@ impl Group {
             for loser in settled.losers {
                 effects.push(Effect::Reply(loser, Response::Superseded));
             }
-            match (entry.kind, effective) {
+            match (entry.kind, run.effective) {
                 (kernel::EntryKind::Command, true) => {
-                    commands.push(CommittedCommand { payload: entry.payload.clone(), reply: settled.winner });
+                    let mark = if planted(Defect::FullBatchHasLastMark) { mark.clone() } else { run.mark_after(entry) };
+                    commands.push(CommittedCommand { payload: entry.payload.clone(), reply: settled.winner, mark });
                 }
                 // A fenced command is a no-op on every replica: not applied.
                 (kernel::EntryKind::Command, false) => {

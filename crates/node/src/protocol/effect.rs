@@ -59,6 +59,8 @@ pub struct CommittedCommand {
     pub payload: Bytes,
     /// The client of this node that waits for the outcome, if there is one.
     pub reply: Option<Ticket>,
+    /// The log position after it, for a batch that ends here.
+    pub mark: Mark,
 }
 
 /// Why the outcome of a write is not known.
@@ -126,7 +128,8 @@ pub enum Effect {
     /// Send this message if the node is connected; it may be lost.
     Send(NodeId, PeerMessage),
     /// Execute the commands in order and store their effects and the mark in one atomic batch, then report
-    /// [`crate::Event::Applied`].
+    /// [`crate::Event::Applied`]. A batch that [is full](mvcc::Apply::is_full) ends early, with the mark of its last
+    /// command; that position is not reported.
     Apply {
         /// The group.
         group: GroupId,

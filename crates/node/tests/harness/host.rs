@@ -143,7 +143,6 @@ fn empty_group(setup: Setup, id: u64, group: GroupId, members: Membership) -> Gr
         election_timeout: Duration::from_millis(1000),
         seed: id * 1000 + group.0,
         leader_priority: setup.leader_priority,
-        weigh: kernel::Weigh::LENGTH,
     };
     let mark = Mark { membership: members.into(), ..Default::default() };
     GroupStart { config, recovered: kernel::Recovered { mark, ..Default::default() } }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use base::{ClusterVersion, Fault, GroupId, ReplicaId, limits};
+use base::{ClusterVersion, Fault, GroupId, ReplicaId};
 use kernel::{Protocol, Remains};
 use member::startup::parse_partitioning;
 use member::store::{stored_topology, topology_in};
@@ -91,9 +91,7 @@ impl Survivor {
         let mut commands = remains.commands.iter().peekable();
         while commands.peek().is_some() {
             let mut apply = machine.begin(store.view())?;
-            let mut weight = 0;
-            while let Some(command) = commands.next_if(|_| weight < limits::APPLY_BYTES_MAX) {
-                weight += mvcc::weigh(command).max(1);
+            while let Some(command) = commands.next_if(|_| !apply.is_full()) {
                 apply.command(command, false)?;
             }
             let (batch, _) = apply.finish(mark.clone());

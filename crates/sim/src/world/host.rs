@@ -490,26 +490,29 @@ impl World<'_> {
                 ApplyJob::Install(install) => self.submit_install(machine, install),
             }
         }
-        if let Some((group, mark)) = last
-            && let Err(fault) = self.apply(machine, group, commands, &mark)
-        {
-            return self.stop(machine, &fault);
+        let mut commands = commands.into_iter();
+        while let Some((group, mark)) = &last {
+            if let Err(fault) = self.apply(machine, *group, &mut commands, mark) {
+                return self.stop(machine, &fault);
+            }
+            last.take_if(|_| commands.len() == 0 || self.machines[machine].process.is_none());
         }
         self.work_on_apply(machine);
     }
 
+    /// Applies one batch, and leaves the commands that do not fit.
     fn apply(
         &mut self,
         machine: usize,
         group: GroupId,
-        commands: Vec<node::CommittedCommand>,
-        mark: &kernel::Mark,
+        commands: &mut std::vec::IntoIter<node::CommittedCommand>,
+        last_mark: &kernel::Mark,
     ) -> Result<(), Fault> {
         self.check_not_installing(machine, group);
         let state = &mut self.machines[machine];
         let (store, settled) = (state.store(group), &mut self.settled[group]);
         let Some(process) = &mut state.process else { return Ok(()) };
-        let (index, now) = (mark.position.index, self.schedule.now());
+        let (mut mark, now) = (last_mark.clone(), self.schedule.now());
         let before = mvcc::mark(&*store.view())?.map(decode_mark).transpose()?.unwrap_or_default();
         let mut number = settled.number_after(before.position.index);
         let (running, count) = (&mut process.groups[group], commands.len());
@@ -524,7 +527,7 @@ impl World<'_> {
         let (mut leases, mut expired, mut unsettled) = (Vec::new(), BTreeSet::new(), None);
         let mut ended_in = Vec::new();
         let mut replies: Vec<(Ticket, ClientReply)> = Vec::new();
-        for task in commands {
+        while let Some(task) = commands.next() {
             let is_new = settled.is_new(number);
             let outcome = apply.command(&task.payload, is_new || task.reply.is_some())?;
             let changed = apply.take_lease_changes();
@@ -556,12 +559,17 @@ impl World<'_> {
             leases.extend(changed);
             number = number.map(|number| number + 1);
             replies.extend(task.reply.zip(outcome).map(|(ticket, outcome)| (ticket, ClientReply::Outcome(outcome))));
+            if commands.len() > 0 && apply.is_full() {
+                mark = task.mark;
+                break;
+            }
         }
+        let (index, count) = (mark.position.index, count - commands.len());
         let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
         let (topology_changed, fence_changed) = (apply.topology_changed(), apply.is_fenced() != was_fenced);
         let (state_after, version) = (apply.state(), apply.cluster_version());
         let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
-        let (batch, changes) = apply.finish(encode_mark(mark));
+        let (batch, changes) = apply.finish(encode_mark(&mark));
         store.write(batch)?;
         process.freshness.applied(group, &revisions, &running.state.state());
         if group != GroupId::META {
@@ -648,7 +656,9 @@ impl World<'_> {
         if version > version_before {
             self.reach_cluster_version(machine, group, version, understood);
         }
-        self.notify_lazily(machine, Event::Applied { group, index });
+        if commands.len() == 0 {
+            self.notify_lazily(machine, Event::Applied { group, index });
+        }
         Ok(())
     }
 

@@ -57,6 +57,11 @@ fn a_repair_that_relies_on_a_lagging_voter_is_found() {
 }
 
 #[test]
+fn a_full_batch_with_the_position_of_later_commands_is_found() {
+    found(Defect::FullBatchHasLastMark, Profile::Crash, &[FailureKind::Agreement, FailureKind::History]);
+}
+
+#[test]
 fn a_write_that_passes_the_fence_is_found() {
     hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
 }

@@ -41,7 +41,7 @@ mod txn_table;
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, Fault, Revision, limits};
+use base::{ClusterVersion, Fault, Revision, Threshold, limits};
 use bytes::Bytes;
 
 use crate::apply::cross_partition::batch::BatchPart;
@@ -311,6 +311,13 @@ impl Apply<'_> {
     #[must_use]
     pub fn state(&self) -> State {
         *self.store.state()
+    }
+
+    /// Whether the batch should end before another command. The size of a command does not show what it needs: every
+    /// pair that it replaces or deletes moves to history, and stays in memory until the batch is written.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        Threshold::BatchBytes.is_exceeded_by(self.store.rows.bytes())
     }
 
     /// Applies one log entry. With `want_outcome` the response is returned; without it, reads inside transactions are
