@@ -71,10 +71,17 @@ fn with_256_mib_a_response_of_16_mb_succeeds_and_larger_reads_and_deletes_are_re
             success: vec![RequestOp { request: Some(Request::RequestDeleteRange(delete.clone())) }],
             ..Default::default()
         };
-        for refusal in [client.kv().delete_range(delete).await.map(drop), client.txn(txn).await.map(drop)] {
+        let replace = |count| {
+            let put = |number| Request::RequestPut(put_request(&format!("big/{number:02}"), "small"));
+            let success = (0..count).map(|number| RequestOp { request: Some(put(number)) }).collect();
+            client.txn(TxnRequest { success, ..Default::default() })
+        };
+        let deleted = client.kv().delete_range(delete).await;
+        for refusal in [deleted.map(drop), client.txn(txn).await.map(drop), replace(30).await.map(drop)] {
             let refusal = refusal.expect_err("30 MB");
             assert!(refusal.code() == Code::InvalidArgument && refusal.message().contains("19 MiB"), "{refusal}");
         }
+        replace(15).await.expect("15 MB");
         assert_eq!(cluster.succeeds(0, &["del", "--prefix", "big/", "--in-parts"]).await.trim(), "30");
     });
 }

@@ -111,7 +111,8 @@ pub enum Denial {
     ResponseTooLarge,
     /// A delete needs more than the bytes that the memory limit allows. Its message starts like that of
     /// [`Reject::TooMuchToDelete`].
-    #[error("etcdserver: too much to delete at once: the member's memory limit allows {} MiB, delete smaller ranges",
+    #[error("etcdserver: too much to delete at once: the member's memory limit allows {} MiB, write fewer keys at \
+        once or delete smaller ranges",
         .0 >> 20)]
     DeleteTooLarge(usize),
     /// Not all of these fences hold.

@@ -133,7 +133,8 @@ impl WriteContext<Error> for ServerWrite<'_> {
             && !matches!(context.sender, Sender::Member)
             && matches!(command, Command::DeleteRange(_) | Command::Txn(_))
         {
-            Box::pin(delete_check::check(&writer.reader, command, bytes_max)).await?;
+            let pair_bytes_max = writer.state.config.max_request_bytes;
+            Box::pin(delete_check::check(&writer.reader, command, bytes_max, pair_bytes_max)).await?;
         }
         accesses::of_command(command, &mut |access| access.count(&writer.heat));
         // A learner rejects the proposal itself.
