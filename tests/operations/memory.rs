@@ -14,7 +14,7 @@ use crate::support::client::{Client, get_request, prefix_request, put, put_reque
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, metric};
 use crate::support::json_client::{WebSocket, base64};
-use crate::support::raw_grpc::{body_bytes, connect, read, request};
+use crate::support::raw_grpc::{body_bytes, connect, open, read, request};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::watch::{Stream, from, prefix, revisions};
 
@@ -153,6 +153,37 @@ fn websockets_wait_for_the_memory_of_their_requests() {
             if response["header"].is_object() { Ok(()) } else { Err(response.to_string()) }
         })
         .await;
+    });
+}
+
+#[test]
+fn streams_and_rare_calls_wait_for_the_memory_of_their_requests() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let sender = connect(1, cluster.nodes[0].client_port).await;
+        for method in ["Watch/Watch", "Lease/LeaseKeepAlive", "Auth/UserAdd"] {
+            let (mut statuses, mut bodies) = (Vec::new(), Vec::new());
+            for _ in 0..140 {
+                let (response, mut body) = open(sender.clone(), method).await;
+                body.send_data([0, 0, 16, 0, 0].as_slice().into(), false).expect("the prefix of a message of 1 MiB");
+                bodies.push(body);
+                statuses.push(Box::pin(async {
+                    let (head, mut body) = response.await.expect("a response").into_parts();
+                    read(&mut body, usize::MAX).await.expect("a body");
+                    tonic::Status::from_header_map(&body.trailers().await.expect("trailers").unwrap_or(head.headers))
+                }));
+            }
+            let refusal = tokio::time::timeout(TIMEOUT, select_all(statuses)).await.expect("a refusal").0;
+            assert_eq!(refusal.expect("a status").message(), "etcdserver: too many requests", "{method}");
+            bodies.iter_mut().for_each(|body| body.send_reset(h2::Reason::CANCEL));
+            let client = cluster.client(0);
+            eventually("a put", || async { client.put("key", vec![7; MB]).await.map_err(|it| it.to_string()) }).await;
+        }
+
+        let mut socket = WebSocket::connect(&cluster.endpoints()[0], "/v3/watch", None).await;
+        socket.send(json!({ "create_request": { "key": base64("key") }, "padding": " ".repeat(140_000) })).await;
+        let refusal = socket.receive().await.expect("a response");
+        assert!(refusal.to_string().contains("131072"), "{refusal}");
     });
 }
 

@@ -2,8 +2,8 @@
 
 use api::etcdserverpb::RangeRequest;
 use bytes::Bytes;
-use h2::RecvStream;
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::{Request, Response};
 use prost::Message as _;
 use tokio::net::TcpSocket;
@@ -29,12 +29,17 @@ pub(crate) async fn request(sender: SendRequest<Bytes>, method: &str, range: Ran
     let mut framed = vec![0];
     framed.extend_from_slice(&u32::try_from(message.len()).expect("a small request").to_be_bytes());
     framed.extend_from_slice(&message);
-    let uri = format!("http://localhost/etcdserverpb.KV/{method}");
-    let request = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
-    let mut sender = sender.ready().await.expect("capacity for a stream");
-    let (response, mut body) = sender.send_request(request.body(()).expect("a request"), false).expect("sent");
+    let (response, mut body) = open(sender, &format!("KV/{method}")).await;
     body.send_data(framed.into(), true).expect("sent");
     tokio::time::timeout(TIMEOUT, response).await.expect("a response in time").expect("a response")
+}
+
+/// Sends the headers of a call to one of etcd's services.
+pub(crate) async fn open(sender: SendRequest<Bytes>, method: &str) -> (ResponseFuture, SendStream<Bytes>) {
+    let uri = format!("http://localhost/etcdserverpb.{method}");
+    let request = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
+    let mut sender = sender.ready().await.expect("capacity for a stream");
+    sender.send_request(request.body(()).expect("a request"), false).expect("sent")
 }
 
 /// Reads at least `bytes_min` of a body, or up to its end. Returns the number of bytes.

@@ -36,12 +36,12 @@ use tower::Service as _;
 
 use crate::client_port::body::{RequestBody, ResponseBody};
 use crate::client_port::call_options::{CallOptions, LeaderWait};
-use crate::client_port::counted::{self, Received};
+use crate::client_port::counted;
 use crate::client_port::open_calls;
 use crate::client_port::service::{Common, Responding, Service};
 use crate::client_port::slow_calls::{SlowLog, TimedCall};
 use crate::client_port::standard_services::StandardServices;
-use crate::client_port::{gzip, streaming, unary, watch_call};
+use crate::client_port::{budgeted, gzip, streaming, unary, watch_call};
 use crate::console::Console;
 use crate::grpc::{
     AuthService, ClusterService, ElectionService, EventsService, ImportService, InsightService, KvService,
@@ -326,6 +326,7 @@ impl Services {
                         return tonic::Status::from(refused).into_http();
                     }
                 }
+                let request = request.map(|body| budgeted::request(body, self.receive_max));
                 let Ok(response) = self.any(request, grpc).await;
                 response
             };
@@ -346,11 +347,7 @@ impl Services {
         StandardServices::has_path(path) || self.common.gateway.is_grpc_path(path)
     }
 
-    async fn any(
-        &self,
-        request: Request<Received<RequestBody>>,
-        grpc: bool,
-    ) -> Result<Response<ResponseBody>, Infallible> {
+    async fn any(&self, request: Request<Body>, grpc: bool) -> Result<Response<ResponseBody>, Infallible> {
         let path = request.uri().path();
         let response = if grpc && path.starts_with(LEASE) {
             self.lease.clone().call(request).await?
@@ -381,7 +378,7 @@ impl Services {
         } else if grpc && path.starts_with(JOBS) {
             self.jobs.clone().call(request).await?
         } else if grpc && StandardServices::has_path(path) {
-            self.standard.call(request.map(Body::new)).await
+            self.standard.call(request).await
         } else if is_grpc(&request) {
             tonic::Status::from(errors::unknown_method(path)).into_http()
         } else {

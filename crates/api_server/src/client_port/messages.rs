@@ -46,6 +46,11 @@ impl Messages {
         }
         found
     }
+
+    /// The length of the current message, if more of it is to come.
+    pub(crate) fn incomplete(&self) -> Option<usize> {
+        (self.left > 0).then_some(self.length)
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //!     dispatch ── a member's: finds the gRPC service of a call
 //!     grpc_health ── the gRPC health service
 //!     call_options ── conditions that metadata sets for any call: a deadline, a leader
+//!       budgeted ── large messages wait for memory, as in `unary`
 //!       watch_call ── when a watch stream sends its headers
 //!       unary, streaming ── gRPC messages in and out, with `gzip`; `counted` for the metrics, `slow_calls` for the log
 //! probes ── ports that serve only health and metrics (`crate::http`)
@@ -20,6 +21,7 @@
 pub mod admission;
 mod authority;
 pub mod body;
+mod budgeted;
 pub mod call_options;
 mod connection;
 pub mod connection_limit;

@@ -14,7 +14,7 @@ use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::client_port::streaming;
+use crate::client_port::{budgeted, streaming};
 use crate::grpc::WatchRequests;
 
 /// How long the headers wait for the first request. Unlike etcd, Sinew also serves a client that sends nothing until it
@@ -33,6 +33,7 @@ where
 {
     // Requests are small and few, and each stream keeps a buffer.
     let decoder = ProstCodec::<WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
+    let body = budgeted::request(body, receive_max);
     let mut requests = Streaming::new_request(decoder, body, encoding, Some(receive_max)).peekable();
     let request = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, Pin::new(&mut requests).peek()).await;
     let creates = matches!(request, Ok(Some(Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(_)) }))));

@@ -32,6 +32,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as _, Incoming};
+use member::memory::requests_bytes_max;
 use member::request::request_permit;
 use tonic::Status;
 use tonic::body::Body;
@@ -48,6 +49,9 @@ const PREFIX_BYTES: usize = 5;
 /// The limit on a JSON request, as a multiple of the limit on a gRPC message. Base64 needs a third more bytes, and the
 /// rest is for field names and white space.
 const JSON_BYTES_PER_MESSAGE_BYTE: usize = 2;
+/// The limit on each request of a stream under a memory limit. JSON does not announce its length, so no permit can be
+/// requested for it. A watch with the longest keys fits.
+const STREAMED_BYTES_LIMITED: usize = 128 * 1024;
 
 /// The bytes of a request body or of WebSocket messages, as they arrive.
 pub(crate) type Input = BoxStream<'static, Result<Bytes, Status>>;
@@ -87,8 +91,9 @@ impl Gateway {
         let Some(route) = self.routes().find(request.uri().path()) else {
             return text(StatusCode::NOT_FOUND, "Not Found\n");
         };
-        let call =
-            Call { route: Arc::clone(route), workers: self.workers.clone(), request_bytes_max: self.request_bytes_max };
+        let is_capped = route.receives_many && requests_bytes_max().is_some();
+        let request_bytes_max = self.request_bytes_max.min(if is_capped { STREAMED_BYTES_LIMITED } else { usize::MAX });
+        let call = Call { route: Arc::clone(route), workers: self.workers.clone(), request_bytes_max };
         if websocket::is_requested(&request) {
             return websocket::accept(request, call, dispatch);
         }

@@ -148,8 +148,9 @@ impl Requests {
 
 /// A request exceeds the size limit. The code is the one that gRPC uses for an oversized message.
 pub(super) fn too_large(bytes_max: usize) -> Status {
+    let limit = if bytes_max == super::STREAMED_BYTES_LIMITED { "the memory limit" } else { "--max-request-bytes" };
     Status::resource_exhausted(format!(
-        "etcdserver: request is too large: its JSON exceeds {bytes_max} bytes; send less, or raise --max-request-bytes"
+        "etcdserver: request is too large: its JSON exceeds {bytes_max} bytes; send less, or raise {limit}"
     ))
 }
 
