@@ -110,6 +110,8 @@ defects! {
     RepairFromLaggard = "C32",
     /// A new member is listed as a voter while a partition still needs a majority of its old voters.
     JointVoterListed = "C33",
+    /// A replica without state does not campaign when it cannot send the entries that its candidate fetches.
+    UnservedFetchIgnored = "C34",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.
@@ -248,6 +250,8 @@ defects! {
     ListedWithoutSeal = "K13",
     /// That list is used although an open transaction may attach a key.
     ListIgnoresTransactions = "K14",
+    /// The end of a lease ignores the limit that a leader with little memory has stored.
+    EndLimitIgnored = "K15",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
@@ -270,6 +274,10 @@ defects! {
     SilentPeerTrusted = "V3",
     /// A member counts as silent while it is not its turn to be pinged.
     UnpingedPeerSuspected = "V5",
+    /// A holder that is cut off from its leader keeps its rank, because it still replies.
+    LeaderlessHolderKept = "V6",
+    /// A new connection to a silent member makes it count as reachable.
+    ConnectionEndsSuspicion = "V7",
     /// A holder serves a linearizable read that was authorized by outdated users and roles.
     OldUsersRead = "V4",
     /// The cluster version is raised although some members have not announced support for it.

@@ -270,7 +270,7 @@ impl Replica {
         let voted = ballot == self.promised && self.voted_for == Some(from) && self.leader.is_none();
         if !voted || first < self.log.cached_from() {
             // Without state, this replica has ignored the candidate's request to lead.
-            if voted && self.lacks_state && self.may_replace(from, Index(0)) {
+            if voted && self.lacks_state && self.may_replace(from, Index(0)) && !planted(Defect::UnservedFetchIgnored) {
                 self.replace(from, ballot);
             }
             return;

@@ -1,5 +1,6 @@
 //! A group recovers although its longest log is on a replica without state, and another voter is gone.
 
+use base::planted::{Defect, plant};
 use base::{Index, ReplicaId};
 use kernel::{Mark, Membership, Protocol};
 
@@ -54,5 +55,15 @@ fn the_intact_voter_gets_the_longest_log_and_leads() {
                 check(protocol, keeps_mark, true);
             }
         }
+    }
+}
+
+#[test]
+#[should_panic(expected = "Zab, keeps_mark")]
+fn a_fetch_that_nobody_serves_is_found() {
+    plant(Some(Defect::UnservedFetchIgnored));
+    for keeps_mark in [true, false] {
+        check(Protocol::Zab, keeps_mark, false);
+        check(Protocol::Zab, keeps_mark, true);
     }
 }

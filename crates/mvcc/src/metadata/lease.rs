@@ -24,6 +24,7 @@
 //! revocation never arrives therefore needs no cleanup.
 
 use base::codec::put_varint;
+use base::planted::{Defect, planted};
 use base::{DecodeError, Fault, GroupId, LeaseId, Reader, limits};
 use bytes::Bytes;
 
@@ -290,7 +291,11 @@ pub fn attached_leases(view: &dyn View, first: LeaseId, count_max: usize) -> Res
 /// limit is stored, and a leader with little memory lowers it through the log.
 pub fn lease_end_limit(view: &dyn View) -> Result<usize, Fault> {
     let stored = usize::try_from(counter(view, keys::LEASE_END_LIMIT)?).unwrap_or(usize::MAX);
-    Ok(if stored == 0 { limits::DELETE_BYTES_MAX } else { stored.min(limits::DELETE_BYTES_MAX) })
+    Ok(if stored == 0 || planted(Defect::EndLimitIgnored) {
+        limits::DELETE_BYTES_MAX
+    } else {
+        stored.min(limits::DELETE_BYTES_MAX)
+    })
 }
 
 /// Whether the keys of a lease can be deleted at once: see [`deleted_bytes`].

@@ -5,6 +5,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use base::planted::{Defect, planted};
 use base::{Instant, NodeId};
 use bytes::Bytes;
 use futures_util::future::{Either, select};
@@ -97,7 +98,7 @@ pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes
         // A holder that is cut off from its leader still replies, but only after a timeout.
         let is_served = (sent.as_ref())
             .is_ok_and(|reply| !matches!(reply.result, Err(HolderError::Unavailable(_) | HolderError::Unknown(_))));
-        caller.locator(|locator| locator.on_call_ended(to, is_served));
+        caller.locator(|locator| locator.on_call_ended(to, is_served || planted(Defect::LeaderlessHolderKept)));
     }
     let Reply { leaders, result } = sent.map_err(CallError::Failed)?;
     // Hints about other partitions are ignored, so that a peer cannot make the locator grow.

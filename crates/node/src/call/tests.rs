@@ -1,5 +1,6 @@
 //! The retry rules of remote calls, with the call broken at each point.
 
+use base::planted::{Defect, plant};
 use base::{Ballot, GroupId, Instant, NodeId};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -70,10 +71,16 @@ fn a_hint_redirects_this_call_and_later_ones() {
 #[test]
 fn holders_that_find_no_leader_take_turns() {
     let timeout = || Err(CallError::Holder(HolderError::Unknown(String::new())));
-    let results = [timeout(), timeout(), timeout(), timeout(), Ok(RESPONSE), Ok(RESPONSE)].map(ending_with);
-    let caller = ScriptedCaller::new(held_by(&[2, 3, 4]), results);
-    let succeeded: Vec<_> = (0..6).map(|_| run(&caller, Service::Write).is_ok()).collect();
-    assert_eq!((&succeeded[3..], caller.called()), (&[false, true, true][..], vec![2, 3, 4, 2, 3, 3]));
+    let called = || {
+        let results = [timeout(), timeout(), timeout(), timeout(), Ok(RESPONSE), Ok(RESPONSE)].map(ending_with);
+        let caller = ScriptedCaller::new(held_by(&[2, 3, 4]), results);
+        let succeeded: Vec<_> = (0..6).map(|_| run(&caller, Service::Write).is_ok()).collect();
+        assert_eq!(succeeded[3..], [false, true, true]);
+        caller.called()
+    };
+    assert_eq!(called(), [2, 3, 4, 2, 3, 3]);
+    plant(Some(Defect::LeaderlessHolderKept));
+    assert_eq!(called(), [2; 6]);
 }
 
 #[test]

@@ -80,8 +80,11 @@ impl Pings {
         let meta = turn.groups.get(GroupId::META).filter(|_| is_conclusive && !planted(Defect::SilentPeerTrusted));
         let members = meta.into_iter().flat_map(|meta| meta.replica.membership().nodes.values().copied());
         // A new connection may be as dead as the one that it replaces, so only a response ends the suspicion.
-        let is_suspected =
-            |node: &NodeId| self.unresponsive.contains(node) && turn.peers.last_response(*node).is_none();
+        let is_suspected = |node: &NodeId| {
+            self.unresponsive.contains(node)
+                && turn.peers.last_response(*node).is_none()
+                && !planted(Defect::ConnectionEndsSuspicion)
+        };
         let others = members.filter(|node| *node != turn.config.id);
         others.filter(|node| is_suspected(node) || turn.peers.is_unresponsive(now, *node, timeout)).collect()
     }

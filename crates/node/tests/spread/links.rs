@@ -57,6 +57,9 @@ fn a_new_connection_on_a_broken_link_does_not_make_its_peer_reachable() {
     assert_eq!(unreachable_after(&|cluster| cluster.cut(peer, node), 3000), [peer]);
     assert_eq!(unreachable_after(&|cluster| cluster.event(node, Event::PeerConnected(peer)), 500), [peer]);
     assert_eq!(unreachable_after(&Cluster::heal, 500), []);
+    plant(Some(Defect::ConnectionEndsSuspicion));
+    assert_eq!(unreachable_after(&|cluster| cluster.cut(peer, node), 3000), [peer]);
+    assert_eq!(unreachable_after(&|cluster| cluster.event(node, Event::PeerConnected(peer)), 500), []);
 }
 
 #[test]

@@ -128,14 +128,25 @@ fn an_expiry_stops_at_the_key_limit_but_never_inside_a_lease() {
     assert_eq!((store.machine.state().keys, find(&store, 2).is_some()), (1, true));
 }
 
-#[test]
-fn a_lease_ends_within_the_stored_limit() {
+fn with_a_lease_above_the_stored_limit() -> Store {
     let mut store = Store::new();
     store.apply(&grant(1, 60));
     for key in 0..5 {
         store.apply(&Command::Put(Put { value: vec![0; 10_000].into(), ..put_leased(&key.to_string(), 1) }));
     }
     store.apply(&Command::LeaseEndLimit(20_000));
+    store
+}
+
+#[test]
+fn k15_an_ignored_limit_is_found() {
+    base::planted::plant(Some(base::Defect::EndLimitIgnored));
+    assert_eq!(with_a_lease_above_the_stored_limit().apply(&revoke(1)).result, OutcomeResult::LeaseRevoke);
+}
+
+#[test]
+fn a_lease_ends_within_the_stored_limit() {
+    let mut store = with_a_lease_above_the_stored_limit();
     assert_eq!(store.reject(&revoke(1)), Reject::TooMuchToDelete);
     assert_eq!(store.apply(&expire(&[(1, 1)])).result, OutcomeResult::LeaseExpire(0));
     assert_eq!(store.machine.state().keys, 3);
