@@ -76,6 +76,20 @@ fn a_largest_set_of_connected_nodes_serves_while_random_links_stay_broken() {
 }
 
 #[test]
+#[ignore = "a long search: `cargo xtask soak --only searches`"]
+fn a_largest_set_of_connected_nodes_serves_under_every_set_of_up_to_three_broken_links() {
+    let scenario = broken_links(0, None);
+    let pairs: Vec<_> = (1..=6).flat_map(|one| (1..one).map(move |other| (NodeId(one), NodeId(other)))).collect();
+    let check = |set: usize| {
+        let broken = pairs.iter().enumerate().filter(|(nth, _)| set >> nth & 1 == 1);
+        scenario.check(&Vec::from_iter(broken.flat_map(|(_, &(one, other))| [(one, other), (other, one)])))
+    };
+    let sets = (1..1_usize << pairs.len()).filter(|set| set.count_ones() <= 3);
+    let failures: Vec<_> = sets.filter_map(|set| Some(format!("{set}: {}", check(set).err()?))).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
 fn leaders_that_stay_outside_the_core_set_are_found() {
     let scenario = broken_links(0, Some(Defect::LeadersIgnoreCore));
     assert_eq!(scenario.check(&scenario.draw(2)).unwrap_err().kind, FailureKind::Availability);
