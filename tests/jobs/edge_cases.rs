@@ -94,6 +94,20 @@ fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
 }
 
 #[test]
+fn a_report_above_the_message_limit_ends_its_stream_with_an_error() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        done(&cluster, &["submit", "a", "-f", path(&file("1"))]);
+        let hello = Say::Hello(pb::Hello { job: "a".to_owned(), held: Vec::new() });
+        let report = Say::Done(pb::Done { result: vec![0; 3_000_000].into(), ..Default::default() });
+        let requests = tokio_stream::iter([hello, report].map(|is| pb::WorkRequest { is: Some(is) }));
+        let responses = JobsClient::new(cluster.client(0).channel()).work(requests).await;
+        let error = responses.expect("a stream").into_inner().message().await.expect_err("3 MB");
+        assert!(error.message().contains("the limit is: 2097152 bytes"), "{error}");
+    });
+}
+
+#[test]
 fn long_lines_pass_and_deleted_targets_stay_deleted() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;

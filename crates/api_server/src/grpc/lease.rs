@@ -45,20 +45,21 @@ impl LeaseService {
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: times.map_or(0, |times| times.ttl_s) })
     }
 
-    /// Starts renewals in the order of their arrival, until the client stops sending or receiving.
+    /// Starts renewals in the order of their arrival, until the client stops sending or receiving. A request that
+    /// cannot be read fails like a renewal.
     async fn take_renewals(
         self,
         context: Context,
         mut requests: Streaming<pb::LeaseKeepAliveRequest>,
-        started: mpsc::Sender<JoinHandle<Result<pb::LeaseKeepAliveResponse, Error>>>,
+        started: mpsc::Sender<JoinHandle<Result<pb::LeaseKeepAliveResponse, Status>>>,
     ) {
         let shared = Arc::new((self, context));
-        while let Ok(Some(request)) = requests.message().await {
+        while let Some(request) = requests.message().await.transpose() {
             let Ok(slot) = started.reserve().await else { return };
             let shared = Arc::clone(&shared);
             slot.send(tokio::spawn(async move {
                 let (service, context) = &*shared;
-                service.keep_alive(context, request.id).await
+                Ok(service.keep_alive(context, request?.id).await?)
             }));
         }
     }
@@ -102,9 +103,9 @@ impl pb::lease_server::Lease for LeaseService {
         let (sender, responses) = mpsc::channel(RENEWALS_AHEAD);
         tokio::spawn(async move {
             while let Some(renewal) = renewals.recv().await {
-                let response = renewal.await.unwrap_or_else(|_| Err(errors::stopped()));
+                let response = renewal.await.unwrap_or_else(|_| Err(errors::stopped().into()));
                 let failed = response.is_err();
-                if sender.send(response.map_err(Status::from)).await.is_err() || failed {
+                if sender.send(response).await.is_err() || failed {
                     return;
                 }
             }

@@ -206,8 +206,7 @@ async fn listen(
     pool: &mpsc::UnboundedSender<Event>,
     mut requests: Streaming<pb::WorkRequest>,
 ) -> Result<(), Status> {
-    // A broken stream means that the worker has disconnected.
-    while let Ok(Some(request)) = requests.message().await {
+    while let Some(request) = requests.message().await? {
         let event = match request.is {
             Some(Is::Ready(pb::Ready { more })) => {
                 let more = more as usize;
