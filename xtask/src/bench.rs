@@ -6,6 +6,7 @@
 
 mod backup;
 mod cases;
+mod cpu_quota;
 mod edge;
 mod elastic;
 mod etcd_version;

@@ -1,7 +1,8 @@
 //! The scenario `recovery`: the rate of a steady load before a disturbance, and ten seconds after its end.
 //!
 //! Each disturbance leaves work behind that could sustain itself. The clients of the load have a short timeout, and
-//! send their next request at once.
+//! send their next request at once. Each node has a CPU quota, because one that catches up would otherwise take CPU
+//! time from the others, which it cannot on a machine of its own.
 
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
@@ -11,6 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
+use super::cpu_quota::CpuQuota;
 use super::scenario::{Run, SPREAD, TIMEOUT, metrics, report, wait};
 use crate::cluster::{Process, get, send};
 use crate::deployment::Deployment;
@@ -21,6 +23,8 @@ const COMMITTED: &str =
     r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
 /// A new store is half again as fast, until its keys are in tables and compactions have begun.
 const WARM_UP: Duration = Duration::from_secs(60);
+/// The CPU time of each node in 100 ms. On two cores, this leaves enough for the load.
+const QUOTA_US: u32 = 50_000;
 const RECOVERY: Duration = Duration::from_secs(10);
 const MEASURED: Duration = Duration::from_secs(10);
 const LEASES: usize = 5_000;
@@ -54,6 +58,8 @@ const DISTURBANCES: [(&str, Disturbance); 6] = [
 pub(super) fn rates(run: &Run) -> Result<(), String> {
     let mut deployment = run.start_settled(3, CLUSTER)?;
     let endpoints = deployment.cluster.endpoints();
+    let quotas = deployment.cluster.pids().map(|pid| CpuQuota::impose(pid, QUOTA_US));
+    let mut quotas = quotas.collect::<Result<Vec<_>, _>>()?;
     let _load = spawn(run, "load", &format!("{LOAD} {SPREAD} --endpoints={endpoints}"))?;
     sleep(WARM_UP);
     for (name, disturbance) in DISTURBANCES {
@@ -67,18 +73,22 @@ pub(super) fn rates(run: &Run) -> Result<(), String> {
             Disturbance::Retries => pause(&Vec::from_iter(deployment.cluster.pids()), Duration::from_secs(3))?,
             Disturbance::Expiries => expire_leases(&deployment)?,
             Disturbance::Watches => pause(&Vec::from_iter(watchers.iter().map(Process::id)), TIMEOUT / 2)?,
-            Disturbance::Reconnections => restart(&mut deployment, || Ok(()))?,
+            Disturbance::Reconnections => restart(&mut deployment, &mut quotas[RESTARTED], || Ok(()))?,
             Disturbance::Snapshots => {
                 let (running, _) = endpoints.rsplit_once(',').ok_or("the cluster has one node")?;
-                restart(&mut deployment, || run.load_with_failures(running, &format!("{MISSED} {SPREAD}")).map(drop))?;
+                let write = || run.load_with_failures(running, &format!("{MISSED} {SPREAD}")).map(drop);
+                restart(&mut deployment, &mut quotas[RESTARTED], write)?;
             }
         }
         sleep(RECOVERY);
         let after = rate(&deployment)?;
-        let snapshots = deployment.cluster.logs().matches("installing a snapshot").count();
-        report(&format!("{name}: {before:.0}/s, then {after:.0}/s: {:.2}x; {snapshots} snapshots", after / before))?;
+        report(&format!("{name}: {before:.0}/s, then {after:.0}/s: {:.2}x", after / before))?;
     }
-    Ok(())
+    let (port, measured) = (deployment.cluster.http_ports()[RESTARTED], Instant::now());
+    wait("the node to catch up", 5 * TIMEOUT, || get(port, "/readyz").map(|_| true))?;
+    let took = RECOVERY + MEASURED + measured.elapsed();
+    let snapshots = deployment.cluster.logs().matches("installing a snapshot").count();
+    report(&format!("the node has caught up after {took:.0?}; {snapshots} snapshots were installed in all"))
 }
 
 fn spawn(run: &Run, name: &str, arguments: &str) -> Result<Process, String> {
@@ -123,12 +133,17 @@ fn expire_leases(deployment: &Deployment) -> Result<(), String> {
     Ok(())
 }
 
-/// Kills a node, and starts it again after `meanwhile`. Ends when it serves clients.
-fn restart(deployment: &mut Deployment, meanwhile: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+/// Kills a node, and starts it again after `meanwhile`. Ends when it is running, which may be before it has caught up.
+fn restart(
+    deployment: &mut Deployment,
+    quota: &mut CpuQuota,
+    meanwhile: impl FnOnce() -> Result<(), String>,
+) -> Result<(), String> {
     signal(&Vec::from_iter(deployment.cluster.pids().nth(RESTARTED)), Signal::KILL)?;
     sleep(Duration::from_secs(2));
     meanwhile()?;
     deployment.cluster.restart(RESTARTED)?;
+    deployment.cluster.pids().nth(RESTARTED).into_iter().try_for_each(|pid| quota.pass_to(pid))?;
     let port = deployment.cluster.http_ports()[RESTARTED];
-    wait("the node to serve", TIMEOUT, || get(port, "/readyz").map(|_| true))
+    wait("the node to start", TIMEOUT, || get(port, "/livez").map(|_| true))
 }

@@ -3,17 +3,15 @@
 
 use std::array::from_fn;
 use std::cell::Cell;
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use super::cpu_quota::CpuQuota;
 use super::figures::{median, number};
 use super::scenario::{FACTOR_3, Run, SPREAD, metrics, report};
 use crate::deployment::Deployment;
-use crate::say;
 
 const SIZES: [usize; 3] = [3, 6, 9];
 const FACTOR_ALL: &str = "--partitions=64 --replication-factor=all";
@@ -24,14 +22,6 @@ const PUTS_PER_NODE: usize = 300;
 const QUOTA_US: u32 = 12_000;
 /// The number of rounds with a quota. Single rounds of one cluster differ by up to a half.
 const THROTTLED_ROUNDS: u32 = 11;
-/// The directory of the CPU controller in cgroup version 1.
-const CPU_CGROUPS: &str = "/sys/fs/cgroup/cpu";
-
-/// The CPU quota of one process; dropping it lifts the quota.
-struct Quota {
-    group: PathBuf,
-    pid: u32,
-}
 
 /// Writes the file from which `cargo xtask charts` draws the chart of scale-out.
 pub(super) fn throughput(run: &Run) -> Result<(), String> {
@@ -121,7 +111,7 @@ fn series(run: &Run, deployments: &[Deployment], label: &str, keys: &str) -> Res
 
 /// The puts per second of one round in which each node has a CPU quota.
 pub(super) fn throttled_rate(run: &Run, Deployment { cluster, .. }: &Deployment, keys: &str) -> Result<f64, String> {
-    let quotas = cluster.pids().map(Quota::impose).collect::<Result<Vec<_>, _>>()?;
+    let quotas = cluster.pids().map(|pid| CpuQuota::impose(pid, QUOTA_US)).collect::<Result<Vec<_>, _>>()?;
     let flags = format!("{keys} --clients={} {}", 256 * quotas.len(), run.duration(5.0));
     Ok(number(&run.load(&cluster.endpoints(), &flags)?, "/ops_per_second")?.round())
 }
@@ -145,26 +135,4 @@ fn report_busiest(run: &Run, deployment: &Deployment, label: &str, keys: &str, r
     let [seconds, flushes, bytes] = rounds[rounds.len() / 2];
     let (size, cpu_us) = (ports.len(), seconds * 1e6);
     report(&format!("{size} nodes, {label}: {cpu_us:.0} us, {flushes:.2} flushes, {bytes:.0} bytes sent per put"))
-}
-
-impl Quota {
-    fn impose(pid: u32) -> Result<Self, String> {
-        let advice = |cause| format!("{CPU_CGROUPS}: {cause}; this benchmark needs root and cgroup version 1");
-        let group = Path::new(CPU_CGROUPS).join(format!("sinew-bench-{pid}"));
-        fs::create_dir(&group).map_err(advice)?;
-        let quota = Self { group, pid };
-        for (file, value) in [("cpu.cfs_quota_us", QUOTA_US), ("cgroup.procs", pid)] {
-            fs::write(quota.group.join(file), value.to_string()).map_err(advice)?;
-        }
-        Ok(quota)
-    }
-}
-
-impl Drop for Quota {
-    fn drop(&mut self) {
-        let moved = fs::write(Path::new(CPU_CGROUPS).join("cgroup.procs"), self.pid.to_string());
-        if let Err(cause) = fs::remove_dir(&self.group).and(moved) {
-            say(&format!("removing {}: {cause}", self.group.display()));
-        }
-    }
 }
