@@ -46,6 +46,7 @@ mod replicas;
 mod requests;
 mod rules;
 mod split_faults;
+mod state_machines;
 mod tasks;
 mod users;
 mod watch_partitions;
