@@ -31,8 +31,17 @@ async fn transacts(cluster: &Cluster, at: usize) {
 
 #[test]
 fn broken_links_are_named_and_the_connected_nodes_reach_all_partitions() {
+    check_broken_links("--partitions=8");
+}
+
+#[test]
+fn broken_links_are_named_and_the_connected_nodes_serve_one_partition() {
+    check_broken_links("--partitions=1");
+}
+
+fn check_broken_links(partitions: &str) {
     run(async {
-        let mut cluster = Cluster::prepare(5, &["--partitions=8", "--replication-factor=3"]);
+        let mut cluster = Cluster::prepare(5, &[partitions, "--replication-factor=3"]);
         let Some(cables) = Namespaces::around(&mut cluster) else {
             return skip("network namespaces are not permitted here, so no link can be cut");
         };

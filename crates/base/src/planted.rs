@@ -112,6 +112,12 @@ defects! {
     JointVoterListed = "C33",
     /// A replica without state does not campaign when it cannot send the entries that its candidate fetches.
     UnservedFetchIgnored = "C34",
+    /// Without a placement table, followers do not measure their reach when the leader reports a broken link.
+    BrokenLinkReportIgnored = "C35",
+    /// The leader of group 0 mistakes a member with a stalled disk for a broken link.
+    LeaderSendsNoPings = "C36",
+    /// A node gives up group 0 as quickly each time, although the cause moves with the leadership.
+    LeaderYieldsAtOnce = "C37",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

@@ -13,6 +13,7 @@
 //! | `elastic` | runs the planner on the leader of group 0, reports to it, and carries out its orders |
 //! | `requests` | client requests: writes, reads, leases, membership changes, and forwarding to the leader |
 //! | `partitioned` | what only several partitions need: revisions, transactions, lease copies, quiescence, colocation |
+//! | `leaders` | finds broken links, and moves the leaders away from them |
 //! | `snapshot`, `cluster_version` | snapshot transfers to replicas that lag; raising the cluster version |
 //! | `lease` | the lease timers on the leader of group 0 |
 //! | [`revision_oracle`] | the protocol that gives all partitions one sequence of revisions |
@@ -39,6 +40,7 @@ mod elastic;
 mod failover;
 mod forward;
 mod group;
+mod leaders;
 mod lease;
 pub mod measure;
 pub mod member;

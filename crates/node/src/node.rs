@@ -16,7 +16,8 @@ use crate::cluster_version::{self, PeerVersions};
 use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
 use crate::failover;
-use crate::group::{Group, Groups, Incoming, LeaderHints, Load, LogRetention, Queued, Reader};
+use crate::group::{Group, Groups, Incoming, LeaderHints, LeaderOrder, Load, LogRetention, Queued, Reader};
+use crate::leaders::{Balance, Pings};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, TxnCounts, decisions};
 use crate::peer_liveness::Peers;
@@ -45,6 +46,8 @@ pub struct Node {
     snapshots: snapshot::Transfers,
     elastic: Elastic,
     replicas: Replicas,
+    pings: Pings,
+    balance: Balance,
     /// Present if the cluster has several partitions, or has begun to split its only one.
     partitioned: Option<Box<Partitioned>>,
     /// Follows the log of group 0 until `partitioned` takes it over. By the time that a topology is applied, later
@@ -88,6 +91,7 @@ impl Node {
             now,
             groups: Groups::start(groups, config.log_retained_bytes, now)?,
             placement: config.topology.table(),
+            leader_order: LeaderOrder::new(&config.topology),
             config,
             peers: Peers::new(silence_max, heartbeat_interval),
             hints: LeaderHints::new(silence_max),
@@ -103,6 +107,8 @@ impl Node {
             snapshots: snapshot::Transfers::new(seed),
             elastic: Elastic::default(),
             replicas: Replicas::default(),
+            pings: Pings::default(),
+            balance: Balance::default(),
             partitioned: None,
             early_allocator: Some(allocator),
             leader_changes: 0,
@@ -153,9 +159,7 @@ impl Node {
             Event::BackgroundWork(work) => turn.budget.on_host_work(work),
             Event::ConditionChanged(condition) => {
                 self.elastic.on_condition(condition);
-                if let Some(partitioned) = partitioned {
-                    partitioned.colocation.balance.on_condition(condition);
-                }
+                self.balance.on_condition(condition);
             }
             Event::Request(ticket, request) => self.on_request(ticket, request),
             Event::Persisted(lsn) => self.on_persisted(lsn),
@@ -214,6 +218,8 @@ impl Node {
             return;
         }
         self.turn.hints.follow(&topology);
+        self.turn.leader_order = LeaderOrder::new(&topology);
+        self.pings.wake();
         (self.turn.placement, self.turn.config.topology) = (topology.table(), topology);
         self.maybe_become_partitioned();
         if let Some(partitioned) = &mut self.partitioned {
@@ -302,6 +308,15 @@ impl Node {
             (PeerMessage::SnapshotRefused { id }, _) => self.snapshots.on_refused(turn, from, id),
             (PeerMessage::SnapshotRequest { group, replica }, _) => snapshot::on_request(turn, from, group, replica),
             (PeerMessage::Report(report), _) => self.elastic.on_report(turn, from, *report),
+            (PeerMessage::Ping, _) => turn.send(from, PeerMessage::Pong { reach: self.balance.reach(turn) }),
+            (PeerMessage::Pong { reach }, _) => {
+                turn.peers.on_response(turn.now, from);
+                self.balance.on_pong(turn, from, reach);
+            }
+            (PeerMessage::Links { unreached, excluded }, _) => {
+                self.balance.cores.on_report(turn.now, from, unreached, excluded);
+                self.pings.wake();
+            }
             // The host has already handled it.
             (PeerMessage::Host(_), _) => {}
             (PeerMessage::Oracle { promised, auth_index, message }, Some(partitioned)) => {
@@ -319,22 +334,10 @@ impl Node {
             (PeerMessage::Quiesced { accepted, awake }, Some(Partitioned { quiescence, colocation, .. })) => {
                 quiescence.on_quiesced(turn, colocation, from, &accepted, &awake);
             }
-            (PeerMessage::Ping, Some(partitioned)) => {
-                let reach = partitioned.colocation.reach(turn);
-                turn.send(from, PeerMessage::Pong { reach });
-            }
-            (PeerMessage::Pong { reach }, Some(partitioned)) => {
-                turn.peers.on_response(turn.now, from);
-                partitioned.colocation.balance.on_pong(turn, from, reach);
-            }
-            (PeerMessage::Links { unreached, excluded }, Some(partitioned)) => {
-                partitioned.colocation.balance.cores.on_report(turn.now, from, unreached, excluded);
-            }
             (PeerMessage::Holder(message), Some(partitioned)) => partitioned.on_holder_message(turn, from, message),
             // A cluster with one partition sends none of these.
-            (PeerMessage::Ping | PeerMessage::Pong { .. } | PeerMessage::Holder(_), None) => {}
             (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_) | PeerMessage::Batch(_), None) => {}
-            (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. } | PeerMessage::Links { .. }, None) => {}
+            (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. } | PeerMessage::Holder(_), None) => {}
         }
     }
 
@@ -342,15 +345,17 @@ impl Node {
         let turn = &mut self.turn;
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.wake_for_message(turn, from, message.group);
-            match &mut message.body {
-                kernel::Body::AppendReply { .. } => turn.peers.on_response(turn.now, from),
-                // Group 0 caches its few entries for long, and each would keep a buffer of the partitions' alive.
-                kernel::Body::Append { entries, .. } if message.group == GroupId::META && !entries.is_empty() => {
-                    let copy = |entry: &Entry| Entry { payload: Bytes::copy_from_slice(&entry.payload), ..*entry };
-                    *entries = entries.iter().map(copy).collect();
-                }
-                _ => {}
+        }
+        match &mut message.body {
+            kernel::Body::AppendReply { .. } => turn.peers.on_response(turn.now, from),
+            // Group 0 caches its few entries for long, and each would keep a buffer of the partitions' alive.
+            kernel::Body::Append { entries, .. }
+                if self.partitioned.is_some() && message.group == GroupId::META && !entries.is_empty() =>
+            {
+                let copy = |entry: &Entry| Entry { payload: Bytes::copy_from_slice(&entry.payload), ..*entry };
+                *entries = entries.iter().map(copy).collect();
             }
+            _ => {}
         }
         let Some(group) = turn.groups.touch(message.group) else { return };
         if let kernel::Body::Append { commit, .. } = message.body {
@@ -383,11 +388,11 @@ impl Node {
     fn on_peer_lost(&mut self, node: NodeId) {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.lose_contact(&mut self.turn, &partitioned.colocation, node);
-            partitioned.colocation.balance.on_peer_lost(node);
             partitioned.transactions.on_peer_lost(&mut self.turn, node);
             partitioned.resend();
         }
         self.turn.peers.on_lost(node);
+        self.balance.on_peer_lost(node);
         self.versions.on_peer_lost(node);
         self.leases.on_peer_lost(node);
         self.writes.on_peer_lost(&mut self.turn, node);
@@ -422,9 +427,11 @@ impl Node {
             turn.budget.on_timer(turn.now.since(due));
         }
         match self.partitioned.as_deref_mut() {
-            Some(partitioned) => self.leader_changes += u64::from(partitioned.tick(turn)),
+            Some(Partitioned { quiescence, colocation, .. }) => quiescence.tick_groups(turn, colocation),
             None => turn.groups.tick(turn.now, |_| {}),
         }
+        let coordinators = self.partitioned.iter().flat_map(|it| it.transactions.open_coordinators());
+        self.leader_changes += u64::from(self.pings.tick(turn, &self.balance, coordinators));
         if self.next_poll <= turn.now {
             self.next_poll = turn.now + POLL_INTERVAL;
             self.poll();
@@ -438,13 +445,15 @@ impl Node {
         self.leases.expire(&mut self.turn, self.partitioned.as_deref_mut());
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.expire(&mut self.turn);
-            self.writes.abandon(&mut self.turn, partitioned.pings.unresponsive());
         }
+        self.writes.abandon(&mut self.turn, self.pings.unresponsive());
         self.retry_waiting();
         cluster_version::announce_to_leaders(&mut self.turn);
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.colocation.reconcile(&mut self.turn);
         }
+        let knows_links = self.pings.knows_links(&self.turn);
+        self.balance.poll(&mut self.turn, knows_links);
         self.elastic.poll(&mut self.turn);
         self.snapshots.on_poll(&mut self.turn);
         self.log_retention.on_poll(self.turn.now, &self.turn.groups);
@@ -566,6 +575,7 @@ impl Node {
 
     fn on_status_changed(&mut self, id: GroupId) {
         self.leader_changes += 1;
+        self.pings.wake();
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.on_status_changed(&mut self.turn, id);
         }
@@ -586,7 +596,7 @@ impl Node {
             || turn.groups.awake().any(Group::has_waiters);
         let poll = if has_waiters { self.next_poll } else { self.next_poll + IDLE_POLL_DELAY };
         let partitioned = partitioned.and_then(|partitioned| partitioned.next_deadline(turn));
-        [turn.groups.next_deadline(), self.leases.next_deadline(), partitioned]
+        [turn.groups.next_deadline(), self.leases.next_deadline(), self.pings.next_deadline(), partitioned]
             .into_iter()
             .flatten()
             .fold(poll, Instant::min)
@@ -665,8 +675,7 @@ impl Node {
         for (partition, ballot) in self.turn.hints.ballots() {
             locator.raise_hint(partition, Leader { node: ballot.node, ballot });
         }
-        let unresponsive = self.partitioned.as_ref().map(|partitioned| partitioned.pings.unresponsive().clone());
-        locator.set_unresponsive(unresponsive.unwrap_or_default());
+        locator.set_unresponsive(self.pings.unresponsive().clone());
     }
 
     /// A counter that changes whenever [`Node::leaders`] or the result of [`Node::update_locator`] may have changed.
@@ -712,7 +721,7 @@ impl Node {
 
     /// The members to which this node has no connection, or that do not respond to its pings.
     pub fn unreachable_members(&self) -> impl Iterator<Item = NodeId> {
-        let is_silent = |node| self.partitioned.as_ref().is_some_and(|it| it.pings.unresponsive().contains(&node));
+        let is_silent = |node| self.pings.unresponsive().contains(&node);
         let members =
             self.replica(GroupId::META).into_iter().flat_map(|meta| meta.membership().nodes.values().copied());
         members.filter(move |node| {

@@ -62,7 +62,7 @@ impl Peers {
         }
     }
 
-    /// A pong or a response to an append has arrived. Only a node with several partitions records these.
+    /// A pong or a response to an append has arrived.
     pub(crate) fn on_response(&mut self, now: Instant, from: NodeId) {
         if let Some(connection) = self.connections.get_mut(&from) {
             connection.last_response = Some(now);

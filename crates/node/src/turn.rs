@@ -8,7 +8,7 @@ use placement::{Role, Table};
 
 use crate::budget::Budget;
 use crate::config::NodeConfig;
-use crate::group::{Groups, LeaderHints, Load};
+use crate::group::{Groups, LeaderHints, LeaderOrder, Load};
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, PeerMessage, Response, Ticket};
 
@@ -23,6 +23,7 @@ pub(crate) struct Turn {
     pub(crate) placement: Option<Table>,
     /// Empty unless there is a placement table.
     pub(crate) hints: LeaderHints,
+    pub(crate) leader_order: LeaderOrder,
     /// As measured at the end of the previous turn.
     pub(crate) load: Load,
     pub(crate) budget: Budget,

@@ -1,5 +1,5 @@
 //! All partitions have the members of group 0 and move their leadership to its leader, where a write needs no round
-//! trip for its revision. Once the topology has rows, the planner chooses their members, and `balance` their leaders.
+//! trip for its revision. Once the topology has rows, the planner chooses their members, and `leaders` their leaders.
 //!
 //! Invariant: only a node that leads both a partition and group 0 changes the partition's members. So the partition
 //! goes through the memberships of group 0 in order, and a removed node never returns. A node that leads a partition
@@ -11,7 +11,6 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, NodeId, ReplicaId};
 use kernel::{Membership, Status};
 
-use super::balance::Balance;
 use crate::config::{LeaderPolicy, NodeConfig};
 use crate::group::{Group, Groups};
 use crate::protocol::Reconfiguration;
@@ -22,32 +21,25 @@ pub(crate) struct Colocation {
     policy: LeaderPolicy,
     /// The partitions whose members differ from those of group 0, in ascending order.
     diverged: Vec<GroupId>,
-    pub(crate) balance: Balance,
 }
 
 impl Colocation {
     pub(super) fn new(config: &NodeConfig) -> Self {
-        let mut colocation = Self { policy: LeaderPolicy::Manual, diverged: Vec::new(), balance: Balance::default() };
+        let mut colocation = Self { policy: LeaderPolicy::Manual, diverged: Vec::new() };
         colocation.on_topology(config);
         colocation
     }
 
-    /// Takes over the policy and the preferred leaders of the current topology.
+    /// Takes over the policy of the current topology.
     pub(crate) fn on_topology(&mut self, config: &NodeConfig) {
         self.policy = config.leader_policy().unwrap_or(LeaderPolicy::Manual);
-        self.balance.on_topology(&config.topology);
         if !config.topology.rows.is_empty() {
             self.diverged.clear();
         }
     }
 
-    /// The reach that this node reports in its pongs; see `balance`.
-    pub(crate) fn reach(&self, turn: &Turn) -> u64 {
-        if turn.config.spreads_leaders() { self.balance.reach(turn) } else { 0 }
-    }
-
     /// Takes the next step towards the intended members and leader in each partition that this node leads.
-    pub(crate) fn reconcile(&mut self, turn: &mut Turn) {
+    pub(crate) fn reconcile(&self, turn: &mut Turn) {
         let Some(meta) = turn.groups.get(GroupId::META).filter(|_| self.policy != LeaderPolicy::Manual) else { return };
         let (now, me, leader) = (turn.now, turn.config.id, meta.replica.leader());
         let members = meta.replica.membership().clone();
@@ -84,20 +76,6 @@ impl Colocation {
                 turn.groups.mark_dirty(id);
             }
         }
-        if spreads {
-            self.rebalance(turn);
-        }
-    }
-
-    /// Balances the groups that this node leads, except those that are changing their members.
-    fn rebalance(&mut self, turn: &mut Turn) {
-        let is_balanced = |group: &&Group| {
-            let members = group.replica.membership();
-            let is_changing = members.is_joint() || members.index > group.applied;
-            group.leading().is_some() && !is_changing
-        };
-        let led: Vec<GroupId> = turn.groups.iter().filter(is_balanced).map(|group| group.id).collect();
-        self.balance.rebalance(turn, &led);
     }
 
     /// The matching partitions may have lost their leader. Those that have elect one now: with their own random timers,
@@ -120,7 +98,7 @@ impl Colocation {
                 return false;
             }
             let delay_heartbeats = if spreads {
-                let order = self.balance.order(group.id, group.replica.membership());
+                let order = turn.leader_order.of(group.id, group.replica.membership());
                 order.into_iter().filter(is_alive).take_while(|node| *node != me).count() as u32
             } else {
                 u32::from(meta_leader != Some(me))
@@ -135,7 +113,7 @@ impl Colocation {
     pub(super) fn elect_first_leader(&self, turn: &mut Turn, id: GroupId) {
         let (me, is_founded) = (turn.config.id, turn.config.topology.founders(id).is_some());
         if let Some(group) = turn.groups.touch(id).filter(|_| is_founded) {
-            let order = self.balance.order(id, group.replica.membership());
+            let order = turn.leader_order.of(id, group.replica.membership());
             let rank = order.into_iter().take_while(|node| *node != me).count() as u32;
             group.replica.campaign_early(turn.now, 1 + 2 * rank);
         }

@@ -5,10 +5,7 @@
 //! - `read_gate`: reads wait for the open transactions that may write their keys.
 //! - `lease_copies`: leases with keys in several partitions.
 //! - `quiescence`: idle partitions stop their heartbeats.
-//! - `pings`: failure detection between nodes whose partitions are idle.
 //! - `colocation`: partitions follow the membership and the leader of group 0.
-//! - `balance`: spreads the leaders of partitions over the voters instead.
-//! - `core_set`: the nodes that get the leaders when several links are broken.
 //! - `holders`: the messages about partitions that a node does not hold.
 //!
 //! A write to a partition takes its locks in `transactions`, then its revision in `oracle_driver`, and is then
@@ -18,13 +15,10 @@
 //! transactions, and only then are new revisions requested. So no outcome is appended while its partition waits for
 //! revisions.
 
-mod balance;
 mod colocation;
-mod core_set;
 mod holders;
 mod lease_copies;
 mod oracle_driver;
-mod pings;
 mod quiescence;
 mod read_gate;
 mod transactions;
@@ -39,7 +33,6 @@ use holders::Reports;
 use lease_copies::LeaseCopies;
 use oracle_driver::OracleDriver;
 pub(crate) use oracle_driver::{Write, decisions};
-use pings::Pings;
 use quiescence::Quiescence;
 use transactions::Transactions;
 pub use transactions::TxnCounts;
@@ -51,7 +44,6 @@ pub(crate) struct Partitioned {
     pub(crate) transactions: Transactions,
     pub(crate) lease_copies: LeaseCopies,
     pub(crate) quiescence: Quiescence,
-    pub(crate) pings: Pings,
     pub(crate) colocation: Colocation,
     pub(crate) reports: Reports,
 }
@@ -68,7 +60,6 @@ impl Partitioned {
             transactions: Transactions::new(&turn.config, groups, first_number, Instant::default()),
             lease_copies: LeaseCopies::new(partitions()),
             quiescence: Quiescence::default(),
-            pings: Pings::default(),
             colocation: Colocation::new(&turn.config),
             reports: Reports::default(),
         }
@@ -83,7 +74,6 @@ impl Partitioned {
             // The table chooses the leaders from now on, and priorities would undo that.
             turn.groups.update_all(|group| group.id != GroupId::META && group.replica.clear_leader_priority());
         }
-        self.pings.on_status_changed();
         // A split may have ended, so that its targets exist or its source accepts lease copies again.
         self.transactions.on_topology();
         self.lease_copies.resend();
@@ -105,13 +95,6 @@ impl Partitioned {
         let unlocked = self.transactions.remove_partition(id);
         self.oracle.remove_partition(turn, id, unlocked);
         self.lease_copies.remove_partition(turn, id);
-    }
-
-    /// Ticks the groups that are due, and keeps up the contact with other nodes. Returns whether one has become
-    /// unresponsive or responsive.
-    pub(crate) fn tick(&mut self, turn: &mut Turn) -> bool {
-        self.quiescence.tick_groups(turn, &self.colocation);
-        self.pings.tick(turn, &self.transactions, &self.colocation)
     }
 
     /// Advances revisions and transactions. Returns the client writes that this node cannot append.
@@ -148,7 +131,6 @@ impl Partitioned {
         if id == GroupId::META {
             self.quiescence.check_contact(turn, &self.colocation);
         }
-        self.pings.on_status_changed();
         self.reports.on_status_changed(turn, id);
         self.resend();
     }
@@ -172,7 +154,7 @@ impl Partitioned {
 
     pub(crate) fn next_deadline(&self, turn: &Turn) -> Option<Instant> {
         let contact = self.quiescence.next_deadline(&turn.peers);
-        let deadlines = [self.oracle.next_deadline(), contact, self.pings.next_deadline(), turn.hints.next_deadline()];
+        let deadlines = [self.oracle.next_deadline(), contact, turn.hints.next_deadline()];
         deadlines.into_iter().flatten().chain(self.transactions.next_deadline()).min()
     }
 }

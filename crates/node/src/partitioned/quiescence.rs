@@ -1,7 +1,7 @@
 //! Idle partitions send no heartbeats and run no timers. Their nodes monitor each other instead, once per pair.
 //!
 //! A leader's node keeps up the contact with its followers' nodes: by the heartbeats of group 0 if it leads that group,
-//! and otherwise by `pings`. Below the cluster version that has pings, a partition therefore quiesces only under the
+//! and otherwise by pings. Below the cluster version that has pings, a partition therefore quiesces only under the
 //! leader of group 0. The steps of one replica are in `kernel::quiescence`.
 //!
 //! Invariant: when a peer falls silent, returns or reconnects, the replicas that rely on it wake, with the timers that
@@ -14,8 +14,8 @@ use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Instant, NodeId};
 
 use super::colocation::Colocation;
-use super::pings::has_pings;
 use crate::group::Group;
+use crate::leaders::has_pings;
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Idle, PeerMessage};
 use crate::turn::Turn;

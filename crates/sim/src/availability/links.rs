@@ -6,6 +6,7 @@ use std::time::Duration;
 use base::time::micros;
 use base::{ClusterVersion, NodeId};
 use mvcc::{Command, Op};
+use node::LeaderPolicy;
 
 use super::{INTERVAL_US, SPREAD_FAULT_US, Scenario, is_late, unavailable};
 use crate::config::Config;
@@ -25,17 +26,17 @@ const KEYS: u64 = 16;
 
 type Nodes = BTreeSet<NodeId>;
 
-/// A cluster with three replicas of each partition, in which every node gets puts, gets and transactions.
+/// A cluster in which every node gets puts, gets and transactions.
 #[derive(Clone, Debug)]
 pub struct BrokenLinks(Scenario);
 
 impl BrokenLinks {
-    /// Takes the seed, the number of partitions, the protocols and the defect from `config`.
+    /// Takes the seed, the size, the protocols, the defect and the placement from `config`.
     ///
     /// # Errors
     /// The run without a fault fails.
     pub fn new(config: Config) -> Result<Self, Failure> {
-        let config = Config { distributes_keys: true, ..config.with_placement() };
+        let config = Config { distributes_keys: true, leaders: LeaderPolicy::Colocated, ..config };
         let (from, until) = (SPREAD_FAULT_US + SETTLE_US, SPREAD_FAULT_US + SETTLE_US + CHECKED_US);
         let times = (SPREAD_FAULT_US - INTERVAL_US..from).step_by(5 * INTERVAL_US as usize);
         let rounds = times.chain((from..until).step_by(INTERVAL_US as usize)).zip(0..);
@@ -73,8 +74,8 @@ impl BrokenLinks {
         let is_checked = |operation: &&Operation| checked.contains(&operation.called_at);
         let late: Vec<_> = report.history.iter().filter(is_checked).filter(is_late).collect();
         let partition_of = |key: &[u8]| scenario.config.map().partition_of(key).group();
-        let has_majority =
-            |set: &Nodes, key: &[u8]| is_majority(set, &report.timeline.final_holders[&partition_of(key)]);
+        let holders = |key: &[u8]| report.timeline.final_holders.get(&partition_of(key)).unwrap_or(&scenario.voters);
+        let has_majority = |set: &Nodes, key: &[u8]| is_majority(set, holders(key));
         let first_failure = |set: &Nodes| {
             let is_required = |it: &&&Operation| keys(&it.request).iter().all(|key| has_majority(set, key));
             late.iter().filter(|operation| set.contains(&operation.node)).find(is_required)

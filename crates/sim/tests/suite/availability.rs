@@ -62,27 +62,50 @@ fn all_nodes_serve_within_five_seconds_after_a_link_breaks_for_good() {
     }
 }
 
-fn broken_links(seed: u64, defect: Option<Defect>) -> BrokenLinks {
-    let config = Config { defect, ..Config::new(seed) }.with_partitions(8);
-    BrokenLinks::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
+/// Six nodes with three replicas of eight partitions.
+fn placed() -> Config {
+    Config::new(0).with_partitions(8).with_placement()
+}
+
+/// Five nodes with one partition, of which three vote.
+fn unpartitioned() -> Config {
+    Config { nodes: 5, factor: Some(Factor::Three), ..Config::new(0) }
+}
+
+/// Five voters whose partitions follow group 0.
+fn colocated() -> Config {
+    Config { nodes: 5, ..Config::new(0) }.with_partitions(2)
+}
+
+fn broken_links(config: Config) -> BrokenLinks {
+    BrokenLinks::new(config).unwrap_or_else(|failure| panic!("the run without a fault fails: {failure}"))
+}
+
+fn both_ways(pairs: impl IntoIterator<Item = (u64, u64)>) -> Vec<(NodeId, NodeId)> {
+    pairs.into_iter().flat_map(|(one, other)| [(NodeId(one), NodeId(other)), (NodeId(other), NodeId(one))]).collect()
 }
 
 #[test]
 fn a_largest_set_of_connected_nodes_serves_while_random_links_stay_broken() {
-    let scenario = broken_links(0, None);
-    for cut in 0..5 {
-        scenario.check(&scenario.draw(cut)).unwrap_or_else(|failure| panic!("cut {cut}: {failure}"));
+    for (config, cuts) in [(placed(), 0..3), (unpartitioned(), 3..7), (colocated(), 7..9)] {
+        let scenario = broken_links(config);
+        for cut in cuts {
+            scenario.check(&scenario.draw(cut)).unwrap_or_else(|failure| panic!("cut {cut}: {failure}"));
+        }
     }
 }
 
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_largest_set_of_connected_nodes_serves_under_every_set_of_up_to_three_broken_links() {
-    let scenario = broken_links(0, None);
-    let pairs: Vec<_> = (1..=6).flat_map(|one| (1..one).map(move |other| (NodeId(one), NodeId(other)))).collect();
+    [unpartitioned(), colocated(), placed()].into_iter().for_each(check_up_to_three_broken_links);
+}
+
+fn check_up_to_three_broken_links(config: Config) {
+    let pairs: Vec<_> = (1..=config.nodes).flat_map(|one| (1..one).map(move |other| (one, other))).collect();
+    let scenario = broken_links(config);
     let check = |set: usize| {
-        let broken = pairs.iter().enumerate().filter(|(nth, _)| set >> nth & 1 == 1);
-        scenario.check(&Vec::from_iter(broken.flat_map(|(_, &(one, other))| [(one, other), (other, one)])))
+        scenario.check(&both_ways((0..pairs.len()).filter(|nth| set >> nth & 1 == 1).map(|nth| pairs[nth])))
     };
     let sets = (1..1_usize << pairs.len()).filter(|set| set.count_ones() <= 3);
     let failures: Vec<_> = sets.filter_map(|set| Some(format!("{set}: {}", check(set).err()?))).collect();
@@ -91,8 +114,15 @@ fn a_largest_set_of_connected_nodes_serves_under_every_set_of_up_to_three_broken
 
 #[test]
 fn leaders_that_stay_outside_the_core_set_are_found() {
-    let scenario = broken_links(0, Some(Defect::LeadersIgnoreCore));
+    let scenario = broken_links(Config { defect: Some(Defect::LeadersIgnoreCore), ..placed() });
     assert_eq!(scenario.check(&scenario.draw(2)).unwrap_err().kind, FailureKind::Availability);
+}
+
+#[test]
+fn a_single_leader_that_stays_at_a_broken_link_is_found() {
+    let scenario = broken_links(Config { defect: Some(Defect::BrokenLinkReportIgnored), ..unpartitioned() });
+    let failure = (1..5).find_map(|node| scenario.check(&both_ways([(node, 5)])).err());
+    assert_eq!(failure.map(|failure| failure.kind), Some(FailureKind::Availability));
 }
 
 #[test]

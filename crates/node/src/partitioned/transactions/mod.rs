@@ -204,7 +204,7 @@ impl Transactions {
     }
 
     /// The nodes that coordinate the open transactions of the partitions that this node leads.
-    pub(super) fn open_coordinators(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn open_coordinators(&self) -> impl Iterator<Item = NodeId> {
         self.led_sites().flat_map(|site| site.known.open.keys()).map(|id| id.node)
     }
 

@@ -1,4 +1,4 @@
-//! Spreads the leaders of the partitions over the voters, without a coordinator.
+//! Moves leaders away from broken links, and spreads those of placed partitions over the voters, without a coordinator.
 //!
 //! Each partition ranks its voters in an order that follows from its row in the topology. Each node has a *reach*: the
 //! number of members that respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers its
@@ -10,18 +10,19 @@
 //! before the reach: its size for group 0, and for a partition whether the node is in the core of that group's leader.
 //!
 //! Invariant: a partition moves only to a voter that is strictly better by a measure that all nodes share. So it never
-//! moves in a circle, even if the nodes disagree about who is alive. A node that does not spread leaders reports a
+//! moves in a circle, even if the nodes disagree about who is alive. A node that does not balance leaders reports a
 //! reach of 0, and is given none.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId};
-use kernel::Membership;
-use placement::{Intent, Row, Topology};
+use placement::Intent;
 
 use super::core_set::Cores;
+use crate::config::LeaderPolicy;
 use crate::group::Group;
 use crate::peer_liveness::{PEERS_PER_ROUND, Peers};
 use crate::protocol::Condition;
@@ -31,20 +32,23 @@ use crate::turn::Turn;
 const REPORT_HEARTBEATS: u32 = 3;
 /// Election timeouts between two attempts to transfer a partition. A failed attempt blocks its writes for one.
 const RETRY_TIMEOUTS: u32 = 5;
+/// The longest [`Backoff`], in election timeouts.
+const BACKOFF_TIMEOUTS_MAX: u32 = 1024;
+/// A [`Backoff`] is reset after this multiple of its length, in which every other voter could have had its turn.
+const BACKOFF_RESET_FACTOR: u32 = 8;
 
-/// What a node knows about the possible successors in the partitions that it leads.
+/// What a node knows about the possible successors in the groups that it leads.
 #[derive(Debug, Default)]
 pub(crate) struct Balance {
     condition: Condition,
     own: Report,
     /// The reach for which this node has given up group 0. Its leader priority counts again once it has a higher one.
     yielded_at: Option<u64>,
+    backoff: Backoff,
     reports: BTreeMap<NodeId, Report>,
     tenures: BTreeMap<GroupId, Tenure>,
     /// The peers that may be better leaders of a partition.
     candidates: BTreeSet<NodeId>,
-    /// The order of the voters of each partition that has a row.
-    placed: BTreeMap<GroupId, Vec<NodeId>>,
     pub(crate) cores: Cores,
 }
 
@@ -56,7 +60,15 @@ struct Report {
     last: Instant,
 }
 
-/// This node's leadership of a partition.
+/// How long this node keeps group 0 when it is elected. That doubles whenever it gives the group up, because the cause
+/// may move with the leadership: a slow link that replication saturates seems broken only to the leader.
+#[derive(Debug, Default)]
+struct Backoff {
+    length: Duration,
+    reset_at: Instant,
+}
+
+/// This node's leadership of a group.
 #[derive(Clone, Copy, Debug)]
 struct Tenure {
     ballot: Ballot,
@@ -70,15 +82,6 @@ struct Tenure {
 }
 
 impl Balance {
-    pub(super) fn on_topology(&mut self, topology: &Topology) {
-        self.placed = placed_preferences(topology);
-    }
-
-    /// The voters of a partition, from the best leader to the worst.
-    pub(super) fn order(&self, group: GroupId, members: &Membership) -> Vec<NodeId> {
-        self.placed.get(&group).cloned().unwrap_or_else(|| voters(members).collect())
-    }
-
     pub(crate) fn on_condition(&mut self, condition: Condition) {
         self.condition = self.condition.followed_by(condition);
     }
@@ -101,12 +104,13 @@ impl Balance {
     }
 
     /// The reach of this node. It is 0 without the leader of group 0, because no write would get a revision.
-    pub(super) fn reach(&self, turn: &Turn) -> u64 {
+    pub(crate) fn reach(&self, turn: &Turn) -> u64 {
         let Some(meta) = turn.groups.get(GroupId::META).map(|meta| &meta.replica) else { return 0 };
         let record = turn.config.topology.nodes.get(&turn.config.id);
         let is_removed = meta.is_removed() || record.is_some_and(|record| record.intent == Intent::Remove);
         let is_repairing = turn.groups.awake().any(|group| group.replica.lacks_state());
         let may_lead = self.condition == Condition::Healthy
+            && is_enabled(turn)
             && !is_repairing
             && !is_removed
             && meta.leader().is_some_and(|leader| responds(turn, leader));
@@ -116,7 +120,8 @@ impl Balance {
     /// Reports this node's broken links, if that is due.
     fn report_links(&mut self, turn: &mut Turn) {
         let meta = turn.groups.get(GroupId::META).filter(|_| self.cores.is_due(turn.now) && counts_all_members(turn));
-        let Some(voters) = meta.map(|meta| voters(meta.replica.membership()).collect()) else { return };
+        let Some(meta) = meta else { return };
+        let voters = turn.leader_order.of(GroupId::META, meta.replica.membership()).into_iter().collect();
         let members: Vec<_> = counted(turn).map(|node| (node, is_reached(turn, node))).collect();
         self.cores.tick(turn, &voters, &members);
     }
@@ -131,22 +136,34 @@ impl Balance {
         (core, reach)
     }
 
-    /// Transfers those of the groups `led` that have a better leader.
-    pub(super) fn rebalance(&mut self, turn: &mut Turn, led: &[GroupId]) {
+    /// Transfers the groups that have a better leader. `knows_links` is false while this node monitors no links.
+    pub(crate) fn poll(&mut self, turn: &mut Turn, knows_links: bool) {
+        self.candidates.clear();
+        if knows_links && is_enabled(turn) {
+            self.rebalance(turn);
+        } else if !self.cores.has_broken_links(turn) {
+            self.yielded_at = None;
+        }
+        if let Some(meta) = turn.groups.get_mut(GroupId::META) {
+            meta.replica.suspend_leader_priority(self.yielded_at.is_some());
+        }
+    }
+
+    fn rebalance(&mut self, turn: &mut Turn) {
         self.report_links(turn);
         let (now, me, reach) = (turn.now, turn.config.id, self.reach(turn));
         let meta_leader = turn.groups.leader(GroupId::META);
         let since = if reach == self.own.reach { self.own.since } else { now };
         self.own = Report { reach, since, last: now };
-        self.candidates.clear();
         let reach_max = counted(turn).count() as u64;
         // Other rules take group 0 from a node that must not lead.
         let balances_group_0 = reach > 0 && counts_all_members(turn) && !planted(Defect::OracleIgnoresReach);
         let tenures = std::mem::take(&mut self.tenures);
-        for id in led.iter().filter(|id| **id != GroupId::META || balances_group_0) {
+        for id in &movable_groups(turn, balances_group_0) {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
-            let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers);
-            let mut order = self.order(*id, group.replica.membership());
+            let backoff = if *id == GroupId::META { self.backoff.length(now) } else { Duration::ZERO };
+            let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers, backoff);
+            let mut order = turn.leader_order.of(*id, group.replica.membership());
             if *id == GroupId::META {
                 order.sort_by_key(|node| *node != me);
             }
@@ -166,14 +183,14 @@ impl Balance {
             if better.iter().rev().any(|(.., node)| tenure.try_transfer(group, now, *node)) {
                 tenure.transfer_at = now + RETRY_TIMEOUTS * turn.peers.silence_max;
                 turn.groups.mark_dirty(*id);
-                self.yielded_at = if *id == GroupId::META { Some(reach) } else { self.yielded_at };
+                if *id == GroupId::META {
+                    self.yielded_at = Some(reach);
+                    self.backoff.double(now, turn.peers.silence_max);
+                }
             }
             self.tenures.insert(*id, tenure);
         }
         self.yielded_at.take_if(|yielded_at| reach > *yielded_at || reach == reach_max);
-        if let Some(meta) = turn.groups.get_mut(GroupId::META) {
-            meta.replica.suspend_leader_priority(self.yielded_at.is_some());
-        }
     }
 
     /// The reach of a peer that may lead, if neither it nor this node's has changed recently. Nodes notice a failure at
@@ -193,16 +210,27 @@ impl Balance {
     }
 }
 
+impl Backoff {
+    fn length(&self, now: Instant) -> Duration {
+        if now < self.reset_at && !planted(Defect::LeaderYieldsAtOnce) { self.length } else { Duration::ZERO }
+    }
+
+    fn double(&mut self, now: Instant, timeout: Duration) {
+        self.length = (2 * self.length(now)).clamp(2 * timeout, BACKOFF_TIMEOUTS_MAX * timeout);
+        self.reset_at = now + BACKOFF_RESET_FACTOR * self.length;
+    }
+}
+
 impl Tenure {
-    /// Continues the tenure `known`, or starts one if the ballot is new. A new leader keeps the partition for an
+    /// Continues the tenure `known`, or starts one if the ballot is new. A new leader keeps the group for at least an
     /// election timeout, in which it learns why its predecessor gave it up.
-    fn renew(known: Option<&Self>, group: &Group, now: Instant, peers: &Peers) -> Self {
+    fn renew(known: Option<&Self>, group: &Group, now: Instant, peers: &Peers, backoff: Duration) -> Self {
         let (ballot, last) = (group.replica.ballot(), group.replica.last_index());
         let sample = (last, now + peers.silence_max);
         match known.filter(|known| known.ballot == ballot) {
             Some(known) if now < known.sample.1 => *known,
             Some(known) => Self { required: known.sample.0, sample, ..*known },
-            None => Self { ballot, transfer_at: sample.1, required: last, sample },
+            None => Self { ballot, transfer_at: sample.1.max(now + backoff), required: last, sample },
         }
     }
 
@@ -213,22 +241,22 @@ impl Tenure {
     }
 }
 
-/// The order of the holders of each partition. It starts with the preferred leader, and continues with the holder that
-/// is second to that one in the fewest partitions so far, so that a failure burdens the others equally. Holders that
-/// are giving up the partition are last.
-fn placed_preferences(topology: &Topology) -> BTreeMap<GroupId, Vec<NodeId>> {
-    let mut seconds: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
-    let order = |(partition, row): (&GroupId, &Row)| {
-        let mut order = row.holders();
-        order.sort_by_key(|node| {
-            (!row.target.contains(node), *node != row.leader, seconds.get(&(row.leader, *node)).copied())
-        });
-        if let Some(second) = order.iter().find(|node| **node != row.leader) {
-            *seconds.entry((row.leader, *second)).or_default() += 1;
-        }
-        (*partition, order)
+/// Whether leaders move by their reach. In release 0.4 they do so only under a placement table.
+pub(super) fn is_enabled(turn: &Turn) -> bool {
+    turn.config.spreads_leaders()
+        || counts_all_members(turn) && turn.config.leader_policy() != Some(LeaderPolicy::Manual)
+}
+
+/// The groups that this node leads, except those that are changing their members. Colocated partitions follow group 0.
+fn movable_groups(turn: &Turn, includes_group_0: bool) -> Vec<GroupId> {
+    let includes_partitions = turn.config.spreads_leaders();
+    let is_movable = |group: &&Group| {
+        let members = group.replica.membership();
+        group.leading().is_some() && !members.is_joint() && members.index <= group.applied
     };
-    topology.rows.iter().map(order).collect()
+    let meta = turn.groups.get(GroupId::META).filter(|_| includes_group_0);
+    let partitions = turn.groups.partitions().take_while(|_| includes_partitions);
+    meta.into_iter().chain(partitions).filter(is_movable).map(|group| group.id).collect()
 }
 
 /// Release 0.4 counts only voters, and all nodes must use the same measure.
@@ -255,23 +283,4 @@ fn counted(turn: &Turn) -> impl Iterator<Item = NodeId> {
         let nodes = members.nodes.iter().filter(move |(replica, _)| counts_all || members.voters.contains(replica));
         nodes.map(|(_, node)| *node)
     })
-}
-
-fn voters(members: &Membership) -> impl Iterator<Item = NodeId> {
-    members.voters.iter().filter_map(|voter| members.nodes.get(voter).copied())
-}
-
-#[cfg(test)]
-mod tests {
-    use placement::{Factor, Table};
-
-    use super::*;
-
-    #[test]
-    fn the_partitions_of_a_holder_have_different_successors() {
-        let table = Table::fixed((1..=4).map(NodeId), (1..=8).map(GroupId), 3);
-        let orders = placed_preferences(&Topology::of_table((1..=4).map(NodeId), &table, Factor::Three));
-        assert_eq!(orders[&GroupId(3)], [3, 1, 4].map(NodeId));
-        assert_eq!(orders[&GroupId(7)], [3, 4, 1].map(NodeId));
-    }
 }

@@ -47,6 +47,12 @@ impl Cores {
         self.reports.insert(from, Report { unreached, excluded, at: now });
     }
 
+    /// Whether any node, including this one, currently reports a member that is down or cut off.
+    pub(super) fn has_broken_links(&self, turn: &Turn) -> bool {
+        let mut current = self.reports.values().filter(|report| turn.now < report.at + turn.peers.silence_max);
+        current.any(|report| !report.unreached.is_empty() || !report.excluded.is_empty())
+    }
+
     /// The members that a voter reaches, but that are not in its core.
     pub(super) fn excluded_by(&self, voter: NodeId) -> impl Iterator<Item = NodeId> {
         let report = self.reports.get(&voter).filter(|_| !planted(Defect::LeadersIgnoreCore));

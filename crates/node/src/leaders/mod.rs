@@ -1,0 +1,14 @@
+//! Finds broken links, and moves each leader to the node that can serve the most others.
+//!
+//! - `pings`: failure detection between nodes that exchange no heartbeats.
+//! - `core_set`: the nodes that get the leaders when several links are broken.
+//! - `balance`: transfers the groups that have a better leader.
+//!
+//! Invariant: it only starts leadership transfers, so a wrong observation costs availability and never safety.
+
+mod balance;
+mod core_set;
+mod pings;
+
+pub(crate) use balance::Balance;
+pub(crate) use pings::{Pings, has_pings};
