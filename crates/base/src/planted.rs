@@ -118,6 +118,8 @@ defects! {
     LeaderSendsNoPings = "C36",
     /// A node gives up group 0 as quickly each time, although the cause moves with the leadership.
     LeaderYieldsAtOnce = "C37",
+    /// A leader that has a successor does not wake its quiesced followers, although the successor may not reach them.
+    SuccessionUnreported = "C38",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

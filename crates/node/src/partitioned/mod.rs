@@ -91,7 +91,7 @@ impl Partitioned {
     /// The node has dropped its replica of a partition. Refuses the requests that waited for it.
     pub(crate) fn remove_partition(&mut self, turn: &mut Turn, group: &Group) {
         let id = group.id;
-        quiescence::report_dropped(turn, group);
+        self.quiescence.on_role(group, false, &turn.peers, &mut turn.effects);
         let unlocked = self.transactions.remove_partition(id);
         self.oracle.remove_partition(turn, id, unlocked);
         self.lease_copies.remove_partition(turn, id);
@@ -130,6 +130,8 @@ impl Partitioned {
     pub(crate) fn on_status_changed(&mut self, turn: &mut Turn, id: GroupId) {
         if id == GroupId::META {
             self.quiescence.check_contact(turn, &self.colocation);
+        } else if let Some(group) = turn.groups.get(id) {
+            self.quiescence.on_role(group, group.replica.is_leader(), &turn.peers, &mut turn.effects);
         }
         self.reports.on_status_changed(turn, id);
         self.resend();

@@ -28,6 +28,8 @@ pub(crate) struct Quiescence {
     meta_ballot: Option<Ballot>,
     /// Awake replicas that others may consider quiesced. They are reported at the end of the turn.
     unreported: BTreeSet<GroupId>,
+    /// The partitions that this node leads.
+    led: BTreeSet<GroupId>,
 }
 
 impl Quiescence {
@@ -112,6 +114,18 @@ impl Quiescence {
         });
     }
 
+    /// The role of a replica may have changed, or it has been deleted. If it no longer leads, its followers are woken:
+    /// one that the successor cannot reach would otherwise keep sending its requests to this node.
+    pub(super) fn on_role(&mut self, group: &Group, leads: bool, peers: &Peers, effects: &mut Vec<Effect>) {
+        if leads {
+            self.led.insert(group.id);
+        } else if self.led.remove(&group.id) && !planted(Defect::SuccessionUnreported) {
+            let followers = group.replica.membership().nodes.values().filter(|node| peers.is_connected(**node));
+            let awake = || PeerMessage::Quiesced { accepted: Vec::new(), awake: vec![group.id] };
+            effects.extend(followers.map(|node| Effect::Send(*node, awake())));
+        }
+    }
+
     /// When the next peer will have been silent for too long.
     pub(super) fn next_deadline(&self, peers: &Peers) -> Option<Instant> {
         self.alive.iter().filter_map(|node| peers.alive_until(*node)).min()
@@ -187,15 +201,6 @@ impl Quiescence {
             if group.replica.leader() == Some(from) && wake(group, turn.now, &turn.peers) {
                 self.unreported.insert(*id);
             }
-        }
-    }
-}
-
-/// Notifies the followers of a replica that is deleted. They would otherwise keep relying on this node.
-pub(super) fn report_dropped(turn: &mut Turn, group: &Group) {
-    for node in group.replica.membership().nodes.values() {
-        if group.replica.is_leader() && turn.peers.is_connected(*node) {
-            turn.send(*node, PeerMessage::Quiesced { accepted: Vec::new(), awake: vec![group.id] });
         }
     }
 }

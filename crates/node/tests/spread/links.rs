@@ -147,3 +147,20 @@ fn transfers_become_rare_if_the_broken_link_moves_with_the_leadership() {
     plant(Some(Defect::LeaderYieldsAtOnce));
     assert!(later_changes() > 20);
 }
+
+#[test]
+fn a_quiesced_follower_forgets_a_leader_whose_successor_it_cannot_reach() {
+    let known_leader = || {
+        let (mut cluster, group) =
+            (Cluster::start(Setup { leaders: LeaderPolicy::Manual, ..colocated(1) }, 3), GroupId(1));
+        cluster.groups().for_each(|group| cluster.leads_at(group, NodeId(1)));
+        cluster.cut(NodeId(2), NodeId(3));
+        cluster.run_for(seconds(5));
+        cluster.leads_at(group, NodeId(2));
+        cluster.run_for(seconds(3));
+        cluster.node(NodeId(3)).replica(group).unwrap().leader()
+    };
+    assert_eq!(known_leader(), None);
+    plant(Some(Defect::SuccessionUnreported));
+    assert_eq!(known_leader(), Some(NodeId(1)));
+}

@@ -95,6 +95,12 @@ fn a_largest_set_of_connected_nodes_serves_while_random_links_stay_broken() {
     }
 }
 
+/// One partition is on the nodes 1, 3 and 5, and moves from 3 over 5 to 1.
+#[test]
+fn a_node_outside_the_core_set_does_not_delay_the_batches_of_the_others() {
+    assert_eq!(broken_links(placed()).check(&both_ways([(1, 3), (4, 5)])), Ok(()));
+}
+
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn a_largest_set_of_connected_nodes_serves_under_every_set_of_up_to_three_broken_links() {
