@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use tls::issue::{Authority, Subject, write};
-use tls::{Allowed, Certificate, Pair, Refreshed, Settings, Tls};
+use sinew_tls::issue::{Authority, Subject, write};
+use sinew_tls::{Allowed, Certificate, Pair, Refreshed, Settings, Tls};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -107,7 +107,7 @@ async fn an_untrusted_peer_is_refused_and_both_sides_report_the_reason() {
     let allowed = Settings { allowed: Allowed::CommonNames(vec!["else".into()]), ..good.clone() };
     let (_, connected) = meet(&accepting, &load(allowed)).await.expect_err("not allowed either");
     assert!(connected.contains("not in the allowed list"), "{connected}");
-    let certificate = tls::files::certificates(&folder.file("good.crt")).expect("read").remove(0);
+    let certificate = sinew_tls::files::certificates(&folder.file("good.crt")).expect("read").remove(0);
     std::fs::write(folder.file("crl"), ca.revoke(&[certificate]).expect("made")).expect("written");
     let revoking = Settings { revoked: Some(folder.file("crl")), ..settings(&server, &trusted) };
     let (accepted, _) = meet(&load(revoking), &load(good)).await.expect_err("revoked");
@@ -167,7 +167,7 @@ fn load(settings: Settings) -> Tls {
 #[tokio::test]
 async fn certificates_that_etcd_accepts_work_on_both_sides() {
     for version in ["TLS1.2", "TLS1.3"] {
-        let (suites, _) = tls::Suites::parse(version, version, &[]).expect("a version");
+        let (suites, _) = sinew_tls::Suites::parse(version, version, &[]).expect("a version");
         let end = |name| load(Settings { suites: suites.clone(), ..showing(name) });
         for name in
             ["ca-true", "any-usage", "critical-policy", "mislabelled", "of-v1-ca", "of-short-path-ca", "of-renewed-ca"]
@@ -226,10 +226,10 @@ async fn every_revocation_list_of_a_file_counts() {
     }
     let folder = Folder::new();
     let ca = folder.authority("ca");
-    let list = |name| ca.revoke(&tls::files::certificates(&fixture(name)).expect("read")).expect("made");
+    let list = |name| ca.revoke(&sinew_tls::files::certificates(&fixture(name)).expect("read")).expect("made");
     let binary = [list("plain"), list("v1")].concat();
     std::fs::write(folder.file("crl"), &binary).expect("written");
-    assert_eq!(tls::files::revoked(&folder.file("crl")).expect("two lists").len(), 2);
+    assert_eq!(sinew_tls::files::revoked(&folder.file("crl")).expect("two lists").len(), 2);
     std::fs::write(folder.file("crl"), &binary[..binary.len() - 1]).expect("written");
-    assert!(tls::files::revoked(&folder.file("crl")).is_err(), "the second list is damaged");
+    assert!(sinew_tls::files::revoked(&folder.file("crl")).is_err(), "the second list is damaged");
 }

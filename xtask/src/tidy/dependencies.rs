@@ -148,7 +148,7 @@ pub fn metadata(root: &Path) -> Result<Value, String> {
 pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
     let mut violations = Vec::new();
     for package in array(metadata, "packages")? {
-        let name = text(package, "name")?;
+        let name = short_name(text(package, "name")?);
         let manifest = PathBuf::from(format!("Cargo.toml of {name}"));
         let Some((_, allowed)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
             let message =
@@ -157,9 +157,9 @@ pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
             continue;
         };
         for dependency in array(package, "dependencies")? {
-            let target = text(dependency, "name")?;
+            let target = short_name(text(dependency, "name")?);
             let ours = ALLOWED.iter().any(|(known, _)| *known == target);
-            if ours && !allowed.contains(&target) {
+            if ours && target != name && !allowed.contains(&target) {
                 violations.push(Violation::new(
                     &manifest,
                     0,
@@ -174,6 +174,11 @@ pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
         }
     }
     Ok(violations)
+}
+
+/// Published packages have a prefix, which the workspace's dependencies omit. The package without it re-exports them.
+fn short_name(package: &str) -> &str {
+    package.strip_prefix("sinew-").unwrap_or(package)
 }
 
 fn is_async(library: &str) -> bool {

@@ -104,6 +104,6 @@ mod tests {
         ] {
             assert!(lines("crates/node/src/a.rs", accepted).is_empty(), "{accepted}");
         }
-        assert!(lines("crates/api/src/gen/a.rs", "struct Answer;").is_empty());
+        assert!(lines("crates/sinew_api/src/gen/a.rs", "struct Answer;").is_empty());
     }
 }

@@ -12,7 +12,7 @@ use super::source::{SourceFile, is_generated};
 
 /// The crates that are checked. Never remove one.
 const LAYERED_CRATES: &[&str] = &[
-    "api",
+    "sinew_api",
     "api_server",
     "base",
     "bench",
