@@ -6,6 +6,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+/// Up to this many spans are compared with each of another list, which is faster than sorting both.
+const UNSORTED_MAX: usize = 8;
+
 /// A set of keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Span {
@@ -62,11 +65,16 @@ impl Footprint {
     /// Whether one of the two may write what the other one uses.
     #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
-        let writes = |one: &Self, other: &Self| {
-            let used = || other.exclusive.iter().chain(&other.shared);
-            one.exclusive.iter().any(|span| used().any(|other| span.overlaps(other)))
-        };
-        writes(self, other) || writes(other, self)
+        let pairs =
+            [(&self.exclusive, &other.exclusive), (&self.exclusive, &other.shared), (&self.shared, &other.exclusive)];
+        pairs.into_iter().any(|(one, other)| any_overlap(one, other, Span::overlaps))
+    }
+
+    /// Its ranges without the single keys, if it has any.
+    pub(crate) fn ranges(&self) -> Option<Self> {
+        let ranges = |spans: &[Span]| spans.iter().filter(|span| matches!(span, Span::Range(..))).cloned().collect();
+        Some(Self { shared: ranges(&self.shared), exclusive: ranges(&self.exclusive) })
+            .filter(|it| *it != Self::default())
     }
 
     /// All spans, and whether they are exclusive.
@@ -74,6 +82,27 @@ impl Footprint {
         let shared = self.shared.iter().map(|span| (span, false));
         shared.chain(self.exclusive.iter().map(|span| (span, true)))
     }
+}
+
+/// Applies `overlaps` to a linear number of pairs, until it holds. They include an overlapping pair if there is one.
+fn any_overlap(one: &[Span], other: &[Span], mut overlaps: impl FnMut(&Span, &Span) -> bool) -> bool {
+    if one.len().min(other.len()) <= UNSORTED_MAX {
+        return one.iter().any(|span| other.iter().any(|other| overlaps(span, other)));
+    }
+    let [mut one, mut other] = [one, other].map(|spans| {
+        let mut spans: Vec<_> = spans.iter().filter(|span| !span.is_empty()).collect();
+        spans.sort_unstable_by_key(|span| span.start());
+        spans.into_iter().peekable()
+    });
+    while let (Some(left), Some(right)) = (one.peek(), other.peek()) {
+        if overlaps(left, right) {
+            return true;
+        }
+        // The span that starts first ends before all that remain in the other list.
+        let earlier = if left.start() < right.start() { &mut one } else { &mut other };
+        earlier.next();
+    }
+    false
 }
 
 #[cfg(test)]
@@ -104,6 +133,32 @@ mod tests {
             assert_eq!(one.overlaps(&other), overlap, "{one:?} {other:?}");
             assert_eq!(other.overlaps(&one), overlap, "{other:?} {one:?}");
         }
+    }
+
+    #[test]
+    fn long_lists_are_compared_in_a_linear_number_of_steps() {
+        let mut prng = base::Prng::new(1);
+        let mut span = |_| {
+            let (start, key) = (prng.below(4000) + 2, |number: u64| Bytes::from(number.to_be_bytes().to_vec()));
+            match prng.below(200) {
+                0 => Span::Range(key(start), None),
+                1..50 => Span::Range(key(start), Some(key(start - 2 + prng.below(12)))),
+                _ => Span::Key(key(start)),
+            }
+        };
+        let mut overlapping = 0;
+        for _ in 0..500 {
+            let (one, other, mut steps) =
+                (Vec::from_iter((0..30).map(&mut span)), Vec::from_iter((0..30).map(&mut span)), 0);
+            let found = any_overlap(&one, &other, |one, other| {
+                steps += 1;
+                one.overlaps(other)
+            });
+            assert_eq!(found, one.iter().any(|span| other.iter().any(|it| span.overlaps(it))), "{one:?} {other:?}");
+            assert!(steps < 60, "{steps} steps");
+            overlapping += u32::from(found);
+        }
+        assert!((100..400).contains(&overlapping), "{overlapping} lists overlap");
     }
 
     #[test]

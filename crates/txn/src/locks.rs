@@ -1,6 +1,6 @@
 //! A lock table, used both for held locks and for the wait queue.
 //!
-//! Invariant: a conflict check examines only the holders of the request's keys and the holders of ranges. Among many
+//! Invariant: a conflict check examines only the holders of the request's keys and the ranges that are held. Among many
 //! waiters for one key, only those at the head of the queue are examined.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,13 +23,13 @@ struct KeyHolders<K> {
 pub(crate) struct Locks<K> {
     holders: BTreeMap<K, Footprint>,
     keys: BTreeMap<Bytes, KeyHolders<K>>,
-    /// The holders of at least one range.
-    with_range: BTreeSet<K>,
+    /// The ranges of the holders that have any. Their single keys are in `keys`.
+    ranges: BTreeMap<K, Footprint>,
 }
 
 impl<K: Copy + Ord> Locks<K> {
     pub(crate) const fn new() -> Self {
-        Self { holders: BTreeMap::new(), keys: BTreeMap::new(), with_range: BTreeSet::new() }
+        Self { holders: BTreeMap::new(), keys: BTreeMap::new(), ranges: BTreeMap::new() }
     }
 
     /// Assigns the keys to `holder`, replacing any that it had.
@@ -38,11 +38,9 @@ impl<K: Copy + Ord> Locks<K> {
         if planted(Defect::RangeLocksFirstKey) {
             crate::planted::shrink_read_ranges(&mut footprint);
         }
+        self.ranges.extend(footprint.ranges().map(|ranges| (holder, ranges)));
         for (span, is_exclusive) in footprint.spans() {
-            let Span::Key(key) = span else {
-                self.with_range.insert(holder);
-                continue;
-            };
+            let Span::Key(key) = span else { continue };
             let nobody = || KeyHolders { shared: BTreeSet::new(), exclusive: BTreeSet::new() };
             let line = self.keys.entry(key.clone()).or_insert_with(nobody);
             let holders = if is_exclusive { &mut line.exclusive } else { &mut line.shared };
@@ -54,7 +52,7 @@ impl<K: Copy + Ord> Locks<K> {
     /// Releases the keys of `holder`, and returns them.
     pub(crate) fn release(&mut self, holder: K) -> Footprint {
         let Some(footprint) = self.holders.remove(&holder) else { return Footprint::default() };
-        self.with_range.remove(&holder);
+        self.ranges.remove(&holder);
         for (span, _) in footprint.spans() {
             if let Span::Key(key) = span
                 && let Some(line) = self.keys.get_mut(key)
@@ -86,8 +84,8 @@ impl<K: Copy + Ord> Locks<K> {
         let writers = writers.flat_map(move |line| line.exclusive.range::<K, _>(range));
         let readers = footprint.exclusive.iter().flat_map(|span| self.lines(span));
         let readers = readers.flat_map(move |line| line.shared.range::<K, _>(range));
-        let ranges = self.with_range.range::<K, _>(range).filter(|holder| self.holders[holder].conflicts(footprint));
-        writers.chain(readers).chain(ranges).copied()
+        let ranges = self.ranges.range::<K, _>(range).filter(|(_, ranges)| ranges.conflicts(footprint));
+        writers.chain(readers).chain(ranges.map(|(holder, _)| holder)).copied()
     }
 
     /// The waiters that may be admitted after these keys are released. All other waiters for them are still behind
@@ -107,7 +105,7 @@ impl<K: Copy + Ord> Locks<K> {
                 }
             }
         }
-        next.extend(self.with_range.iter().filter(|holder| self.holders[holder].conflicts(gone)));
+        next.extend(self.ranges.iter().filter(|(_, ranges)| ranges.conflicts(gone)).map(|(holder, _)| holder));
         next
     }
 
