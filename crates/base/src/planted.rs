@@ -260,6 +260,10 @@ defects! {
     ListIgnoresTransactions = "K14",
     /// The end of a lease ignores the limit that a leader with little memory has stored.
     EndLimitIgnored = "K15",
+    /// An abandoned call for a lock deletes its key although a later call with the same lease has adopted it.
+    AdoptedEntryDeleted = "K16",
+    /// A member tells a worker that its report does not count, while another member may still commit it.
+    RefusalBeforeRelease = "K17",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
