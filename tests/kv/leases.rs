@@ -393,3 +393,38 @@ fn lease_lock_and_elect_work_from_the_command_line() {
         assert_eq!(ctl(&["elect", "only-a-name"]).0, 2);
     });
 }
+
+#[test]
+fn an_abandoned_lock_call_spares_the_key_that_a_repeated_call_holds() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        let lease = async || client.grant(600).await.expect("a lease");
+        let (first, repeating, other) = (lease().await, lease().await, lease().await);
+        let wait = |lease| {
+            let client = cluster.client(0);
+            tokio::spawn(async move { client.lock("l", lease).await })
+        };
+        let versions = async |expected: i64| {
+            eventually("the writes to the queue", || async {
+                let queue = client.range(prefix_request("l/")).await.map_err(|status| status.to_string())?.kvs;
+                if queue.iter().map(|kv| kv.version).sum::<i64>() == expected {
+                    Ok(())
+                } else {
+                    Err(format!("{queue:?}"))
+                }
+            })
+            .await;
+        };
+        let (key, _) = client.lock("l", first).await.expect("the lock");
+        let abandoned = [wait(repeating), wait(other)];
+        versions(3).await;
+        let repeated = wait(repeating);
+        versions(4).await;
+        abandoned.iter().for_each(tokio::task::JoinHandle::abort);
+        versions(3).await;
+        client.unlock(&key).await.expect("unlocked");
+        let (key, token) = repeated.await.expect("no panic").expect("the lock");
+        client.kv().put(fenced(put_request("k", "v"), &key, token)).await.expect("the fence holds");
+    });
+}

@@ -28,9 +28,7 @@ pub struct QueueEntry {
     /// Its create revision: the token.
     pub created: Revision,
     /// Whether this call created the key. It already existed if the lease was in the queue.
-    pub is_new: bool,
-    /// The value found, if the key was there.
-    pub value: Option<Bytes>,
+    is_new: bool,
     /// The revision at which the contender joined, if it was first in the queue then.
     pub first_at: Option<Revision>,
 }
@@ -109,7 +107,8 @@ fn pair(result: &TxnResult, at: usize) -> Option<&KeyValue> {
     }
 }
 
-/// Puts a contender at the end of the queue, unless its lease is already in it.
+/// Puts a contender at the end of the queue. If its lease is already there, it keeps that position and rewrites the key,
+/// so that the earlier call can no longer [abandon](QueueEntry::abandon) it.
 #[must_use]
 pub fn join(name: &[u8], lease: LeaseId, value: Bytes) -> Txn {
     let prefix = prefix_of(name);
@@ -117,8 +116,8 @@ pub fn join(name: &[u8], lease: LeaseId, value: Bytes) -> Txn {
     let put = Put { key: key.clone(), value, lease, ..Put::default() };
     Txn {
         compares: vec![is_created_at(&key, Revision(0))],
-        success: vec![Op::Put(put), Op::Range(first(&prefix))],
-        failure: vec![Op::Range(get(&key)), Op::Range(first(&prefix))],
+        success: vec![Op::Put(put.clone()), Op::Range(first(&prefix))],
+        failure: vec![Op::Range(get(&key)), Op::Range(first(&prefix)), Op::Put(put)],
     }
 }
 
@@ -151,9 +150,19 @@ impl QueueEntry {
         let found = if result.succeeded { None } else { pair(result, 0) };
         let created = found.map_or(revision, |kv| kv.create_revision);
         let is_first = pair(result, 1).is_none_or(|kv| kv.create_revision == created);
-        let value = found.map(|kv| kv.value.clone());
         let first_at = is_first.then_some(revision);
-        Self { prefix, key, created, is_new: result.succeeded, value, first_at }
+        Self { prefix, key, created, is_new: result.succeeded, first_at }
+    }
+
+    /// The transaction that leaves the queue after the call has ended without the lock. It may run arbitrarily late, so
+    /// it spares a key that another call with the same lease has created or adopted: that call may have got the lock.
+    #[must_use]
+    pub fn abandon(&self) -> Option<Txn> {
+        let mut txn = leave(&self.key, self.created);
+        if !planted(Defect::AdoptedEntryDeleted) {
+            txn.compares[0].target = CompareTarget::ModRevision(self.created);
+        }
+        self.is_new.then_some(txn)
     }
 
     /// The transaction that reads this entry and the one ahead of it.

@@ -21,8 +21,8 @@ pub(crate) enum LockCall {
     /// A linearizable read of the key for which a contender waits.
     Check(u64),
     Unlock(u64),
-    /// No client waits for the response.
-    Leave,
+    /// Abandons the entry with this token. No client waits for the response.
+    Leave(Revision),
 }
 
 /// The state of a contender.

@@ -91,15 +91,12 @@ struct Contender {
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        // An entry that already existed belongs to another request with the same lease.
-        if self.stays || !self.entry.is_new {
-            return;
-        }
+        let Some(abandon) = self.entry.abandon().filter(|_| !self.stays) else { return };
         // Without a runtime the process is exiting. The entry is deleted when its lease expires.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let (queue, entry) = (Arc::clone(&self.queue), self.entry.clone());
         runtime.spawn(async move {
-            if let Err(status) = queue.txn(recipe::leave(&entry.key, entry.created)).await {
+            if let Err(status) = queue.txn(abandon).await {
                 // The entry is deleted when its lease expires.
                 tracing::debug!(key = %entry.key.escape_ascii(), %status, "a contender could not leave the queue");
             }
@@ -135,14 +132,7 @@ pub(super) async fn acquire(
     lease: LeaseId,
     value: Bytes,
 ) -> Result<Option<(QueueEntry, Revision)>, Error> {
-    let mut contender = join(queue, name, lease, value.clone()).await?;
-    // This lease may be in the queue already, with another value: write the new one.
-    let entry = &contender.entry;
-    if entry.value.as_ref().is_some_and(|found| *found != value)
-        && !proclaim(queue, &entry.key, entry.created, lease, value).await?.1
-    {
-        return Ok(None);
-    }
+    let mut contender = join(queue, name, lease, value).await?;
     let first_at = recipe::wait_for_turn(&**queue, &contender.entry).await?;
     contender.stays = first_at.is_some();
     Ok(first_at.map(|revision| (contender.entry.clone(), revision)))

@@ -88,7 +88,7 @@ async fn a_queued_lease_keeps_its_position() {
     let store = Scripted::new(&[1]);
     let entry = store.join(1).await;
     let again = store.join(1).await;
-    assert_eq!((again.created, again.is_new, again.first_at.is_some()), (entry.created, false, true));
+    assert_eq!((again.created, again.abandon(), again.first_at.is_some()), (entry.created, None, true));
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use crate::counters::Counter;
 use crate::history::{ClientReply, ClientRequest, Held, Operation};
 use crate::locks::{ContenderState, LOCK_SERVICE_CLIENTS, LockCall, LockService};
 use crate::random::between;
+use crate::report::FailureKind;
 
 /// The minimum delay of a response.
 const REPLY_DELAY_US: u64 = 50;
@@ -112,7 +113,7 @@ impl World<'_> {
             LockCall::Poll(ticket) => self.polled(machine, ticket, reply),
             LockCall::Check(ticket) => self.checked_key(machine, ticket, &reply),
             LockCall::Unlock(ticket) => self.unlocked(machine, ticket, reply),
-            LockCall::Leave => {}
+            LockCall::Leave(token) => self.left_queue(token, &reply),
         }
     }
 
@@ -178,10 +179,17 @@ impl World<'_> {
     }
 
     fn leave_queue(&mut self, machine: usize, place: Option<QueueEntry>) {
-        // A key that already existed belongs to another request with the same lease.
-        if let Some(place) = place.filter(|place| place.is_new) {
-            let leave = recipe::leave(&place.key, place.created);
-            self.start_lock_call(machine, LockCall::Leave, ClientRequest::Write(Command::Txn(leave)));
+        if let Some((token, abandon)) = place.and_then(|place| Some((place.created, place.abandon()?))) {
+            self.start_lock_call(machine, LockCall::Leave(token), ClientRequest::Write(Command::Txn(abandon)));
+        }
+    }
+
+    /// Checks that an abandoned call has not deposed a holder. The history's checker permits that, because etcd does it.
+    fn left_queue(&mut self, token: Revision, reply: &ClientReply) {
+        let is_deleted = matches!(done(reply), Some((_, OutcomeResult::Txn(result))) if result.succeeded);
+        let grants = |it: &Operation| matches!(&it.reply, ClientReply::Lock(Some(held)) if held.token == token);
+        if is_deleted && self.clients.history.iter().any(grants) {
+            self.fail(FailureKind::History, format!("an abandoned call deleted the holder with the token {token}"));
         }
     }
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use base::Defect;
-use sim::{Config, FailureKind, FaultKind, Profile, Verdict};
+use base::{Defect, NodeId};
+use sim::{Config, FailureKind, Fault, FaultKind, Intent, Plan, PlannedFault, PlannedOperation, Profile, Verdict};
 
 fn config(seed: u64, profile: Profile, defect: Option<Defect>) -> Config {
     Config { duration: Duration::from_secs(20), defect, ..Config::new(seed).with_profile(profile) }
@@ -337,4 +337,25 @@ fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
     let config = |seed| config(seed, Profile::Network, Some(defect)).with_partitions(4).with_mostly_transactions();
     // A snapshot counts its keys in the same way, and may come first.
     first(defect, (0..60).map(config), &[FailureKind::Count, FailureKind::Backup]);
+}
+
+/// A waiting client times out at a paused member, and gets the lock at another one before the first resumes.
+#[test]
+fn an_abandoned_call_that_deletes_the_key_of_a_holder_is_found() {
+    const SECOND: u64 = 1_000_000;
+    let (defect, lock) = (Defect::AdoptedEntryDeleted, || Intent::Lock { lock: 0, ttl_s: 60 });
+    let scripted = |seed| {
+        let steps = [(4, 0, 2, lock()), (5, 1, 1, lock()), (10, 1, 2, lock()), (11, 0, 2, Intent::Unlock { lock: 0 })];
+        let operations = steps.map(|(second, client, node, intent)| PlannedOperation {
+            at: second * SECOND,
+            client,
+            node: NodeId(node),
+            timeout_us: 3 * SECOND,
+            intent,
+        });
+        let faults = vec![PlannedFault { at: 6 * SECOND, fault: Fault::Pause { node: NodeId(1), for_us: 8 * SECOND } }];
+        let config = config(seed, Profile::Calm, Some(defect));
+        Config { plan: Some(Plan { faults, operations: operations.into(), ..sim::plan(&config) }), ..config }
+    };
+    first(defect, (0..10).map(scripted), &[FailureKind::History]);
 }
