@@ -11,7 +11,7 @@ use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{
     AuthEnableRequest, AuthStatusRequest, AuthUserListRequest, AuthenticateRequest, LeaseKeepAliveRequest,
-    MemberAddRequest, MemberRemoveRequest, MemberUpdateRequest, RangeRequest, WatchRequest,
+    MemberAddRequest, MemberRemoveRequest, MemberUpdateRequest, RangeRequest, TxnRequest, WatchRequest,
 };
 use api::v3electionpb::election_client::ElectionClient;
 use api::v3electionpb::{CampaignRequest, LeaderRequest};
@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request, Response, Status};
 
-use crate::support::client::{Client, get_request, prefix_request, put_request, with_metadata};
+use crate::support::client::{Client, get_request, prefix_request, put_op, put_request, with_metadata};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::ports::free_port;
@@ -255,5 +255,24 @@ fn refusals_have_the_status_codes_of_etcd() {
         let chunk = chunks.message().await.expect("an answer").and_then(|chunk| chunk.range_response);
         let keys: Vec<_> = chunk.expect("a chunk").kvs.into_iter().map(|kv| kv.key).collect();
         assert_eq!(keys, ["sorted/a", "sorted/b"]);
+    });
+}
+
+#[test]
+fn a_transaction_may_lift_only_the_default_limit_on_operations() {
+    run(async {
+        for (flags, lifted) in [(&[][..], Ok(())), (&["--max-txn-ops=128"][..], Err(Code::InvalidArgument))] {
+            let cluster = Cluster::start_with(1, flags).await;
+            let send = async |value, puts: u32| {
+                let success = (0..puts).map(|number| put_op(&format!("{number}/k"), "v")).collect();
+                let request =
+                    with_metadata(api::LARGE_TXN_METADATA, value, TxnRequest { success, ..Default::default() });
+                cluster.client(0).kv().txn(request).await.map(drop).map_err(|status| status.code())
+            };
+            assert_eq!(send("true", 1000).await, lifted);
+            for (value, puts) in [("false", 129), ("true", 16_385), ("yes", 1)] {
+                assert_eq!(send(value, puts).await, Err(Code::InvalidArgument), "{value}");
+            }
+        }
     });
 }

@@ -107,8 +107,8 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Largest encoded client request in bytes.
     pub max_request_bytes: usize,
-    /// Operations allowed per branch of a transaction.
-    pub max_txn_ops: usize,
+    /// Operations allowed per branch of a transaction. `None` is etcd's default, which a request may lift.
+    pub max_txn_ops: Option<usize>,
     /// Learners that the cluster may have, not counting a new member that is promoted automatically.
     pub max_learners: usize,
     /// Concurrent streams per client connection.
@@ -146,8 +146,9 @@ impl Config {
     }
 
     /// The limits that a client's command is validated against.
-    pub(crate) const fn limits(&self) -> mvcc::Limits {
-        mvcc::Limits { txn_ops_max: self.max_txn_ops }
+    pub(crate) fn limits(&self, is_large_txn: bool) -> mvcc::Limits {
+        let default = if is_large_txn { usize::MAX } else { mvcc::Limits::default().txn_ops_max };
+        mvcc::Limits { txn_ops_max: self.max_txn_ops.unwrap_or(default) }
     }
 }
 

@@ -121,7 +121,7 @@ impl pb::kv_server::Kv for KvService {
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         self.state.metrics.txns.add(1);
-        let context = self.authorizer.context(&request);
+        let context = self.authorizer.context(&request).for_txn(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let fences = Fences::read(&metadata)?;
         let txn = convert::txn_request(request).map_err(Error::from)?;

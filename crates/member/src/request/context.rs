@@ -5,6 +5,7 @@
 //! sinew-consistency: strong | bounded=AGE | session=REVISION | snapshot | eventual     reads
 //! sinew-ack: majority | all                                                            writes
 //! sinew-commit: parallel | two-phase | three-phase                                     writes
+//! sinew-large-txn: true | false                                                        transactions
 //! ```
 //!
 //! Reads ignore the write options and writes ignore the read option, so a client may send them with every call.
@@ -32,6 +33,8 @@ pub struct Context {
     pub(super) ack: Ack,
     /// Overrides the member's `--commit-protocol`.
     pub(super) commit_protocol: Option<CommitProtocol>,
+    /// Lifts the default of `--max-txn-ops`.
+    pub(super) is_large_txn: bool,
 }
 
 /// On whose behalf a request runs.
@@ -49,7 +52,7 @@ impl Context {
     pub const MEMBER: Self = Self::of(Sender::Member, Requester::Internal);
 
     pub(super) const fn of(sender: Sender, requester: Requester) -> Self {
-        Self { sender, requester, consistency: None, ack: Ack::Majority, commit_protocol: None }
+        Self { sender, requester, consistency: None, ack: Ack::Majority, commit_protocol: None, is_large_txn: false }
     }
 
     /// The context of the later steps of a request, which no rate limit may interrupt. Quotas still apply.
@@ -61,6 +64,11 @@ impl Context {
     /// Adds the read options in `metadata`.
     pub fn for_read(self, metadata: &MetadataMap) -> Result<Self, Error> {
         Ok(Self { consistency: parse_option(metadata, Consistency::METADATA)?, ..self })
+    }
+
+    /// Adds the options in `metadata` that apply to any transaction.
+    pub fn for_txn(self, metadata: &MetadataMap) -> Result<Self, Error> {
+        Ok(Self { is_large_txn: parse_option(metadata, api::LARGE_TXN_METADATA)?.unwrap_or(false), ..self })
     }
 
     /// Adds the write options in `metadata`.

@@ -28,7 +28,7 @@ impl Kv {
 
     /// Runs a read-only transaction.
     pub async fn read_txn(&self, context: &Context, txn: Txn) -> Result<TxnRead, Error> {
-        txn.validate(&self.state.config.limits())?;
+        txn.validate(&self.state.config.limits(context.is_large_txn))?;
         self.reader.txn(context, txn).await
     }
 
@@ -40,7 +40,7 @@ impl Kv {
         fences: &Fences,
     ) -> Result<(Revision, TxnResult), Error> {
         // The enclosing transaction must not count against the client's limits.
-        txn.validate(&self.state.config.limits())?;
+        txn.validate(&self.state.config.limits(context.is_large_txn))?;
         let guarded = fences.guard(Op::Txn(txn));
         guarded.validate(&Limits { txn_ops_max: usize::MAX })?;
         let (revision, result) = if guarded.is_read_only() {

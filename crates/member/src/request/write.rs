@@ -41,7 +41,9 @@ pub struct Writer {
 impl Writer {
     /// Replicates a command, and waits until it is applied.
     pub async fn write(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
-        command.validate(&self.state.config.limits()).map_err(|reject| self.state.metrics.refusals.rejected(reject))?;
+        command
+            .validate(&self.state.config.limits(context.is_large_txn))
+            .map_err(|reject| self.state.metrics.refusals.rejected(reject))?;
         self.write_validated(context, command).await
     }
 

@@ -258,7 +258,7 @@ impl Blueprint {
             heartbeat_interval: limits::HEARTBEAT_INTERVAL,
             election_timeout: limits::ELECTION_TIMEOUT,
             max_request_bytes: limits::REQUEST_BYTES_MAX,
-            max_txn_ops: limits::TXN_OPS_MAX,
+            max_txn_ops: None,
             max_learners: 1,
             max_concurrent_streams: limits::STREAMS_PER_CONNECTION_MAX,
             quota_backend_bytes: 0,

@@ -49,6 +49,11 @@ const REQUESTS: &[Key] = &[
     ],
     ["sinew-fence-bin", "`KEY=TOKEN`, in base64 on the wire", "The same for a key that is not printable ASCII"],
     [
+        "sinew-large-txn",
+        "`true`, `false` (default)",
+        "Lifts the default [limit](../limits.md#transactions) of 128 operations of a `Txn`, unless `--max-txn-ops` is set",
+    ],
+    [
         "sinew-exempt",
         "`true`",
         "[Exempts](../quotas.md#exempt-commands) the call from rate limits and the quotas of prefixes, if its user has \

@@ -251,7 +251,7 @@ pub(super) fn check_request_bytes(bytes: usize) -> Result<(), String> {
 
 fn check_limits(flags: &ServeFlags) -> Result<(), String> {
     check_request_bytes(flags.max_request_bytes)?;
-    if flags.max_txn_ops == 0 {
+    if flags.max_txn_ops == Some(0) {
         return Err("--max-txn-ops: 0 would allow no transactions; use 128 or omit the flag".to_owned());
     }
     if flags.max_concurrent_streams == 0 {
@@ -486,7 +486,7 @@ mod tests {
         assert_eq!(config.initial_cluster_state, ClusterState::New);
         assert_eq!(config.heartbeat_interval, Duration::from_millis(100));
         assert_eq!(config.election_timeout, Duration::from_millis(1000));
-        assert_eq!((config.max_request_bytes, config.max_txn_ops), (1_572_864, 128));
+        assert_eq!((config.max_request_bytes, config.max_txn_ops), (1_572_864, None));
         assert!(!config.unsafe_no_fsync);
     }
 

@@ -146,9 +146,10 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "BYTES", default_value_t = limits::REQUEST_BYTES_MAX, help_heading = "Limits")]
     #[arg(value_parser = connect::flags::go_size::<usize>)]
     pub(crate) max_request_bytes: usize,
-    /// Maximum number of operations in each branch of a transaction
-    #[arg(long, value_name = "COUNT", default_value_t = limits::TXN_OPS_MAX, help_heading = "Limits")]
-    pub(crate) max_txn_ops: usize,
+    /// Maximum number of operations in each branch of a transaction. Without this flag it is 128, which a client may
+    /// lift with the metadata sinew-large-txn
+    #[arg(long, value_name = "COUNT", help_heading = "Limits")]
+    pub(crate) max_txn_ops: Option<usize>,
     /// Maximum number of learners (members added with --learner); set the same value on all members
     #[arg(long, value_name = "COUNT", default_value_t = 1, help_heading = "Limits")]
     pub(crate) max_learners: usize,
