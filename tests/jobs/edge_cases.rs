@@ -94,6 +94,23 @@ fn a_repeated_report_learns_that_it_counted_and_a_huge_one_does_not_count() {
 }
 
 #[test]
+fn a_report_is_not_refused_while_another_stream_can_commit_it() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        done(&cluster, &["submit", "a", "-f", path(&file("1\n2"))]);
+        let received = visit(&cluster, None, Say::Ready(pb::Ready { more: 1 })).await;
+        let Received::Task(pb::Task { run, .. }) = received else { panic!("{received:?}") };
+        let report = || Say::Done(pb::Done { run, ..Default::default() });
+        let later = async {
+            tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+            visit(&cluster, run, report()).await
+        };
+        let counted = Received::Outcome(pb::Outcome { run, counts: true });
+        assert_eq!(tokio::join!(visit(&cluster, None, report()), later), (counted.clone(), counted));
+    });
+}
+
+#[test]
 fn a_report_above_the_message_limit_ends_its_stream_with_an_error() {
     run(async {
         let cluster = Cluster::start(1).await;

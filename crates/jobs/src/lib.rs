@@ -15,6 +15,7 @@
 //! | [`queue`] | which task is claimed next |
 //! | [`worker_pool`] | workers that share a session: what they claim, read and write |
 //! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
+//! | [`run_status`] | whether the result of a run counts that another pool may hold |
 //! | [`reaper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
@@ -38,6 +39,7 @@ pub mod queue;
 pub mod reaper;
 pub mod record;
 mod rules;
+pub mod run_status;
 pub mod schedule;
 pub mod task;
 pub mod txn;

@@ -238,7 +238,7 @@ pub enum Outcome {
     Done(Option<IdleTask>),
     /// The task is no longer this worker's; nothing was written.
     Lost,
-    /// A condition did not hold, or a change is not allowed; nothing was written, and the task is still held.
+    /// A condition did not hold, or a change is not allowed; the result was not written.
     Refused,
 }
 

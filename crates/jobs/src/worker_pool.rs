@@ -58,13 +58,15 @@ struct Held {
     run: Run,
     end: Option<End>,
     is_stopping: bool,
+    /// Its result was refused. That is reported once the run has ended, because an earlier attempt may still commit it.
+    is_refused: bool,
     /// When a scan first saw it in this pool. The time in the run itself may come from another host's clock.
     noticed_ms: Option<u64>,
 }
 
 impl Held {
     fn new(run: Run) -> Self {
-        Self { run, end: None, is_stopping: false, noticed_ms: None }
+        Self { run, end: None, is_stopping: false, is_refused: false, noticed_ms: None }
     }
 }
 

@@ -3,33 +3,24 @@
 //! Invariant: a run counts as lost only if the store confirms it. If the store does not respond, the call fails, and
 //! the worker sends its runs again to another member.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use base::Revision;
-use jobs::keys::{Entry, State};
 use jobs::pool_set::POOLS_MAX;
-use jobs::record::{Committed, split_body};
-use jobs::{JobRecord, LaneKeys, Run, keys, schedule, txn};
+use jobs::run_status::{self, RunStatus, RunStatuses};
+use jobs::{JobRecord, keys, schedule};
 use member::errors::{Denial, Error};
 use member::shared::key_waits::On;
-use mvcc::{KeyValue, OpOutcome, OpResult};
 
 use super::client::Client;
 use super::{find, get, range};
 
 /// The maximum number of runs in one read. Each may have a result of a megabyte.
 const READ_RUNS_MAX: usize = 32;
-
-/// The stored status of a run.
-pub(super) enum RunStatus {
-    Running(LaneKeys, Box<Run>),
-    Committed,
-    Lost,
-}
-
-/// Runs by task and token.
-pub(super) type RunStatuses = BTreeMap<(u32, Revision), RunStatus>;
+/// How often a run is read while the outcome of its report depends on another member.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Finds the jobs with these comma-separated names, or the jobs of the schedule with this name.
 pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<JobRecord>, Error> {
@@ -67,7 +58,8 @@ pub(super) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb
         held.iter().map(|run| ((run.task, Revision(run.token)), RunStatus::Lost)).collect();
     for record in jobs {
         for runs in held.chunks(READ_RUNS_MAX) {
-            for (run, run_status) in read(client, record, runs).await? {
+            let (_, result) = client.txn(run_status::request(record, runs.iter().map(|run| run.task))).await?;
+            for (run, run_status) in run_status::read(record, result) {
                 run_statuses.entry(run).and_modify(|named| *named = run_status);
             }
         }
@@ -75,28 +67,12 @@ pub(super) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb
     Ok(run_statuses)
 }
 
-/// The stored runs of the same tasks as `runs`, whatever their tokens.
-async fn read(client: &Client, record: &JobRecord, runs: &[pb::Run]) -> Result<RunStatuses, Error> {
-    let reads = |run: &pb::Run| {
-        [State::Running, State::Committed].map(|state| txn::get(record.lane_of(run.task).state(&state, run.task)))
-    };
-    let (_, result) = client.txn(txn::always(runs.iter().flat_map(reads).collect())).await?;
-    let run_status = |response: OpOutcome| match response.result {
-        OpResult::Range(found) => decode_run_status(record, found.kvs.first()?),
-        OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
-    };
-    Ok(result.responses.into_iter().filter_map(run_status).collect())
-}
-
-/// Decodes a state key into the run that it describes and the status of that run.
-fn decode_run_status(record: &JobRecord, kv: &KeyValue) -> Option<((u32, Revision), RunStatus)> {
-    let Entry::State(state, index) = record.lane_keys().iter().find_map(|lane| lane.read(&kv.key))? else {
-        return None;
-    };
-    if state == State::Running {
-        let run = Run::read(index, kv).ok()?;
-        return Some(((index, run.token), RunStatus::Running(record.lane_of(index), Box::new(run))));
+/// Whether a result counts that this member cannot commit. Waits while the run is held, see [`RunStatus::counts`].
+pub(super) async fn counts(client: &Client, jobs: &[JobRecord], run: pb::Run) -> Result<bool, Error> {
+    loop {
+        if let Some(counts) = run_statuses(client, jobs, &[run]).await?.values().find_map(RunStatus::counts) {
+            return Ok(counts);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let (head, _) = split_body::<Committed>(kv).ok()?;
-    Some(((index, Revision(head.token)), RunStatus::Committed))
 }

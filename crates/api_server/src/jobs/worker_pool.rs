@@ -12,6 +12,7 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
+use jobs::run_status::{RunStatus, RunStatuses};
 use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Run, StopReason, StoreResponse, keys};
 use member::clock::unix_ms;
 use member::errors::{Denial, Error};
@@ -23,8 +24,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::client::Client;
-use super::hello::{RunStatus, RunStatuses};
-use super::{range, session, store_response};
+use super::{hello, range, session, store_response};
 
 /// An idle pool is woken by changes; it polls at this interval only in case one was missed.
 const IDLE_POLL_INTERVAL_MS: u64 = 30_000;
@@ -71,6 +71,7 @@ struct Worker {
 pub(super) struct WorkerPoolHost {
     /// The client of the newest worker, which has the newest token.
     client: watch::Sender<Arc<Client>>,
+    jobs: Arc<[JobRecord]>,
     pools: PoolSet,
     events: mpsc::UnboundedSender<Event>,
     workers: BTreeMap<u64, Worker>,
@@ -104,6 +105,7 @@ impl WorkerPoolHost {
         let pools = PoolSet::new(jobs, seed, IDLE_POLL_INTERVAL_MS);
         Self {
             client: watch::Sender::new(client),
+            jobs: jobs.into(),
             pools,
             events,
             workers: BTreeMap::new(),
@@ -245,8 +247,26 @@ impl WorkerPoolHost {
         if self.runs.get(&run) == Some(&id) {
             self.pools.finished(run.0, run.1, end);
         } else if !self.workers.get_mut(&id).is_some_and(|worker| worker.counted.remove(&run)) {
-            self.notify(id, outcome(run.0, run.1, false));
+            match end {
+                End::Done(..) => self.look_up_outcome(id, run),
+                End::Failed(..) | End::Released | End::Lost => self.notify(id, outcome(run.0, run.1, false)),
+            }
         }
+    }
+
+    /// Responds to a result that this host cannot commit. The worker's queue limits the number of such lookups.
+    fn look_up_outcome(&mut self, id: u64, (index, token): (u32, Revision)) {
+        let Some(responses) = self.workers.get(&id).map(|worker| worker.responses.clone()) else { return };
+        let Ok(slot) = responses.clone().try_reserve_owned() else { return self.take(Event::Left(id)) };
+        let (client, jobs) = (self.client(), Arc::clone(&self.jobs));
+        self.background.push(tokio::spawn(async move {
+            let counts = tokio::select! {
+                counts = hello::counts(&client, &jobs, pb::Run { task: index, token: token.0 }) => counts,
+                () = responses.closed() => return,
+            };
+            let response = counts.map(|counts| pb::WorkResponse { is: Some(outcome(index, token, counts)) });
+            slot.send(response.map_err(|error| Status::unavailable(format!("cannot read a run: {error}; reconnect"))));
+        }));
     }
 
     /// Ends a run of this worker without sending it an outcome.

@@ -24,7 +24,7 @@ pub enum Effect {
     /// Stop the worker, and call `finished` with [`End::Released`], or with [`End::interrupted`] for
     /// [`StopReason::Closing`].
     Stop(u32, Revision, StopReason),
-    /// The outcome of a report.
+    /// The final outcome of a report.
     Reported(u32, Revision, Outcome),
     /// A warning for the operator.
     Warn(String),

@@ -52,10 +52,11 @@ impl WorkerPool {
                 let Some(held) = self.held.get_mut(&index) else { return };
                 if matches!(held.end, Some(End::Done(..))) {
                     held.end = Some(End::Failed(format!("the result was refused: {reason}"), false));
-                    self.effects.push(Effect::Reported(index, held.run.token, Outcome::Refused));
+                    held.is_refused = true;
                     self.effects.push(Effect::Warn(format!("the result of task {index:08x} was refused: {reason}")));
                     self.push(Step::Report(index));
                 } else {
+                    self.effects.push(Effect::Stop(index, held.run.token, StopReason::Lost));
                     self.drop_run(index);
                     self.effects.push(Effect::Warn(format!("task {index:08x} cannot be released: {reason}")));
                 }
@@ -129,18 +130,23 @@ impl WorkerPool {
         }
         let outcome = match &held.end {
             Some(End::Done(..)) => task::committed(&self.lane, &held.run, result),
+            _ if held.is_refused && !result.succeeded => task::committed(&self.lane, &held.run, result),
             _ => task::was_put_back(&self.lane, result),
         };
         let outcome = outcome.unwrap_or_else(|damaged| {
             self.effects.push(Effect::Warn(damaged.to_string()));
             Outcome::Lost
         });
-        let token = held.run.token;
-        self.effects.push(Effect::Reported(index, token, outcome.clone()));
+        if outcome != Outcome::Refused {
+            let stays_refused = held.is_refused && (result.succeeded || outcome == Outcome::Lost);
+            let reported = if stays_refused { Outcome::Refused } else { outcome.clone() };
+            self.effects.push(Effect::Reported(index, held.run.token, reported));
+        }
         match outcome {
             Outcome::Refused => {
                 let error = "a condition of its changes did not hold: a compared key was modified concurrently";
                 held.end = Some(End::Failed(error.to_owned(), false));
+                held.is_refused = true;
                 self.push(Step::Report(index));
             }
             Outcome::Done(next) => {

@@ -11,6 +11,7 @@ use crate::keys::State;
 use crate::queue::Allocation;
 use crate::record::{Holder, JobRecord, TaskHistory};
 use crate::task::{self, IdleTask};
+use crate::txn;
 
 /// One in this many claims goes to the lowest priority that has tasks.
 const LOWEST_EVERY: usize = 16;
@@ -128,7 +129,8 @@ impl WorkerPool {
                         let past = TaskHistory { errors: past.errors + 1, error: shortened(error), ..past.clone() };
                         let to =
                             if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) };
-                        task::put_back(&self.lane, run, &to, &past)
+                        let committed = held.is_refused.then(|| txn::get(self.lane.state(&State::Committed, *index)));
+                        Txn { failure: committed.into_iter().collect(), ..task::put_back(&self.lane, run, &to, &past) }
                     }
                     End::Lost => {
                         let past =

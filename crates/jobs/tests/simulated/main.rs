@@ -5,6 +5,7 @@ mod schedules;
 mod store;
 mod world;
 
+use base::planted::{Defect, plant};
 use schedules::{Fault, Planner};
 use store::Planted;
 use world::World;
@@ -67,6 +68,12 @@ fn planted_faults_are_found() {
         let is_about_it = [words, "states, not in one", "times, not"].iter().any(|words| error.contains(words));
         assert!(is_about_it, "{planted:?}: {error}");
     }
+}
+
+#[test]
+fn a_refusal_that_another_member_overtakes_is_found() {
+    plant(Some(Defect::RefusalBeforeRelease));
+    assert!(found(Planted::Nothing).expect("a violation").contains("was refused, but it is committed"));
 }
 
 #[test]

@@ -3,10 +3,10 @@
 use base::Prng;
 use jobs::keys::State;
 use jobs::{
-    Changes, Control, Counts, Effect, End, Job, JobRecord, JobState, Rules, Run, StopReason, StoreResponse, Task,
-    WorkerPool,
+    Changes, Control, Counts, Effect, End, Job, JobRecord, JobState, Outcome, Rules, Run, StopReason, StoreResponse,
+    Task, WorkerPool,
 };
-use jobs::{count, job, keys, lanes, reaper, txn};
+use jobs::{count, job, keys, lanes, reaper, task, txn};
 
 use crate::store::{Planted, Store};
 
@@ -219,4 +219,23 @@ fn a_full_pool_notices_the_end_and_ignores_a_new_job_of_the_same_name() {
     stage.submit("a", Rules::default(), &[0]);
     frozen.add_workers(1);
     assert_eq!(stage.turn(&mut frozen), [Effect::Ended("the job was removed".to_owned())]);
+}
+
+#[test]
+fn a_refused_result_counts_if_an_earlier_attempt_commits_it_before_the_run_ends() {
+    for (is_overtaken, outcome) in [(false, Outcome::Refused), (true, Outcome::Done(None))] {
+        let mut stage = Stage::new();
+        stage.submit("a", Rules::default(), &[0]);
+        let mut pool = stage.pool("a");
+        let run = stage.start(&mut pool);
+        let changes = Changes { conditions: vec![txn::exists("k".into())], ops: Vec::new() };
+        pool.finished(run.index, run.token, End::Done("".into(), changes.clone()));
+        let Some(Effect::Write(number, commit)) = pool.poll(stage.now_ms).pop() else { panic!("no commit") };
+        pool.on_response(number, stage.response(commit), stage.now_ms);
+        if is_overtaken {
+            stage.store.apply(txn::always(vec![txn::put("k".into(), "".into())]));
+            stage.store.apply(task::commit(pool.lane(), &run, b"", &changes));
+        }
+        assert_eq!(stage.turn(&mut pool), [Effect::Reported(run.index, run.token, outcome)]);
+    }
 }

@@ -10,8 +10,11 @@ use bytes::Bytes;
 use jobs::keys;
 use jobs::lanes::spread;
 use jobs::record::{Rules, Task};
+use jobs::run_status::{self, RunStatus};
 use jobs::worker_pool::StoreResponse;
-use jobs::{Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, PoolSet, job, reaper, txn, verify};
+use jobs::{
+    Changes, Effect, End, Job, JobRecord, JobState, Lane, LaneKeys, Outcome, PoolSet, job, reaper, txn, verify,
+};
 use mvcc::{Txn, TxnResult};
 
 use crate::store::{Planted, Store, effect, effects};
@@ -38,6 +41,8 @@ enum Event {
     Poll(u64),
     /// A worker has done its task.
     Work(u64, u32, Revision, End),
+    /// A worker repeats its result at a member that does not hold the run.
+    Repeat(u32, Revision),
     /// A session expires unless its process is healthy.
     Expire(u64, usize, String),
     /// A fault hits a process.
@@ -62,6 +67,8 @@ pub(crate) struct World {
     processes: BTreeMap<u64, Process>,
     tasks: u32,
     interferes: bool,
+    /// The runs whose workers have learned that their results do not count.
+    refused: Vec<(u32, Revision)>,
 }
 
 /// What a run did, so that tests can see that it did something.
@@ -86,6 +93,7 @@ impl World {
             processes: BTreeMap::new(),
             tasks,
             interferes,
+            refused: Vec::new(),
         };
         world.submit(lanes);
         for _ in 0..PROCESSES {
@@ -192,6 +200,10 @@ impl World {
                 }
             }
             Event::Poll(id) => self.poll(id),
+            Event::Repeat(index, token) => match self.run_status(index, token).counts() {
+                None => self.at(200, event),
+                Some(counts) => self.refused.extend((!counts).then_some((index, token))),
+            },
             Event::Hurt => self.hurt(),
             Event::Keep => self.keep(),
             Event::Operate => self.operate(),
@@ -252,11 +264,21 @@ impl World {
                 let end = self.work(run.index, run.token);
                 let takes = if self.prng.below(50) == 0 { 8_000 } else { 1 + self.prng.below(60) };
                 self.at(takes, Event::Work(id, run.index, run.token, end));
+                if run.index.is_multiple_of(10) {
+                    self.at(takes + 3, Event::Repeat(run.index, run.token));
+                }
             }
             Effect::Stop(index, token, _) => self.at(1, Event::Work(id, index, token, End::Released)),
+            Effect::Reported(index, token, Outcome::Lost | Outcome::Refused) => self.refused.push((index, token)),
             Effect::Reported(..) | Effect::Ended(_) => {}
             Effect::Warn(text) | Effect::Abort(text) => panic!("{text}"),
         }
+    }
+
+    fn run_status(&mut self, index: u32, token: Revision) -> RunStatus {
+        let record = self.record();
+        let (_, result) = self.store.apply(run_status::request(&record, [index].into_iter()));
+        run_status::read(&record, result).remove(&(index, token)).unwrap_or(RunStatus::Lost)
     }
 
     fn work(&mut self, index: u32, token: Revision) -> End {
@@ -372,6 +394,9 @@ impl World {
             }
             summary.committed += u64::from(result.is_some());
             let head = result.map(|kv| jobs::record::split_body::<jobs::record::Committed>(&kv).expect("readable").0);
+            if head.as_ref().is_some_and(|head| self.refused.contains(&(index, Revision(head.token)))) {
+                return Err(format!("the result of task {index} was refused, but it is committed"));
+            }
             summary.losses += head.map_or(0, |head| head.tries);
         }
         let counts = self.verdict().counts;
