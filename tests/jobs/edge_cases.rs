@@ -2,6 +2,7 @@
 
 use api::etcdserverpb::{ResponseOp, TxnResponse, response_op};
 use api::sinew::v1 as pb;
+use api::sinew::v1::insight_client::InsightClient;
 use api::sinew::v1::jobs_client::JobsClient;
 use api::sinew::v1::work_request::Is as Say;
 use api::sinew::v1::work_response::Is as Received;
@@ -107,6 +108,26 @@ fn a_report_is_not_refused_while_another_stream_can_commit_it() {
         };
         let counted = Received::Outcome(pb::Outcome { run, counts: true });
         assert_eq!(tokio::join!(visit(&cluster, None, report()), later), (counted.clone(), counted));
+    });
+}
+
+#[test]
+fn idle_jobs_are_not_scanned_until_one_of_their_tasks_runs() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        for name in 'a'..='t' {
+            done(&cluster, &["submit", &name.to_string(), "-f", path(&file("1"))]);
+        }
+        // The rate is an average, which must first rise. A scan of all jobs in each round is 400 reads per second.
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        eventually("few reads", || async {
+            let top = InsightClient::new(cluster.client(0).channel()).top(pb::TopRequest::default()).await;
+            let reads = top.expect("statistics").into_inner().reads_per_second;
+            if reads < 60.0 { Ok(()) } else { Err(format!("{reads} per second")) }
+        })
+        .await;
+        done(&cluster, &["work", "t", "--", "cat"]);
+        assert!(done(&cluster, &["status", "t", "--watch"]).contains(" ended at "));
     });
 }
 

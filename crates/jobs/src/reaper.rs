@@ -69,6 +69,24 @@ pub fn may_need_work(record: &JobRecord, now_ms: u64) -> bool {
     }
 }
 
+/// Whether time or another job has made a step due. Any other step follows a change of the job's definition, or needs a
+/// task that runs or has run since the last [`scan`].
+#[must_use]
+pub fn is_due(record: &JobRecord, jobs: &Jobs, now_ms: u64) -> bool {
+    match record.job.state {
+        JobState::Open | JobState::Paused => is_late(record, now_ms),
+        JobState::Waiting => is_late(record, now_ms) || begin(record, jobs, now_ms).is_some(),
+        JobState::Ended => may_need_work(record, now_ms) && !is_awaited(record, jobs),
+        JobState::Loading | JobState::Cancelling | JobState::Retrying | JobState::Removing => {
+            may_need_work(record, now_ms)
+        }
+    }
+}
+
+fn is_late(record: &JobRecord, now_ms: u64) -> bool {
+    record.job.rules.deadline_ms.is_some_and(|deadline| deadline <= now_ms)
+}
+
 /// Reads what the next steps depend on, lane by lane.
 #[must_use]
 pub fn scan(record: &JobRecord, prng: &mut Prng) -> Txn {
@@ -141,11 +159,10 @@ pub fn steps(
     let lanes = lanes.collect::<Result<Vec<LaneScan>, _>>()?;
     let mut counts = Counts::default();
     lanes.iter().for_each(|scanned| counts.add(&scanned.counts));
-    let is_late = record.job.rules.deadline_ms.is_some_and(|deadline| deadline <= now_ms);
     Ok(match record.job.state {
         JobState::Loading if record.job.since_ms + LOADING_MS_MAX <= now_ms => vec![job::remove(record, now_ms)],
         JobState::Loading => Vec::new(),
-        JobState::Waiting | JobState::Open | JobState::Paused if is_late => {
+        JobState::Waiting | JobState::Open | JobState::Paused if is_late(record, now_ms) => {
             vec![job::cancel(record, "its deadline has passed", false, now_ms)]
         }
         JobState::Waiting => begin(record, jobs, now_ms).into_iter().collect(),

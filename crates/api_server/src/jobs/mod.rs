@@ -11,6 +11,7 @@
 //!   worker_pool ── the workers of one job on one client thread: executes the effects of `jobs::WorkerPool`
 //!   session ── the lease under which a worker pool holds its tasks, while it has any
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
+//!   idle_jobs ── the jobs that need no scan
 //!   member_clocks ── the time that most members agree on
 //! client ── access to the store on behalf of one caller
 //!   space ── the free space of the members that hold a job
@@ -18,6 +19,7 @@
 
 mod client;
 mod hello;
+mod idle_jobs;
 mod member_clocks;
 pub(crate) mod reaper;
 mod responses;

@@ -14,7 +14,7 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 use jobs::job::{List, Loaded};
 use jobs::schedule::Planned;
-use jobs::{Clock, JobRecord, JobState, LaneKeys, StoreResponse, Task, input, job, keys, reaper, schedule, txn};
+use jobs::{Clock, JobRecord, JobState, LaneKeys, StoreResponse, Task, count, input, job, keys, reaper, schedule, txn};
 use member::clock::{self, unix_ms};
 use member::errors::{Denial, Error};
 use member::request::{Context, RequestPath};
@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::client::{Backend, Client};
+use super::idle_jobs::IdleJobs;
 use super::member_clocks::MemberClocks;
 use super::{data_loss, get, range, send};
 
@@ -45,18 +46,18 @@ async fn run(client: Client, mut clocks: MemberClocks, mut stop: watch::Receiver
     let mut prng = Prng::new(unix_ms());
     // A problem is logged once, not in every round.
     let mut last_problem = String::new();
-    let mut definitions = Definitions::default();
+    let (mut definitions, mut idle) = (Definitions::default(), IdleJobs::default());
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             _ = stop.changed() => return,
         }
         if client.leader() != Some(client.member()) || client.refusal().is_some() {
-            definitions = Definitions::default();
+            (definitions, idle) = Default::default();
             continue;
         }
         let found = tokio::select! {
-            found = round(&client, &mut definitions, &mut clocks, &mut prng) => found,
+            found = round(&client, &mut definitions, &mut idle, &mut clocks, &mut prng) => found,
             _ = stop.changed() => return,
         };
         let found = match found {
@@ -111,10 +112,12 @@ async fn read_stale(client: &Client, prefix: Bytes) -> Result<Vec<KeyValue>, Err
 async fn round(
     client: &Client,
     definitions: &mut Definitions,
+    idle: &mut IdleJobs,
     clocks: &mut MemberClocks,
     prng: &mut Prng,
 ) -> Result<Vec<String>, Error> {
     if !definitions.exist(client).await? {
+        *idle = IdleJobs::default();
         return Ok(Vec::new());
     }
     let Some(time) = clocks.current().await else {
@@ -122,11 +125,13 @@ async fn round(
     };
     let (jobs, damaged) = reaper::listed(&read_stale(client, keys::jobs()).await?);
     let mut problems: Vec<String> = damaged.iter().map(ToString::to_string).chain(time.skew_warning()).collect();
+    idle.begin_round(&jobs);
     for record in jobs.values() {
         let advanced = match (record.job.state, &record.job.schedule) {
             (JobState::Loading, Some(name)) => load(client, record, name, time).await,
-            _ if reaper::may_need_work(record, now(time)) => advance(client, record.clone(), &jobs, time, prng).await,
-            _ => Ok(()),
+            _ if !reaper::may_need_work(record, now(time)) => Ok(()),
+            _ if !reaper::is_due(record, &jobs, now(time)) && idle.check(client, record) => Ok(()),
+            _ => advance(client, record.clone(), &jobs, idle, time, prng).await,
         };
         problems.extend(advanced.err().map(|error| format!("job {}: {error}", record.name)));
     }
@@ -143,14 +148,19 @@ async fn advance(
     client: &Client,
     mut record: JobRecord,
     jobs: &reaper::Jobs,
+    idle: &mut IdleJobs,
     time: Clock,
     prng: &mut Prng,
 ) -> Result<(), Error> {
     for _ in 0..PASSES_MAX {
         let (_, result) = client.txn(reaper::scan(&record, prng)).await?;
+        let has_runs = count::read(&result).running > 0;
         let steps = reaper::steps(&record, jobs, result, now(time), prng);
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {
+            if !has_runs {
+                idle.on_idle(&record);
+            }
             break;
         }
         for step in steps {

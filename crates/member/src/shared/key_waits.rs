@@ -11,6 +11,7 @@
 //! for a lost partition stays open. A request that must not wait for it uses [`Wait::changed_or_poll`].
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -182,11 +183,7 @@ impl KeyWaits {
         let waiting = self.waiting.lock();
         for event in changes.iter().flat_map(|change| &change.events) {
             wake(waiting.keys.get(&event.kv.key));
-            for (prefix, waiters) in &waiting.prefixes {
-                if event.kv.key.starts_with(prefix) {
-                    wake(Some(waiters));
-                }
-            }
+            wake_prefixes(&waiting.prefixes, &event.kv.key);
         }
     }
 
@@ -219,6 +216,20 @@ where
     }
 }
 
+/// Wakes the waiters of each prefix of `key`, without visiting all other prefixes.
+fn wake_prefixes(prefixes: &BTreeMap<Bytes, Waiters>, key: &[u8]) {
+    let mut end = Bound::Included(key);
+    while let Some((prefix, waiters)) = prefixes.range::<[u8], _>((Bound::Unbounded, end)).next_back() {
+        let common = &key[..prefix.iter().zip(key).take_while(|(one, other)| one == other).count()];
+        if common.len() == prefix.len() {
+            wake(Some(waiters));
+            end = Bound::Excluded(common);
+        } else {
+            end = Bound::Included(common);
+        }
+    }
+}
+
 fn wake(waiters: Option<&Waiters>) {
     for notify in waiters.into_iter().flat_map(BTreeMap::values) {
         // If the request is not in `changed` now, its next call returns at once.
@@ -240,6 +251,17 @@ mod tests {
 
     async fn woken(wait: &Wait) -> bool {
         tokio::time::timeout(Duration::ZERO, wait.changed()).await.is_ok()
+    }
+
+    #[test]
+    fn a_change_wakes_all_prefixes_of_its_key_and_no_other() {
+        let waits = Arc::<KeyWaits>::default();
+        let prefixes = ["", "a", "aa", "aab", "ab", "aba", "abc", "b"];
+        let registered = prefixes.map(|prefix| waits.register(On::Prefix(prefix.into())).unwrap());
+        for key in ["0", "a", "aac", "abb", "abcd", "c"] {
+            waits.changed(&[change(key)]);
+            assert_eq!(registered.each_ref().map(Wait::take_changed), prefixes.map(|it| key.starts_with(it)), "{key}");
+        }
     }
 
     #[test]

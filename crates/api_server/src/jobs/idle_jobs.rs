@@ -1,0 +1,70 @@
+//! The jobs that the reaper need not scan, because none of their tasks has run since it last found nothing to do.
+//!
+//! Invariant: the running tasks of a job are watched from before the scan that finds it idle.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use base::Revision;
+use jobs::JobRecord;
+use jobs::keys::Group;
+use jobs::reaper::Jobs;
+use member::shared::key_waits::{On, Wait};
+
+use super::client::Client;
+
+/// The most lanes that are watched. Locks share the member's limit on waits. Further jobs are scanned in every round.
+const LANES_MAX: usize = 16_384;
+/// Each round scans one job that has been idle for this long, because a lost partition can delay reports of changes.
+const RESCAN_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct IdleJobs {
+    watched: BTreeMap<String, Watched>,
+    lanes: usize,
+}
+
+struct Watched {
+    /// The revision of the job's definition.
+    changed: Revision,
+    waits: Vec<Wait>,
+    idle_since: Option<Instant>,
+}
+
+impl IdleJobs {
+    /// Forgets the jobs whose definitions have changed, and chooses the one to scan again.
+    pub(super) fn begin_round(&mut self, jobs: &Jobs) {
+        self.watched.retain(|name, watched| jobs.get(name).is_some_and(|record| record.changed == watched.changed));
+        self.lanes = self.watched.values().map(|watched| watched.waits.len()).sum();
+        if let Some(oldest) = self.watched.values_mut().map(|it| &mut it.idle_since).filter(|it| it.is_some()).min() {
+            oldest.take_if(|since| since.elapsed() >= RESCAN_AFTER);
+        }
+    }
+
+    /// Whether a job is still idle. Starts to watch a new one.
+    pub(super) fn check(&mut self, client: &Client, record: &JobRecord) -> bool {
+        if let Some(watched) = self.watched.get_mut(&record.name) {
+            if watched.waits.iter().filter(|wait| wait.take_changed()).count() > 0 {
+                watched.idle_since = None;
+            }
+            return watched.idle_since.is_some();
+        }
+        let lanes = record.lane_keys();
+        // A job that cannot be watched never counts as idle.
+        if self.lanes + lanes.len() <= LANES_MAX
+            && let Ok(waits) =
+                lanes.iter().map(|lane| client.wait_for(On::Prefix(lane.group(Group::Running)))).collect()
+        {
+            self.lanes += lanes.len();
+            self.watched.insert(record.name.clone(), Watched { changed: record.changed, waits, idle_since: None });
+        }
+        false
+    }
+
+    /// A scan has found neither a step to take nor a running task.
+    pub(super) fn on_idle(&mut self, record: &JobRecord) {
+        if let Some(watched) = self.watched.get_mut(&record.name) {
+            watched.idle_since = Some(Instant::now());
+        }
+    }
+}
