@@ -3,6 +3,8 @@
 //! Invariant: a flag on the command line takes precedence over `SINEW_<FLAG>`, which takes precedence over etcd's
 //! variable. All three go through the same parser and the same validation.
 
+mod groups;
+
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -161,7 +163,8 @@ pub(crate) enum Invocation {
 /// Returns usage errors, and also the output of `--help` and `--version`.
 pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsString>) -> Result<Invocation, clap::Error> {
     let (args, mut sources) = expand(args, lookup)?;
-    let matches = command().try_get_matches_from(args).map_err(|error| with_sources(error, &sources))?;
+    let matches =
+        groups::grouped(command()).try_get_matches_from(args).map_err(|error| with_sources(error, &sources))?;
     let cli = Cli::from_arg_matches(&matches)?;
     let globals = || Globals::from_arg_matches(innermost(&matches)).map(Box::new);
     Ok(match cli.action {
