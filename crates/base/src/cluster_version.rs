@@ -85,6 +85,8 @@ impl ClusterVersion {
     pub const REACH_OF_ALL: Self = Self(5);
     /// Each store has the limit for the keys that the end of a lease deletes at once.
     pub const LEASE_END_LIMIT: Self = Self(5);
+    /// A batch of transactions skips the requests with which it would replace too much in one partition.
+    pub const BOUNDED_BATCHES: Self = Self(5);
     /// The list of events shows the quotas that refuse writes.
     pub const QUOTA_EVENTS: Self = Self(5);
     /// The highest version that this binary supports.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base::planted::{Defect, plant};
-use base::{GroupId, LeaseId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::{BatchPart, replay};
 use mvcc::cross_partition::{Part, build_response, decide, split};
@@ -132,6 +132,18 @@ fn a_request_that_one_partition_cannot_run_is_skipped_in_all() {
         with(Op::Range(RangeRequest { keys_only: true, ..get("a") })),
     ];
     assert_eq!(world.batch(&requests).unwrap(), [false, false, false, true]);
+}
+
+#[test]
+fn from_version_5_a_batch_skips_the_requests_that_would_replace_too_much() {
+    for (version, fifth_runs) in [(ClusterVersion(4), true), (ClusterVersion::BOUNDED_BATCHES, false)] {
+        let mut world = World::at_version(1, version);
+        let put = |key, value: &str| success(vec![Op::Put(Put { prev_kv: false, ..put_of(key, value) })]);
+        world.batch(&["a", "b", "c", "d", "e"].map(|key| put(key, &"v".repeat(1_000_000)))).unwrap();
+        let delete = success(vec![Op::DeleteRange(DeleteRange { key: "a".into(), ..DeleteRange::default() })]);
+        let requests = [delete, put("b", ""), put("c", ""), put("d", ""), put("e", ""), put("f", "")];
+        assert_eq!(world.batch(&requests).unwrap(), [true, true, true, true, fifth_runs, true]);
+    }
 }
 
 #[test]

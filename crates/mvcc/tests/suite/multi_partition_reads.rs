@@ -79,11 +79,15 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(parts: u64) -> Self {
+        // At this cluster version, hashes cover history.
+        Self::at_version(parts, ClusterVersion::LATEST)
+    }
+
+    pub(crate) fn at_version(parts: u64, version: ClusterVersion) -> Self {
         let shared = Arc::new(MemEngine::new());
         let mut parts: Vec<_> = (1..=parts).map(|number| Group::open(&shared, number)).collect();
         let mut whole = Group::open(&Arc::new(MemEngine::new()), 9);
-        // From this cluster version on hashes cover history.
-        let raise_version = Command::ClusterVersion(ClusterVersion::LATEST);
+        let raise_version = Command::ClusterVersion(version);
         for store in parts.iter_mut().chain([&mut whole]) {
             store.apply(&raise_version);
             store.apply(&Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 }));

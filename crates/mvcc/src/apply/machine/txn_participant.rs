@@ -222,7 +222,7 @@ impl Store for Participant<'_> {
             if parts.iter().any(|(_, part)| has_moved(part)) {
                 return Ok(Evaluation::moved().encode());
             }
-            return batch::vote(&self.store.rows, size, parts);
+            return batch::vote(&self.store.rows, self.settings.cluster_version(), size, parts);
         }
         let part = decoded(PREPARED, operations.clone(), Part::decode)?;
         if has_moved(&part) {
