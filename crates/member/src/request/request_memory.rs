@@ -37,7 +37,12 @@ impl Budget {
     }
 
     async fn acquire(&self, units: usize) -> Result<Permit, Error> {
-        let _waiting = self.waiting.try_acquire(&Requester::current(), 1).ok_or_else(errors::overloaded)?;
+        let requester = Requester::current();
+        // One client may fill the queue while it waits for its own share, which must not keep others from theirs.
+        if let Some(permit) = self.memory.try_acquire(&requester, units) {
+            return Ok(permit);
+        }
+        let _waiting = self.waiting.try_acquire(&requester, 1).ok_or_else(errors::overloaded)?;
         acquire(&self.memory, units).await
     }
 }
