@@ -46,6 +46,10 @@ struct JsonCall {
 }
 
 impl Dispatch for JsonCall {
+    fn connection(&self) -> Arc<Connection> {
+        Arc::clone(&self.connection)
+    }
+
     async fn call(self, request: Request<Body>) -> Response<Body> {
         drop(self.receiving);
         let Ok(response) = self.services.call(&self.connection, request.map(RequestBody::Json)).await;

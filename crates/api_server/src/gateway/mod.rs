@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! routes ── the method of a path
-//!   websocket ── requests and responses as WebSocket messages, instead of HTTP bodies
+//!   websocket ── requests and responses as WebSocket messages, instead of HTTP bodies; `splitter` keeps them small
 //!   requests ── JSON requests to gRPC messages, with `scanner` (limits, message boundaries) and `decode`
 //!   responses ── gRPC messages to JSON, with `encode`; `status` has the error bodies
 //!   metadata ── HTTP headers to gRPC metadata, and back
@@ -18,6 +18,7 @@ pub(crate) mod requests;
 mod responses;
 pub(crate) mod routes;
 mod scanner;
+mod splitter;
 mod status;
 mod websocket;
 mod workers;
@@ -32,8 +33,8 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as _, Incoming};
-use member::memory::requests_bytes_max;
 use member::request::request_permit;
+use member::shared::clients::Connection;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -49,15 +50,15 @@ const PREFIX_BYTES: usize = 5;
 /// The limit on a JSON request, as a multiple of the limit on a gRPC message. Base64 needs a third more bytes, and the
 /// rest is for field names and white space.
 const JSON_BYTES_PER_MESSAGE_BYTE: usize = 2;
-/// The limit on each request of a stream under a memory limit. JSON does not announce its length, so no permit can be
-/// requested for it. A watch with the longest keys fits.
-const STREAMED_BYTES_LIMITED: usize = 128 * 1024;
 
 /// The bytes of a request body or of WebSocket messages, as they arrive.
 pub(crate) type Input = BoxStream<'static, Result<Bytes, Status>>;
 
 /// Serves one gRPC call.
 pub(crate) trait Dispatch: Send + 'static {
+    /// The connection on which the call has arrived.
+    fn connection(&self) -> Arc<Connection>;
+
     fn call(self, request: Request<Body>) -> impl Future<Output = Response<Body>> + Send;
 }
 
@@ -91,8 +92,7 @@ impl Gateway {
         let Some(route) = self.routes().find(request.uri().path()) else {
             return text(StatusCode::NOT_FOUND, "Not Found\n");
         };
-        let is_capped = route.receives_many && requests_bytes_max().is_some();
-        let request_bytes_max = self.request_bytes_max.min(if is_capped { STREAMED_BYTES_LIMITED } else { usize::MAX });
+        let request_bytes_max = self.request_bytes_max;
         let call = Call { route: Arc::clone(route), workers: self.workers.clone(), request_bytes_max };
         if websocket::is_requested(&request) {
             return websocket::accept(request, call, dispatch);
@@ -133,7 +133,7 @@ struct Call {
 
 impl Call {
     /// The memory to reserve for a body of up to `bytes`. A message is in memory beside its JSON. A stream of requests
-    /// may stay open for long, so it reserves nothing.
+    /// may stay open for long, so [`Requests`] reserves memory for each of them.
     fn request_memory(&self, bytes: usize) -> usize {
         if self.route.receives_many { 0 } else { 2 * bytes.min(self.request_bytes_max) }
     }
@@ -143,7 +143,7 @@ impl Call {
         let requests = Requests::new(input, self.route.request.clone(), self.workers.clone(), self.request_bytes_max);
         let failure = Arc::default();
         let body = if self.route.receives_many {
-            requests.into_stream(Arc::clone(&failure)).await
+            requests.into_stream(dispatch.connection(), Arc::clone(&failure)).await
         } else {
             requests.into_single().await
         };

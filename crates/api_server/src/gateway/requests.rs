@@ -1,6 +1,7 @@
 //! Reads the JSON requests of a call, and turns them into the body of a gRPC request.
 //!
-//! Invariant: at most one request is buffered, and the next one is read only when the service asks for it.
+//! Invariant: at most one request is buffered, and the next one is read only when the service asks for it. Under a
+//! memory limit, a large request of a stream holds a [permit](request_permit) until then.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,6 +9,10 @@ use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
+use member::memory::requests_bytes_max;
+use member::request::{UNIT_BYTES, request_permit};
+use member::shared::clients::Connection;
+use member::shared::fair_queue::Permit;
 use prost_reflect::MessageDescriptor;
 use tonic::Status;
 use tonic::body::Body;
@@ -15,6 +20,7 @@ use tonic::body::Body;
 use super::scanner::Scanner;
 use super::workers::Workers;
 use super::{Input, decode};
+use crate::pieces::STALL_TIMEOUT;
 
 /// How much of an oversized body is read and discarded. A client that is still sending when the connection is closed
 /// sees a reset instead of the error.
@@ -35,11 +41,15 @@ pub(crate) struct Requests {
     unscanned: Bytes,
     /// The number of requests of a stream that were read.
     count: u64,
+    /// The connection whose address is charged for the requests of a stream, if memory is limited.
+    charged: Option<Arc<Connection>>,
+    permit: Option<Permit>,
 }
 
 impl Requests {
     pub(crate) fn new(input: Input, descriptor: MessageDescriptor, workers: Workers, bytes_max: usize) -> Self {
-        Self { input: input.fuse().boxed(), descriptor, workers, bytes_max, unscanned: Bytes::new(), count: 0 }
+        let input = input.fuse().boxed();
+        Self { input, descriptor, workers, bytes_max, unscanned: Bytes::new(), count: 0, charged: None, permit: None }
     }
 
     /// Reads the whole input as one request.
@@ -57,7 +67,8 @@ impl Requests {
     }
 
     /// Reads the first request of a stream, so that an invalid one is refused with an HTTP status.
-    pub(super) async fn into_stream(mut self, failure: Failure) -> Result<Body, Status> {
+    pub(super) async fn into_stream(mut self, connection: Arc<Connection>, failure: Failure) -> Result<Body, Status> {
+        self.charged = requests_bytes_max().map(|_| connection);
         let first = self.next().await?;
         let next = |mut requests: Self| async { Ok(requests.next().await?.map(|message| (message, requests))) };
         let others = stream::try_unfold(self, next).inspect_err(move |status: &Status| {
@@ -68,10 +79,11 @@ impl Requests {
 
     /// The next request of a stream, as a gRPC message. Requests may follow each other with or without white space.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        self.permit = None;
         let (mut json, mut scanner) = (Vec::new(), Scanner::default());
         loop {
             if self.unscanned.is_empty() {
-                match self.input.try_next().await? {
+                match self.receive().await? {
                     Some(data) => self.unscanned = data,
                     None if json.is_empty() => return Ok(None),
                     // The parser reports what is missing.
@@ -80,19 +92,45 @@ impl Requests {
             }
             let is_complete = self.scan(&mut scanner, &mut json);
             if json.len() > self.bytes_max {
-                drop(json);
+                drop((json, self.permit.take()));
                 self.discard_request(scanner).await;
                 return Err(too_large(self.bytes_max));
             }
             if is_complete {
                 break;
             }
+            if json.len() >= UNIT_BYTES
+                && self.permit.is_none()
+                && let Some(connection) = &self.charged
+            {
+                // JSON does not announce its length, and requests that wait to enlarge their permits could deadlock.
+                self.permit = connection.anonymous().scope(request_permit(self.bytes_max)).await?;
+            }
             if !self.unscanned.is_empty() {
                 tokio::task::yield_now().await;
             }
         }
         self.count += 1;
-        self.convert(json).await.map(Some)
+        let message = self.convert(json).await?;
+        if let Some(permit) = &mut self.permit {
+            permit.shrink_to(message.len().div_ceil(UNIT_BYTES));
+        }
+        Ok(Some(message))
+    }
+
+    /// The next bytes of a stream. Fails if the client has stalled, and another connection waits for its memory.
+    async fn receive(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(permit) = &self.permit else { return self.input.try_next().await };
+        loop {
+            if let Ok(data) = tokio::time::timeout(STALL_TIMEOUT, self.input.try_next()).await {
+                return data;
+            }
+            if permit.is_needed_elsewhere() {
+                return Err(Status::resource_exhausted(
+                    "sinew: a large request has stalled while others wait for its memory; send it without a pause",
+                ));
+            }
+        }
     }
 
     /// Moves unscanned bytes of the current request to `json`. Returns whether the request is complete; text that does
@@ -148,9 +186,8 @@ impl Requests {
 
 /// A request exceeds the size limit. The code is the one that gRPC uses for an oversized message.
 pub(super) fn too_large(bytes_max: usize) -> Status {
-    let limit = if bytes_max == super::STREAMED_BYTES_LIMITED { "the memory limit" } else { "--max-request-bytes" };
     Status::resource_exhausted(format!(
-        "etcdserver: request is too large: its JSON exceeds {bytes_max} bytes; send less, or raise {limit}"
+        "etcdserver: request is too large: its JSON exceeds {bytes_max} bytes; send less, or raise --max-request-bytes"
     ))
 }
 

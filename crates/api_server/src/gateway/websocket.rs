@@ -20,7 +20,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use member::request::{ResponsePermit, request_permit};
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Join, WriteHalf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_tungstenite::WebSocketStream;
@@ -33,6 +33,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tracing::debug;
 
+use super::splitter::{self, Source};
 use super::{Call, Dispatch, requests, status, text};
 use crate::pieces::{Pieces, STALL_TIMEOUT};
 
@@ -45,7 +46,7 @@ const READ_BUFFER_BYTES: usize = 4096;
 /// How long the closing handshake may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-type Socket = WebSocketStream<BufReader<TokioIo<Upgraded>>>;
+type Socket = WebSocketStream<BufReader<Join<Source, WriteHalf<TokioIo<Upgraded>>>>>;
 
 /// Whether a request asks for a WebSocket.
 pub(super) fn is_requested<B>(request: &Request<B>) -> bool {
@@ -102,7 +103,10 @@ async fn serve(upgraded: Upgraded, head: Parts, call: Call, dispatch: impl Dispa
         .read_buffer_size(READ_BUFFER_BYTES)
         .max_message_size(Some(bytes_max))
         .max_frame_size(Some(bytes_max));
-    let io = BufReader::with_capacity(1, TokioIo::new(upgraded));
+    let (source, sink) = tokio::io::split(TokioIo::new(upgraded));
+    let source: Source = Box::new(source);
+    let source = if call.route.receives_many { splitter::split(source, bytes_max) } else { source };
+    let io = BufReader::with_capacity(1, tokio::io::join(source, sink));
     let mut socket = Socket::from_raw_socket(io, Role::Server, Some(config)).await;
     let (code, last) = match run_call(&mut socket, head, call, dispatch).await {
         Ok(refusal) => (CloseCode::Normal, refusal.as_ref().map(status::line)),

@@ -156,7 +156,7 @@ impl Permit {
     }
 
     /// Whether a request of another connection could use the units.
-    pub(crate) fn is_needed_elsewhere(&self) -> bool {
+    pub fn is_needed_elsewhere(&self) -> bool {
         let state = self.state.lock();
         let is_other = |(connection, _): &Ticket| *connection != self.ticket.0;
         let has_other = |waiting: &Waiting| {
@@ -166,7 +166,7 @@ impl Permit {
     }
 
     /// Releases the units beyond this number.
-    pub(crate) fn shrink_to(&mut self, units: usize) {
+    pub fn shrink_to(&mut self, units: usize) {
         let (mut state, excess) = (self.state.lock(), self.units.saturating_sub(units));
         self.units -= excess;
         state.release(&self.client, excess);
