@@ -5,16 +5,21 @@ use std::time::Duration;
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use futures_util::future::{join_all, select_all};
+use futures_util::{SinkExt as _, StreamExt as _};
 use h2::RecvStream;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 use tonic::Code;
 
-use crate::support::client::{Client, get_request, prefix_request, put, put_request};
+use crate::support::client::{Client, get_request, prefix_request, put, put_op, put_request};
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, metric};
-use crate::support::json_client::{WebSocket, base64};
-use crate::support::raw_grpc::{body_bytes, connect, open, read, request};
+use crate::support::json_client::{Http, WebSocket, base64};
+use crate::support::metrics::batched;
+use crate::support::raw_grpc::{body_bytes, connect, framed, open, read, request, status};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::watch::{Stream, from, prefix, revisions};
 
@@ -135,6 +140,38 @@ fn deletes_of_large_values_are_applied_in_small_batches() {
 }
 
 #[test]
+fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED, "--partitions=2", "--partition-rule==keys"]).await;
+        let client = cluster.client(0).with_timeout(TIMEOUT);
+        fill(&client, 160).await;
+        let keys: Vec<_> = (0..160).map(|number| format!("big/{number:02}")).collect();
+        let before = cluster.peak_resident_bytes(0);
+        let transact = async |verb: &str, op: fn(&str) -> RequestOp| {
+            let txn = |keys: &[String]| {
+                let success = keys.iter().flat_map(|key| [op(key), put_op(&format!("{key}/{verb}"), "")]).collect();
+                client.txn(TxnRequest { success, ..Default::default() })
+            };
+            for result in join_all(keys.chunks(4).map(txn)).await {
+                result.expect("a transaction");
+            }
+        };
+        let count = |key: &str| RequestOp {
+            request: Some(Request::RequestRange(RangeRequest { count_only: true, ..get_request(key) })),
+        };
+        transact("read", count).await;
+        let growth = cluster.peak_resident_bytes(0).saturating_sub(before);
+        assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
+
+        // At most two of these fit in a batch.
+        let before = batched(&cluster);
+        transact("replace", |key| put_op(key, "small")).await;
+        let together = batched(&cluster) - before;
+        assert!(together <= 24, "{together} of 40 transactions ran in batches");
+    });
+}
+
+#[test]
 fn websockets_wait_for_the_memory_of_their_requests() {
     run(async {
         let cluster = Cluster::start_with(1, &[LIMITED]).await;
@@ -167,23 +204,66 @@ fn streams_and_rare_calls_wait_for_the_memory_of_their_requests() {
                 let (response, mut body) = open(sender.clone(), method).await;
                 body.send_data([0, 0, 16, 0, 0].as_slice().into(), false).expect("the prefix of a message of 1 MiB");
                 bodies.push(body);
-                statuses.push(Box::pin(async {
-                    let (head, mut body) = response.await.expect("a response").into_parts();
-                    read(&mut body, usize::MAX).await.expect("a body");
-                    tonic::Status::from_header_map(&body.trailers().await.expect("trailers").unwrap_or(head.headers))
-                }));
+                statuses.push(Box::pin(status(response)));
             }
             let refusal = tokio::time::timeout(TIMEOUT, select_all(statuses)).await.expect("a refusal").0;
-            assert_eq!(refusal.expect("a status").message(), "etcdserver: too many requests", "{method}");
+            assert_eq!(refusal.message(), "etcdserver: too many requests", "{method}");
             bodies.iter_mut().for_each(|body| body.send_reset(h2::Reason::CANCEL));
             let client = cluster.client(0);
             eventually("a put", || async { client.put("key", vec![7; MB]).await.map_err(|it| it.to_string()) }).await;
         }
+    });
+}
 
-        let mut socket = WebSocket::connect(&cluster.endpoints()[0], "/v3/watch", None).await;
-        socket.send(json!({ "create_request": { "key": base64("key") }, "padding": " ".repeat(140_000) })).await;
-        let refusal = socket.receive().await.expect("a response");
-        assert!(refusal.to_string().contains("131072"), "{refusal}");
+fn large_watch_request() -> String {
+    json!({ "create_request": { "key": base64("key") }, "padding": "€".repeat(100_000) }).to_string()
+}
+
+#[test]
+fn json_streams_accept_large_requests_and_hold_no_memory_between_them() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let (endpoint, request) = (cluster.nodes[0].endpoint(), large_watch_request());
+        let mut http = Http::connect(&endpoint).await;
+        assert_eq!(http.post("/v3/watch", request.repeat(2)).await.status, 200);
+        for _ in 0..2 {
+            assert_eq!(http.result().await["created"], true);
+        }
+        let mut sockets = join_all((0..5).map(|_| WebSocket::connect(&endpoint, "/v3/watch", None))).await;
+        for socket in &mut sockets {
+            socket.send(&request).await;
+            let (head, tail) = request.as_bytes().split_at(100_001);
+            for (data, kind) in [(head, Data::Text), (tail, Data::Continue), (&[][..], Data::Continue)] {
+                let fragment = Frame::message(data.to_vec(), OpCode::Data(kind), data.is_empty());
+                socket.0.send(Message::Frame(fragment)).await.expect("sent");
+                socket.0.send(Message::Pong("between fragments".into())).await.expect("sent");
+            }
+            for _ in 0..2 {
+                assert_eq!(socket.receive().await.expect("a response")["result"]["created"], true);
+            }
+        }
+    });
+}
+
+#[test]
+fn a_stalled_request_of_a_json_stream_loses_its_memory_to_a_waiting_one() {
+    run(async {
+        let cluster = Cluster::start_with(1, &[LIMITED]).await;
+        let (endpoint, request) = (cluster.nodes[0].endpoint(), large_watch_request());
+        // A text message, masked with zeros.
+        let frame = [&[0x81, 0xff][..], &(request.len() as u64).to_be_bytes(), &[0; 4], request.as_bytes()].concat();
+        let (head, tail) = frame.split_at(80_000);
+        let mut sockets = join_all((0..2).map(|_| WebSocket::connect(&endpoint, "/v3/watch", None))).await;
+        for socket in &mut sockets {
+            socket.0.get_mut().write_all(head).await.expect("sent");
+        }
+        let first = select_all(sockets.iter_mut().map(|socket| Box::pin(socket.receive())));
+        let (refusal, at, _) = tokio::time::timeout(TIMEOUT, first).await.expect("a refusal");
+        assert!(refusal.as_ref().is_some_and(|it| it.to_string().contains("has stalled")), "{refusal:?}");
+        put(&cluster.client(0), "other", vec![7; MB]).await;
+        let other = &mut sockets[1 - at];
+        other.0.get_mut().write_all(tail).await.expect("sent");
+        assert_eq!(other.receive().await.expect("a response")["result"]["created"], true);
     });
 }
 
@@ -192,16 +272,27 @@ fn large_writes_beyond_the_budget_wait_and_only_a_flood_is_refused() {
     run(async {
         let cluster = Cluster::start_with(1, &[LIMITED]).await;
         let client = cluster.client(0).with_timeout(TIMEOUT);
-        let refused = async |count: usize| {
-            let results = join_all((0..count).map(|_| client.put("key", vec![7; 300_000]))).await;
-            let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-            assert!(errors.iter().all(|error| error.message() == "etcdserver: too many requests"), "{errors:?}");
-            errors.len()
-        };
-        assert_eq!(refused(100).await, 0);
-        let written = client.get("key").await.expect("a get").kvs[0].version as usize;
-        let count = refused(400).await;
-        assert_eq!(client.get("key").await.expect("a get").kvs[0].version as usize, written + 400 - count);
+        let sender = connect(2, cluster.nodes[0].client_port).await;
+        let message = framed(&put_request("key", vec![7; 300_000]));
+        // The share of one client covers 25 of these writes, and 128 may wait.
+        let (admitted, mut statuses, mut bodies) = (25 + 128, Vec::new(), Vec::new());
+        for _ in 0..=admitted {
+            let (response, mut body) = open(sender.clone(), "KV/Put").await;
+            body.send_data(message.slice(..100), false).expect("the start of a write");
+            bodies.push(body);
+            statuses.push(Box::pin(status(response)));
+        }
+        let (refusal, at, others) = tokio::time::timeout(TIMEOUT, select_all(statuses)).await.expect("a refusal");
+        assert_eq!(refusal.message(), "etcdserver: too many requests");
+        client.put("other", vec![7; MB]).await.expect("a write from another address");
+        bodies.remove(at);
+        for body in &mut bodies {
+            body.send_data(message.slice(100..), true).expect("the rest of a write");
+        }
+        for status in join_all(others).await {
+            assert_eq!(status.code(), Code::Ok, "{status}");
+        }
+        assert_eq!(client.get("key").await.expect("a get").kvs[0].version, admitted);
     });
 }
 
@@ -220,6 +311,7 @@ fn a_slow_reader_holds_only_its_unread_bytes_and_a_stalled_websocket_is_reset() 
         stalled.send(json!({ "key": base64("big/"), "range_end": base64("big0") })).await;
         stalled.0.get_ref().readable().await.expect("the start of the response");
         assert_eq!(client.range(first(18)).await.expect("a list").kvs.len(), 18);
+        assert!(!matches!(stalled.0.next().await, Some(Ok(_))), "the stalled response has stayed in memory");
     });
 }
 

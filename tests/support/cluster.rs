@@ -203,6 +203,14 @@ impl Cluster {
         waitid(WaitId::Pid(process.pid()), stopped).expect("a child process");
     }
 
+    /// The most resident memory that a node has had since it started.
+    pub(crate) fn peak_resident_bytes(&self, at: usize) -> usize {
+        let pid = self.nodes[at].process.as_ref().expect("the node is running").pid().as_raw_nonzero();
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the status of a process");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+        1024 * line.and_then(|it| it.trim().parse::<usize>().ok()).expect("a number")
+    }
+
     /// Lets a frozen node go on.
     pub(crate) fn resume(&self, at: usize) {
         self.signal(at, Signal::CONT);

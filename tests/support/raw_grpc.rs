@@ -5,7 +5,7 @@ use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{Request, Response};
-use prost::Message as _;
+use prost::Message;
 use tokio::net::TcpSocket;
 
 use crate::support::scenario::TIMEOUT;
@@ -25,13 +25,22 @@ pub(crate) async fn connect(from_host: u8, port: u16) -> SendRequest<Bytes> {
 
 /// Calls a method of the KV service. Returns the headers of the response, and its body unread.
 pub(crate) async fn request(sender: SendRequest<Bytes>, method: &str, range: RangeRequest) -> Response<RecvStream> {
-    let message = range.encode_to_vec();
-    let mut framed = vec![0];
-    framed.extend_from_slice(&u32::try_from(message.len()).expect("a small request").to_be_bytes());
-    framed.extend_from_slice(&message);
     let (response, mut body) = open(sender, &format!("KV/{method}")).await;
-    body.send_data(framed.into(), true).expect("sent");
+    body.send_data(framed(&range), true).expect("sent");
     tokio::time::timeout(TIMEOUT, response).await.expect("a response in time").expect("a response")
+}
+
+/// A message with its gRPC prefix.
+pub(crate) fn framed(message: &impl Message) -> Bytes {
+    let length = u32::try_from(message.encoded_len()).expect("less than 4 GiB");
+    [&[0][..], &length.to_be_bytes(), &message.encode_to_vec()].concat().into()
+}
+
+/// Discards the messages of a response, and returns its status.
+pub(crate) async fn status(response: ResponseFuture) -> tonic::Status {
+    let (head, mut body) = response.await.expect("a response").into_parts();
+    read(&mut body, usize::MAX).await.expect("a body");
+    tonic::Status::from_header_map(&body.trailers().await.expect("trailers").unwrap_or(head.headers)).expect("a status")
 }
 
 /// Sends the headers of a call to one of etcd's services.
