@@ -343,7 +343,7 @@ fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
 #[test]
 fn an_abandoned_call_that_deletes_the_key_of_a_holder_is_found() {
     const SECOND: u64 = 1_000_000;
-    let (defect, lock) = (Defect::AdoptedEntryDeleted, || Intent::Lock { lock: 0, ttl_s: 60 });
+    let (defect, lock) = (Defect::AdoptedEntryDeleted, || Intent::Lock { lock: 0, ttl_s: 15 });
     let scripted = |seed| {
         let steps = [(4, 0, 2, lock()), (5, 1, 1, lock()), (10, 1, 2, lock()), (11, 0, 2, Intent::Unlock { lock: 0 })];
         let operations = steps.map(|(second, client, node, intent)| PlannedOperation {
