@@ -1,5 +1,6 @@
 //! Requests and responses follow the memory of the member, and a slow reader holds only what it has not read.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
@@ -164,8 +165,13 @@ fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
         assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
 
         // At most two of these fit in a batch.
-        let before = batched(&cluster);
+        let (before, mut watch) = (batched(&cluster), Stream::open(&client).await);
+        watch.created(prefix("big/")).await;
         transact("replace", |key| put_op(key, "small")).await;
+        // Changes that wait for other transactions are dropped, and read from history.
+        let changed: BTreeSet<_> =
+            watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
+        assert_eq!(changed.len(), 320);
         let together = batched(&cluster) - before;
         assert!(together <= 24, "{together} of 40 transactions ran in batches");
     });

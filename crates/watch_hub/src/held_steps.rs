@@ -9,7 +9,7 @@ use base::limits::WATCH_RECENT_BYTES_MAX;
 use base::{GroupId, Revision};
 use mvcc::Change;
 
-use super::steps::{self, Step};
+use super::steps::Step;
 
 /// Filters the steps of several partitions on their way to the hubs.
 #[derive(Debug, Default)]
@@ -73,7 +73,7 @@ impl HeldSteps {
 
 impl Held {
     fn bytes(&self) -> usize {
-        self.changes.iter().flatten().map(steps::bytes).sum()
+        self.changes.iter().flatten().map(Change::memory_bytes).sum()
     }
 
     /// Both steps as one. A step that does not continue this one comes from a snapshot, and has no changes.

@@ -11,8 +11,6 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
 use mvcc::Change;
 
-use super::steps;
-
 /// The order of the events of a revision that spans partitions. It is the order in which the hub's history has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -71,7 +69,7 @@ impl Merge {
                 if repeating > 0 && repeating < successors.len() || successors.is_empty() {
                     self.gap_to = self.gap_to.max(*revision);
                 }
-                self.bytes -= if repeating > 0 { steps::bytes(change) } else { 0 };
+                self.bytes -= if repeating > 0 { change.memory_bytes() } else { 0 };
                 repeating == 0
             });
         }
@@ -107,7 +105,7 @@ impl Merge {
             if is_awaited(change) {
                 self.awaited = self.awaited.max(change.revision);
             }
-            self.bytes += steps::bytes(change);
+            self.bytes += change.memory_bytes();
             self.waiting.entry(change.revision).or_default().push((partition, Arc::clone(change)));
         }
         *reached = after.max(*reached);
@@ -171,7 +169,7 @@ impl Merge {
 }
 
 fn bytes(changes: &[(GroupId, Arc<Change>)]) -> usize {
-    changes.iter().map(|(_, change)| steps::bytes(change)).sum()
+    changes.iter().map(|(_, change)| change.memory_bytes()).sum()
 }
 
 /// All changes of one revision.

@@ -30,17 +30,10 @@ impl Step {
     /// The step from `before` to `after` in one of several partitions.
     #[must_use]
     pub fn of(group: GroupId, before: Revision, after: Revision, changes: Option<Vec<Change>>) -> Self {
-        let bytes = changes.iter().flatten().map(bytes).sum();
+        let bytes = changes.iter().flatten().map(Change::memory_bytes).sum();
         let changes = changes.map(|changes| changes.into_iter().map(Arc::new).collect());
         Self { group, before, after, changes, bytes }
     }
-}
-
-/// Memory that a change takes, roughly.
-pub(crate) fn bytes(change: &Change) -> usize {
-    let pair = |kv: &mvcc::KeyValue| kv.key.len() + kv.value.len();
-    let event = |event: &mvcc::Event| size_of_val(event) + pair(&event.kv) + event.prev_kv.as_ref().map_or(0, pair);
-    change.events.iter().map(event).sum()
 }
 
 /// Steps that wait for a hub. When they exceed the bound, the oldest are dropped; the hub notices the gap and reads

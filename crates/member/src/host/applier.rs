@@ -417,13 +417,14 @@ impl Applier {
             self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);
         }
         stores.freshness.applied(group, &revisions, &machine.state());
-        match waited_for {
+        let is_complete = !machine.has_dropped_changes(before);
+        match waited_for && is_complete {
             true => self.dependencies.key_waits.changed(&changes),
             // Requests that registered since the batch began may have read the state before it: wake them all.
             false if has_waits() => self.dependencies.key_waits.anything(),
             false => {}
         }
-        self.dependencies.publisher.applied(group, before, machine, is_kept.then_some(changes));
+        self.dependencies.publisher.applied(group, before, machine, (is_kept && is_complete).then_some(changes));
         let keys = KeyStatus::of(&machine.state());
         if keys != keys_before {
             self.publish_key_status(group, keys);

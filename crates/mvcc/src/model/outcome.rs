@@ -55,6 +55,16 @@ pub struct Change {
     pub events: Vec<Event>,
 }
 
+impl Change {
+    /// The memory that it takes, roughly.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let pair = |kv: &KeyValue| kv.key.len() + kv.value.len();
+        let event = |event: &Event| size_of_val(event) + pair(&event.kv) + event.prev_kv.as_ref().map_or(0, pair);
+        self.events.iter().map(event).sum()
+    }
+}
+
 /// The response to a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {

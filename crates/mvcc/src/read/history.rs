@@ -149,15 +149,18 @@ pub(super) fn append(changes: &mut Vec<Change>, revision: Revision, event: Event
     bytes
 }
 
-/// The changes written so far above the revision up to which the store is complete.
-pub(crate) fn changes_ahead(view: &dyn View, state: &State) -> Result<Vec<Change>, Fault> {
+/// The changes written so far above the revision up to which the store is complete, until they exceed `bytes_max`.
+pub(crate) fn changes_ahead(view: &dyn View, state: &State, bytes_max: usize) -> Result<Vec<Change>, Fault> {
     let (from, to) = keys::event_bounds(state.revision.0 + 1, 0, state.newest().0);
-    let mut changes: Vec<Change> = Vec::new();
+    let (mut changes, mut bytes) = (Vec::new(), 0);
     for found in view.scan(from, to) {
         let (row_key, row) = found?;
         let (revision, _) = keys::read_event(&row_key)?;
         let event = complete(view, revision, rows::read_event(&row)?, true, state.compacted)?;
-        append(&mut changes, revision, event);
+        bytes += size_of::<Event>() + append(&mut changes, revision, event);
+        if bytes > bytes_max {
+            break;
+        }
     }
     Ok(changes)
 }

@@ -141,6 +141,7 @@ impl World<'_> {
         let (state_after, version) = (apply.state(), apply.cluster_version());
         let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
         let (batch, changes) = apply.finish(encode_mark(&mark));
+        let is_kept = is_kept && !running.state.has_dropped_changes(state_before.revision);
         store.write(batch)?;
         process.freshness.applied(group, &revisions, &running.state.state());
         if group != GroupId::META {

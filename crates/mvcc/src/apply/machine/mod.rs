@@ -160,6 +160,13 @@ impl Machine {
         self.settings.limits()
     }
 
+    /// Whether the last batch, which began at revision `before`, has omitted changes because too many had to wait for a
+    /// prepared transaction.
+    #[must_use]
+    pub fn has_dropped_changes(&self, before: Revision) -> bool {
+        before < self.held_back.dropped_through.min(self.state.revision)
+    }
+
     /// Whether the fence is set after the last finished batch.
     #[must_use]
     pub const fn is_fenced(&self) -> bool {
