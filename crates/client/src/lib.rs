@@ -1,4 +1,5 @@
-//! Interactive transactions for applications: read, compute, write, and commit atomically.
+//! The interactive transactions of release 0.4, as a layer over `sinew_client`. New programs should use that package,
+//! which also fails over.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), client::Error> {
@@ -24,7 +25,7 @@
 //! partitions.
 //!
 //! - `store`: the calls to the cluster, and the connection.
-//! - `transaction`: reads and writes, and the request that commits them.
+//! - `transaction`: reads, writes and the commit.
 //! - `outcome`: transaction ids, and the outcome of a commit.
 //! - `retry`: runs a transaction again after a conflict.
 
@@ -36,12 +37,14 @@ mod transaction;
 use std::sync::Arc;
 
 pub use api::ErrorCode;
-pub use outcome::{Outcome, RECORDS, Recorded, TxnId};
+pub use outcome::{Outcome, Recorded, TxnId};
 pub use retry::Retries;
+pub use sinew_client::Isolation;
+pub use sinew_client::raw::records::RECORDS;
 pub use store::{Credentials, Options, Store, Wire};
-pub use transaction::{Isolation, Transaction};
+pub use transaction::Transaction;
 
-use outcome::Records;
+use sinew_client::raw::records::Records;
 
 /// Why an operation failed.
 #[derive(Debug, Clone, thiserror::Error)]

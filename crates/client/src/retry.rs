@@ -1,11 +1,12 @@
 //! Retries a transaction after conflicts, with exponential backoff and a limited number of attempts.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
+
+use sinew_client::raw::txn::{Isolation, back_off};
 
 use crate::outcome::Outcome;
 use crate::store::Store;
-use crate::transaction::{Isolation, Transaction};
+use crate::transaction::Transaction;
 use crate::{Client, Error};
 
 /// The retry policy of a transaction.
@@ -52,15 +53,8 @@ impl<S: Store> Client<S> {
                 Outcome::Unknown => return Err(Error::Unknown(id)),
                 Outcome::NotDone => {}
             }
-            tokio::time::sleep(pause.mul_f64(share())).await;
-            pause = (2 * pause).min(retries.pause_max);
+            back_off(&mut pause, retries.pause_max).await;
         }
         Err(Error::Conflicts(retries.tries))
     }
-}
-
-/// Random jitter between 0.5 and 1, so that conflicting clients do not retry in step.
-fn share() -> f64 {
-    let random = RandomState::new().hash_one(0u8);
-    0.5 + (random >> 12) as f64 / (1u64 << 53) as f64
 }

@@ -2,24 +2,17 @@
 
 use std::fmt;
 use std::future::Future;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use api::etcdserverpb::auth_client::AuthClient;
-use api::etcdserverpb::kv_client::KvClient;
-use api::etcdserverpb::lease_client::LeaseClient;
-use api::etcdserverpb::{AuthenticateRequest, LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use tonic::metadata::AsciiMetadataValue;
+use api::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use api::methods::UnaryRequest;
+use sinew_client::raw::records::{self, Purpose};
+use sinew_client::raw::{AttemptError, CallError, Identity, Token, unary};
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
-use crate::Error;
-
-/// The errors for a request that needs a new token. Such a request was not applied.
-const NEEDS_TOKEN: [&str; 3] =
-    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
-/// The error that means that no token is needed.
-const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+use crate::{Client, Error, ErrorCode};
 
 /// A connection to a store with the etcd API.
 pub trait Store: Send + Sync {
@@ -70,15 +63,14 @@ impl fmt::Debug for Credentials {
 #[derive(Debug)]
 pub struct Wire {
     channel: Channel,
-    credentials: Option<Credentials>,
-    token: Mutex<Option<AsciiMetadataValue>>,
+    token: Option<Token>,
 }
 
 impl Wire {
     /// Uses this channel, with its TLS configuration.
     #[must_use]
     pub const fn new(channel: Channel) -> Self {
-        Self { channel, credentials: None, token: Mutex::new(None) }
+        Self { channel, token: None }
     }
 
     /// Uses this channel and authenticates as a user, again whenever the token becomes invalid.
@@ -86,9 +78,9 @@ impl Wire {
     /// # Errors
     /// The password is wrong, or the server is unreachable.
     pub async fn signed_in(channel: Channel, credentials: Credentials) -> Result<Self, Error> {
-        let wire = Self { credentials: Some(credentials.clone()), ..Self::new(channel) };
-        wire.sign_in(&credentials).await.map_err(Error::Refused)?;
-        Ok(wire)
+        let token = Token::new(Identity::Password { name: credentials.user, password: credentials.password });
+        token.authenticate(&channel).await.map_err(Error::Refused)?;
+        Ok(Self { channel, token: Some(token) })
     }
 
     pub(crate) async fn connect(address: &str, options: Options) -> Result<Self, Error> {
@@ -107,61 +99,87 @@ impl Wire {
         connected.map_err(|_| failed(format!("no response within {connect_timeout:?}")))?
     }
 
-    async fn sign_in(&self, credentials: &Credentials) -> Result<(), Status> {
-        let request = AuthenticateRequest { name: credentials.user.clone(), password: credentials.password.clone() };
-        let token = match AuthClient::new(self.channel.clone()).authenticate(request).await {
-            Ok(response) => {
-                let token = response.into_inner().token.parse::<AsciiMetadataValue>();
-                let mut token = token.map_err(|_| Status::unauthenticated("the server's token is not text"))?;
-                token.set_sensitive(true);
-                Some(token)
+    async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<M::Response, Status> {
+        let send = |request| unary(self.channel.clone(), request, usize::MAX);
+        let response = match &self.token {
+            Some(token) => {
+                token.with_renewal(&self.channel, || send(token.request(MetadataMap::new(), message.clone()))).await
             }
-            Err(status) if status.message() == AUTH_IS_OFF => None,
-            Err(status) => return Err(status),
+            None => send(Request::new(message)).await,
         };
-        *self.token.lock().unwrap_or_else(PoisonError::into_inner) = token;
-        Ok(())
-    }
-
-    fn with_token<M>(&self, message: M) -> Request<M> {
-        let mut request = Request::new(message);
-        let token = self.token.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(token) = token {
-            request.metadata_mut().insert("token", token);
-        }
-        request
-    }
-
-    /// Sends a message; a second time only if it was refused for its token.
-    async fn call<M: Clone, R, F>(&self, message: M, send: impl Fn(Request<M>) -> F) -> Result<R, Status>
-    where
-        F: Future<Output = Result<Response<R>, Status>>,
-    {
-        if let Some(credentials) = &self.credentials {
-            match send(self.with_token(message.clone())).await {
-                Err(status) if NEEDS_TOKEN.contains(&status.message()) => self.sign_in(credentials).await?,
-                response => return response.map(Response::into_inner),
-            }
-        }
-        send(self.with_token(message)).await.map(Response::into_inner)
-    }
-
-    fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+        response.map(Response::into_inner)
     }
 }
 
 impl Store for Wire {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.call(request, |request| async move { self.kv().range(request).await }).await
+        self.call(request).await
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        self.call(request, |request| async move { self.kv().txn(request).await }).await
+        self.call(request).await
     }
 
     async fn grant(&self, ttl_s: i64) -> Result<i64, Status> {
-        let send = |request| async move { LeaseClient::new(self.channel.clone()).lease_grant(request).await };
-        self.call(LeaseGrantRequest { ttl: ttl_s, id: 0 }, send).await.map(|granted| granted.id)
+        self.call(LeaseGrantRequest { ttl: ttl_s, id: 0 }).await.map(|granted| granted.id)
+    }
+}
+
+/// Runs the transactions of `sinew_client` on a [`Store`].
+#[derive(Debug)]
+pub(crate) struct Calls<S>(pub(crate) Client<S>);
+
+impl<S: Store> records::Store for Calls<S> {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
+        self.0.store.range(request).await.map_err(call_error)
+    }
+
+    async fn txn(&self, _: Purpose, request: TxnRequest) -> Result<TxnResponse, CallError> {
+        self.0.store.txn(request).await.map_err(call_error)
+    }
+
+    async fn grant(&self, ttl_s: i64) -> Result<i64, CallError> {
+        self.0.store.grant(ttl_s).await.map_err(call_error)
+    }
+}
+
+pub(crate) fn refused(cause: AttemptError) -> Error {
+    match cause {
+        AttemptError::Refused(status) => Error::Refused(status),
+        AttemptError::Unreachable(reason) | AttemptError::Tls(reason) => Error::Address(reason),
+    }
+}
+
+fn call_error(status: Status) -> CallError {
+    CallError { may_be_applied: !is_refusal(&status), cause: AttemptError::Refused(status) }
+}
+
+/// Whether the request was certainly not applied. Implementations of [`Store`] rely on exactly these codes.
+fn is_refusal(status: &Status) -> bool {
+    if ErrorCode::of(status) == Some(ErrorCode::ResponseDropped) {
+        return false;
+    }
+    matches!(
+        status.code(),
+        Code::InvalidArgument
+            | Code::NotFound
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+            | Code::ResourceExhausted
+            | Code::FailedPrecondition
+            | Code::OutOfRange
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_whose_response_was_dropped_is_not_a_refusal() {
+        let mut status = Status::out_of_range("any text");
+        assert!(is_refusal(&status));
+        ErrorCode::ResponseDropped.attach(&mut status);
+        assert!(!is_refusal(&status));
     }
 }

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use sinew_client::raw::{AttemptError, CallError};
+
 use crate::server_error::ServerError;
 
 /// Why a subcommand failed.
@@ -32,6 +34,18 @@ impl Failure {
             Self::Request(message) => ServerError::parse(message),
             Self::Usage(_) | Self::Silent | Self::Exit(_) => None,
         }
+    }
+}
+
+impl From<AttemptError> for Failure {
+    fn from(error: AttemptError) -> Self {
+        Self::Request(error.to_string())
+    }
+}
+
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        error.cause.into()
     }
 }
 

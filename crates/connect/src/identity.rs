@@ -6,6 +6,8 @@ use clap::Args;
 
 use crate::{Failure, prompt};
 
+pub use sinew_client::raw::Identity;
+
 /// Authentication flags.
 #[derive(Clone, Default, Args)]
 pub struct IdentityArgs {
@@ -23,33 +25,6 @@ pub struct IdentityArgs {
 impl std::fmt::Debug for IdentityArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("IdentityArgs").finish_non_exhaustive()
-    }
-}
-
-/// The credentials of a client.
-#[derive(Clone, PartialEq, Eq)]
-pub enum Identity {
-    /// No credentials.
-    Anonymous,
-    /// A name and a password, which are exchanged for a token.
-    Password {
-        /// The name of the user.
-        name: String,
-        /// The password of the user.
-        password: String,
-    },
-    /// A token obtained elsewhere.
-    Token(String),
-}
-
-impl std::fmt::Debug for Identity {
-    /// Omits passwords and tokens, because settings appear in error messages.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Anonymous => f.write_str("Anonymous"),
-            Self::Password { name, .. } => write!(f, "Password({name})"),
-            Self::Token(_) => f.write_str("Token"),
-        }
     }
 }
 

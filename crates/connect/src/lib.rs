@@ -1,4 +1,4 @@
-//! What the command-line tools share: connections to a cluster (endpoints, TLS, authentication), their flags, the
+//! What the command-line tools share: their calls on the connections of `sinew_client`, the flags for those, the
 //! error type [`Failure`], process-level helpers, and the [`assessment`] of a cluster's availability.
 //!
 //! Invariant: it depends on neither `node` nor `member`, so the tools compile in parallel with those.
@@ -8,7 +8,6 @@ pub mod client;
 mod failure;
 mod fan_out;
 pub mod flags;
-pub mod follow;
 pub mod identity;
 mod output;
 pub mod private_files;
@@ -16,16 +15,15 @@ mod progress_bar;
 pub mod prompt;
 pub mod rlimit;
 pub mod security;
-pub mod server_error;
 mod settings;
 pub mod signals;
 pub mod top;
-pub mod transport;
 
-pub use client::{Client, Session};
+pub use client::Client;
 pub use failure::Failure;
 pub use fan_out::for_each;
 pub use follow::Follow;
 pub use output::{Format, Style, abridged, grouped};
 pub use progress_bar::{begin_step, progress_bar, set_progress, step_bar};
 pub use settings::{Globals, Settings};
+pub use sinew_client::raw::{Session, follow, server_error, transport};

@@ -137,15 +137,16 @@ pub(crate) async fn run(
             streams.show(&Output::Delete(response), &settings)
         }
         Command::Revert(arguments) => revert::run(&arguments, &settings, snapshots, streams).await,
-        Command::Txn(txn::TxnArgs { interactive: true, subcommand: Some(_) }) => Err(Failure::Usage(
+        Command::Txn(txn::TxnArgs { interactive: true, subcommand: Some(_), .. }) => Err(Failure::Usage(
             "-i prompts for a three-section transaction and cannot be used with a subcommand".to_owned(),
         )),
-        Command::Txn(txn::TxnArgs { subcommand: Some(subcommand), .. }) => {
-            txn::subcommands::run(&subcommand, &settings, streams).await
+        Command::Txn(txn::TxnArgs { subcommand: Some(subcommand), commit, .. }) => {
+            txn::subcommands::run(&subcommand, commit.commit_protocol, &settings, streams).await
         }
         Command::Txn(arguments) => {
             let request = arguments.request(streams)?;
-            let response = Client::new(&settings).txn(request).await?;
+            let response =
+                Client::new(&settings).with_commit_protocol(arguments.commit.commit_protocol).txn(request).await?;
             streams.show(&Output::Txn(response), &settings)
         }
         Command::Explain(arguments) => explain::run(&arguments, &settings, streams).await,

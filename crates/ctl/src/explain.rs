@@ -37,7 +37,10 @@ Examples:
   sinew explain 5e8188af9ae9c26e-7a1"#)]
 pub struct ExplainArgs {
     /// ID of a transaction that is open (see `sinew txn list`) or finished in the last few seconds
+    #[arg(conflicts_with = "commit_protocol")]
     id: Option<String>,
+    #[command(flatten)]
+    commit: txn::CommitArgs,
 }
 
 /// Runs `explain`.
@@ -47,7 +50,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
         Format::Simple => false,
         _ => return Err(Failure::Usage("explain supports only -w simple or json".to_owned())),
     };
-    let client = Client::new(settings);
+    let client = Client::new(settings).with_commit_protocol(args.commit.commit_protocol);
     if let Some(id) = &args.id {
         let found = subcommands::one(&client, id).await?;
         let shown = if is_json { format!("{}\n", subcommands::as_json(&found)) } else { describe(&found) };

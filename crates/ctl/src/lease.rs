@@ -1,14 +1,10 @@
 //! `lease`: grants, renews, inspects and revokes leases.
 
-use api::etcdserverpb::lease_client::LeaseClient;
-use api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use clap::{Args, Subcommand};
-use connect::client::describe;
 use connect::{Client, Failure, Format, Settings};
-use tokio::sync::mpsc;
-use tokio::time::{Duration, sleep};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
+use sinew_client::raw::lease::{renew, renewal_interval};
+use sinew_client::raw::{Call, Connection, Kind};
+use tokio::time::sleep;
 
 use crate::kv::parse_hex;
 use crate::print::Output;
@@ -60,9 +56,6 @@ enum LeaseCommand {
     },
 }
 
-/// Renewals per TTL. Two of them may fail without losing the lease.
-const RENEWALS_PER_TTL: u32 = 3;
-
 fn lease_id(text: &str) -> Result<i64, Failure> {
     parse_hex(text).ok_or_else(|| Failure::Usage(format!("bad lease ID '{text}', expecting ID in Hex")))
 }
@@ -97,9 +90,9 @@ async fn keep_alive(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let mut renewals = Renewals::open(client, id).await?;
+    let (connection, call) = (Connection::new(client), Call::brief(Kind::Read, None));
     loop {
-        let response = renewals.next().await?;
+        let (_, response) = renew(&connection, &call, id).await?;
         let ttl = response.ttl;
         if ttl <= 0 && once {
             return Err(Failure::Request("etcdserver: requested lease not found".to_owned()));
@@ -114,43 +107,7 @@ async fn keep_alive(
         if once {
             return Ok(());
         }
-        sleep(pause(ttl)).await;
-    }
-}
-
-/// How long to wait before the next renewal of a lease.
-pub(crate) fn pause(ttl_s: i64) -> Duration {
-    Duration::from_secs(ttl_s.max(1).unsigned_abs()) / RENEWALS_PER_TTL
-}
-
-/// Renewals of one lease over one stream.
-pub(crate) struct Renewals {
-    id: i64,
-    requests: mpsc::Sender<LeaseKeepAliveRequest>,
-    responses: Streaming<LeaseKeepAliveResponse>,
-    /// Whether a request is awaiting its response.
-    is_pending: bool,
-}
-
-impl Renewals {
-    /// Connects and sends the first renewal, because a server may send no headers until it has received a request.
-    pub(crate) async fn open(client: &Client, id: i64) -> Result<Self, Failure> {
-        let (requests, outgoing) = mpsc::channel(1);
-        let (channel, request) = client.connected(ReceiverStream::new(outgoing)).await?;
-        let sent = requests.try_send(LeaseKeepAliveRequest { id });
-        sent.map_err(|_| ended())?;
-        let responses = LeaseClient::new(channel).lease_keep_alive(request).await;
-        let responses = responses.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
-        Ok(Self { id, requests, responses, is_pending: true })
-    }
-
-    /// Renews the lease and waits for the response.
-    pub(crate) async fn next(&mut self) -> Result<LeaseKeepAliveResponse, Failure> {
-        if !std::mem::replace(&mut self.is_pending, false) {
-            self.requests.send(LeaseKeepAliveRequest { id: self.id }).await.map_err(|_| ended())?;
-        }
-        let response = self.responses.message().await.map_err(|status| Failure::Request(describe(&status)))?;
-        response.ok_or_else(ended)
+        sleep(renewal_interval(ttl)).await;
     }
 }
 
@@ -160,8 +117,4 @@ fn failed(what: &str, failure: Failure) -> Failure {
         Failure::Request(reason) => Failure::Request(format!("failed to {what} lease ({reason})")),
         other => other,
     }
-}
-
-fn ended() -> Failure {
-    Failure::Request("the server closed the keep-alive stream".to_owned())
 }

@@ -28,7 +28,6 @@ mod quote;
 mod revert;
 mod role;
 mod scratch;
-mod session;
 mod snapshot;
 mod status;
 mod store;

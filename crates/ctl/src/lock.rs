@@ -2,21 +2,24 @@
 
 use std::ffi::OsString;
 use std::process::Command;
+use std::sync::Arc;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::v3electionpb::election_client::ElectionClient;
-use api::v3electionpb::{CampaignRequest, LeaderRequest};
-use api::v3lockpb::LockRequest;
+use api::v3electionpb::{LeaderRequest, LeaderResponse};
 use bytes::Bytes;
 use clap::Args;
-use connect::client::{RECEIVE_BYTES_DEFAULT, describe, unary};
 use connect::signals::stop;
 use connect::{Client, Failure, Settings};
+use sinew_client::raw::lease::KeptLease;
+use sinew_client::raw::queue::{self, Holder};
+use sinew_client::raw::{Call, Connection, Kind, Session, require_leader};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+use tonic::Status;
 
 use crate::kv::bytes_of;
 use crate::print::Output;
-use crate::session::Session;
 use crate::streams::Streams;
 
 /// Arguments of `lock`.
@@ -71,36 +74,21 @@ const ELECT_TTL_S: i64 = 60;
 
 /// Runs `lock`.
 pub(crate) async fn lock(arguments: &LockArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let (name, command) = (&arguments.name, arguments.command.as_slice());
+    let (name, command) = (bytes_of(&arguments.name), arguments.command.as_slice());
     let client = Client::new(settings);
-    let session = Session::open(&client, arguments.ttl).await?;
-    let request = LockRequest { name: bytes_of(name).into(), lease: session.lease };
-    let acquire = async {
-        let (channel, request) = client.connected(request).await?;
-        let response = unary(channel, request, RECEIVE_BYTES_DEFAULT).await;
-        response.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
-    };
-    let held = match session.run(acquire, stop()).await {
-        Ok(held) => held,
-        Err(failure) => {
-            // Leave the queue of waiters after any failure.
-            session.close().await.unwrap_or_default();
-            return Err(failure);
-        }
-    };
+    let acquired = acquire(&client, &name, Bytes::new(), arguments.ttl, "mutex: session is expired");
+    let (lease, Holder { pair, revision }) = acquired.await?;
+    let found = own_key(&client, &pair.key).await?;
     if command.is_empty() {
-        let found = own_key(&client, &held.key).await?;
         streams.show(&Output::Get(found), settings)?;
-        return hold(session).await;
+        return hold(&client, lease).await;
     }
-    let token = own_key(&client, &held.key).await?.kvs[0].create_revision;
-    let revision = held.header.map_or(0, |header| header.revision);
-    let code = execute(command.to_vec(), &held.key, revision, token).await?;
-    let was_lost = session.is_lost();
+    let code = execute(command.to_vec(), &pair.key, revision, pair.create_revision).await?;
+    let was_lost = lease.is_lost();
     if was_lost {
         writeln!(streams.err, "the lock was lost while the command ran")?;
     } else {
-        session.close().await?;
+        client.lease_revoke(lease.detach()).await?;
     }
     match code {
         0 if was_lost => Err(Failure::Silent),
@@ -122,49 +110,86 @@ pub(crate) async fn elect(
         ([name, value], false) => (bytes_of(name), bytes_of(value)),
         (_, false) => return Err(usage("elect takes one election name argument and one proposal argument")),
     };
-    let session = Session::open(&client, ELECT_TTL_S).await?;
-    let request = CampaignRequest { name: name.into(), lease: session.lease, value: value.into() };
-    let campaign = async {
-        let (channel, request) = client.connected(request).await?;
-        let response = unary(channel, request, RECEIVE_BYTES_DEFAULT).await;
-        response.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
-    };
-    let leader = match session.run(campaign, stop()).await {
-        Ok(response) => response.leader.unwrap_or_default(),
-        Err(failure) => {
-            session.close().await.unwrap_or_default();
-            return Err(failure);
-        }
-    };
-    let found = own_key(&client, &leader.key).await?;
+    let (lease, leader) = acquire(&client, &name, value.into(), ELECT_TTL_S, "election: not leader").await?;
+    let found = own_key(&client, &leader.pair.key).await?;
     streams.show(&Output::Get(found), settings)?;
-    hold(session).await
+    hold(&client, lease).await
 }
 
-/// Prints every leader, and every value it proclaims, until stopped.
+/// Waits in a queue with a new lease. `if_deleted` is etcd's error for a contender whose key is deleted.
+async fn acquire(
+    client: &Client,
+    name: &[u8],
+    value: Bytes,
+    ttl_s: i64,
+    if_deleted: &str,
+) -> Result<(KeptLease, Holder), Failure> {
+    let connection = Connection::new(client);
+    let lease = KeptLease::grant(&connection, &client.call_options(Kind::Read), ttl_s).await?;
+    let failure = tokio::select! {
+        holder = queue::acquire(&connection, name, lease.id, value) => match holder {
+            Ok(Some(holder)) => return Ok((lease, holder)),
+            Ok(None) => Failure::Request(connect::client::describe(&Status::unknown(if_deleted))),
+            Err(error) => error.into(),
+        },
+        () = lease.lost() => Failure::Request("session expired".to_owned()),
+        () = stop() => Failure::Request("context canceled".to_owned()),
+    };
+    // If this fails too, the contender leaves the queue when its lease expires.
+    client.lease_revoke(lease.detach()).await.unwrap_or_default();
+    Err(failure)
+}
+
+/// Prints every leader, and every value it proclaims, until stopped. It continues at any endpoint.
 async fn observe(client: &Client, name: Bytes, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let (channel, request) = client.connected(LeaderRequest { name }).await?;
-    let responses = ElectionClient::new(channel).observe(request).await;
-    let mut responses = responses.map_err(|status| Failure::Request(describe(&status)))?.into_inner();
-    loop {
-        let response = tokio::select! {
-            response = responses.message() => response.map_err(|status| Failure::Request(describe(&status)))?,
-            () = stop() => return Ok(()),
-        };
-        let Some(response) = response else { return Err(Failure::Request("the server closed the stream".to_owned())) };
-        let found =
-            RangeResponse { header: response.header, kvs: response.kv.into_iter().collect(), ..Default::default() };
-        streams.show(&Output::Get(found), settings)?;
+    let connection = Connection::new(client);
+    connection.establish(&client.call_options(Kind::Read)).await?;
+    let (sender, mut responses) = mpsc::channel(1);
+    let receive = async {
+        let call = Call::persistent(Kind::Read, None);
+        connection.run(&call, &|session| Box::pin(forward_leaders(session, name.clone(), &sender))).await
+    };
+    let print = async {
+        let mut printed = None;
+        while let Some(LeaderResponse { header, kv }) = responses.recv().await {
+            // Each stream starts with the current leader.
+            if std::mem::replace(&mut printed, kv.clone()) != kv {
+                let found = RangeResponse { header, kvs: kv.into_iter().collect(), ..Default::default() };
+                streams.show(&Output::Get(found), settings)?;
+            }
+        }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        () = stop() => Ok(()),
+        printed = print => printed,
+        received = receive => Ok(received?),
     }
 }
 
-/// Keeps the session open until a stop signal arrives.
-async fn hold(session: Session) -> Result<(), Failure> {
+/// Observes an election at one member.
+async fn forward_leaders(
+    session: Arc<Session>,
+    name: Bytes,
+    sender: &mpsc::Sender<LeaderResponse>,
+) -> Result<(), Status> {
+    let (channel, mut request) = session.prepare(LeaderRequest { name });
+    require_leader(request.metadata_mut());
+    let mut responses = ElectionClient::new(channel).observe(request).await?.into_inner();
+    while let Some(response) = responses.message().await? {
+        sender.send(response).await.expect("the receiver outlives the stream");
+    }
+    Err(Status::unavailable("the server closed the stream"))
+}
+
+/// Keeps the lease until a stop signal arrives.
+async fn hold(client: &Client, lease: KeptLease) -> Result<(), Failure> {
     tokio::select! {
-        () = session.ended() => return Err(Failure::Request("session expired".to_owned())),
+        () = lease.lost() => return Err(Failure::Request("session expired".to_owned())),
         () = stop() => {}
     }
-    session.close().await
+    client.lease_revoke(lease.detach()).await.map(drop)
 }
 
 /// Reads the key that represents the lock or the leadership.

@@ -115,7 +115,7 @@ impl<'a> Link<'a> {
             within(limit, unary(channel, request, MESSAGE_BYTES_MAX)).await
         };
         match send(message.clone()).await {
-            Err(status) if self.session.client.can_reauthenticate(&status) => {
+            Err(status) if self.session.connector.can_reauthenticate(&status) => {
                 self.in_time(self.session.authenticate()).await?;
                 send(message).await
             }

@@ -47,6 +47,7 @@ Exit codes:
   2    Invalid usage
   3    The outcome of the transaction is unknown (txn begin, txn outcome)
   4    The stores differ (verify)
+  5    A transaction with this ID was already committed (txn begin --id)
   130  Terminated by a second interrupt";
 
 /// The subcommands that take the client flags but are not etcdctl's, and so not subcommands of `ctl`.

@@ -30,7 +30,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
     ("archive", &["durable", "api", "base", "fuzz"]),
-    ("client", &["api"]),
+    // Both `sinew-client` and the layer over it for programs of release 0.4.
+    ("client", &["api", "tls", "fake_server"]),
     ("tls", &["base", "durable"]),
     ("member", &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "storage", "api", "tls", "fuzz"]),
     (
@@ -61,7 +62,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     // For tests only.
     ("fake_server", &[]),
     // The command-line tools. They do not depend on `node` or `member`, so they compile in parallel with those.
-    ("connect", &["base", "api", "tls", "fake_server"]),
+    ("connect", &["base", "api", "client", "tls", "fake_server"]),
     ("ctl", &["base", "mvcc", "placement", "api", "archive", "client", "txn", "jobs", "connect"]),
     ("check_cluster", &["base", "mvcc", "api", "check", "connect"]),
     ("bench", &["base", "mvcc", "api", "tls", "connect", "fake_server"]),

@@ -7,49 +7,39 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::ErrorCode;
-use api::etcdserverpb::watch_client::WatchClient;
-use api::etcdserverpb::watch_request::RequestUnion;
-use api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use api::etcdserverpb::{LeaseRevokeRequest, WatchCreateRequest};
 use api::sinew::v1::TimeRequest;
 use base::Revision;
 use bytes::Bytes;
-use connect::client::{RECEIVE_BYTES_DEFAULT, describe};
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Session, Settings};
+use connect::{Client, Failure, Settings};
 use jobs::{StoreResponse, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 use parking_lot::Mutex;
+use sinew_client::raw::lease::KeptLease;
+use sinew_client::raw::{self, Call, Kind, RECEIVE_BYTES_DEFAULT, RETRY_BACKOFF, WatchStream};
 use tokio::time::{Instant, sleep};
-use tokio_stream::StreamExt as _;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::convert;
-
-/// The delay before a request is retried.
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A connection that is opened on first use and reopened after a failure.
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) client: Client,
     timeout: Duration,
-    session: Arc<Mutex<Option<Arc<Session>>>>,
+    shared: raw::Connection,
     last_error: Arc<Mutex<String>>,
 }
 
 impl Connection {
     pub(super) fn new(settings: &Settings) -> Self {
         let (client, timeout) = (Client::new(settings), settings.command_timeout);
-        Self { client, timeout, session: Arc::default(), last_error: Arc::default() }
+        Self { shared: raw::Connection::new(&client), client, timeout, last_error: Arc::default() }
     }
 
-    async fn session(&self) -> Result<Arc<Session>, Failure> {
-        if let Some(session) = self.session.lock().clone() {
-            return Ok(session);
-        }
-        let session = Arc::new(self.client.session().await?);
-        *self.session.lock() = Some(Arc::clone(&session));
-        Ok(session)
+    fn options(&self, kind: Kind) -> Call {
+        Call { receive_bytes_max: usize::MAX, ..self.client.call_options(kind) }
     }
 
     /// Why the last failed request got no response.
@@ -57,26 +47,20 @@ impl Connection {
         self.last_error.lock().clone()
     }
 
-    fn failed(&self, reason: String) -> StoreResponse {
-        *self.last_error.lock() = reason;
-        *self.session.lock() = None;
-        self.client.skip_endpoint();
-        StoreResponse::Unknown
-    }
-
     /// Sends a transaction once.
     pub(super) async fn send(&self, txn: &Txn) -> StoreResponse {
-        let session = match self.session().await {
-            Ok(session) => session,
-            Err(failure) => return self.failed(failure.reason()),
-        };
-        match session.call(convert::request(txn), usize::MAX).await {
+        match self.shared.call(&self.options(Kind::Write), convert::request(txn)).await {
             Ok(response) => {
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
                 StoreResponse::Done(Revision(revision), convert::result(response))
             }
-            Err(status) if is_permanent(&status) => StoreResponse::Refused(describe(&status)),
-            Err(status) => self.failed(self.client.explain(status)),
+            Err(error) if error.cause.status().is_some_and(is_permanent) => {
+                StoreResponse::Refused(error.cause.to_string())
+            }
+            Err(error) => {
+                *self.last_error.lock() = error.cause.to_string();
+                StoreResponse::Unknown
+            }
         }
     }
 
@@ -97,22 +81,9 @@ impl Connection {
 
     /// The cluster's time in Unix milliseconds; `None` if the server has no job service.
     pub(super) async fn time(&self) -> Result<Option<u64>, Failure> {
-        let deadline = Instant::now() + self.timeout;
-        loop {
-            let reason = match self.session().await {
-                Ok(session) => match session.call(TimeRequest {}, RECEIVE_BYTES_DEFAULT).await {
-                    Ok(response) => return Ok(Some(response.unix_ms)),
-                    Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-                    Err(status) if is_permanent(&status) => return Err(Failure::Request(describe(&status))),
-                    Err(status) => describe(&status),
-                },
-                Err(failure) => failure.reason(),
-            };
-            if Instant::now() >= deadline {
-                return Err(Failure::Request(reason));
-            }
-            self.failed(reason);
-            sleep(RETRY_BACKOFF).await;
+        match self.shared.call(&Call { is_persistent: true, ..self.options(Kind::Read) }, TimeRequest {}).await {
+            Err(error) if error.cause.status().map(Status::code) == Some(Code::Unimplemented) => Ok(None),
+            response => Ok(Some(response?.unix_ms)),
         }
     }
 
@@ -151,29 +122,21 @@ impl Connection {
         }
     }
 
-    /// Grants a lease, and returns its ID and its TTL in seconds.
-    pub(super) async fn grant(&self, ttl: i64) -> Result<(i64, i64), Failure> {
-        // Not retried, so it must not use the token of the kept connection, which may have expired.
-        let granted = self.client.session().await?.call(LeaseGrantRequest { id: 0, ttl }, RECEIVE_BYTES_DEFAULT).await;
-        let granted = granted.map_err(|status| Failure::Request(self.client.explain(status)))?;
-        Ok((granted.id, granted.ttl))
+    /// Grants a lease, and keeps it alive.
+    pub(super) async fn grant(&self, ttl_s: i64) -> Result<KeptLease, Failure> {
+        Ok(KeptLease::grant(&self.shared, &self.options(Kind::Read), ttl_s).await?)
     }
 
     /// Revokes a lease. Errors are ignored, because the lease then expires.
     pub(super) async fn revoke(&self, id: i64) {
-        let Ok(session) = self.session().await else { return };
-        let _ = session.call(LeaseRevokeRequest { id }, RECEIVE_BYTES_DEFAULT).await;
+        let _ = self.shared.call(&self.options(Kind::Write), LeaseRevokeRequest { id }).await;
     }
 
     /// Watches all keys with this prefix for new events.
-    pub(super) async fn watch(&self, prefix: Bytes) -> Result<Streaming<WatchResponse>, Failure> {
+    pub(super) async fn watch(&self, prefix: Bytes) -> Result<WatchStream, Failure> {
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The stream of requests stays open, or the server ends the watch.
-        let (channel, request) =
-            self.session().await?.prepare(tokio_stream::once(create).chain(tokio_stream::pending()));
-        let responses = WatchClient::new(channel).watch(request).await;
-        responses.map(tonic::Response::into_inner).map_err(|status| Failure::Request(describe(&status)))
+        let call = self.options(Kind::Read);
+        Ok(self.shared.run(&call, &|session| session.watch(vec![create.clone()], 1, RECEIVE_BYTES_DEFAULT)).await?)
     }
 }
 
@@ -182,7 +145,7 @@ pub(super) fn is_denied(reason: &str) -> bool {
     ServerError::parse(reason) == Some(ServerError::PermissionDenied)
 }
 
-/// Whether the request was not applied, and a retry would fail in the same way. The next connection renews a stale
+/// Whether the request was not applied, and a retry would fail in the same way. The next call renews a stale
 /// token, and a write whose response was dropped has been applied.
 fn is_permanent(status: &Status) -> bool {
     let codes = [

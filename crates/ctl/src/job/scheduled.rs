@@ -39,7 +39,7 @@ async fn wait(connection: &Connection, name: &str) -> Result<Vec<JobRecord>, Fai
     // A read replaces a broken connection and a stale token; a watch does not.
     connection.get(keys::schedule(name)).await?;
     let mut changes = connection.watch(keys::definitions()).await?;
-    while let Some(change) = changes.message().await.map_err(|status| Failure::Request(describe(&status)))?
+    while let Some(change) = changes.responses.message().await.map_err(|status| Failure::Request(describe(&status)))?
         && !change.canceled
     {
         let is_removed = connection.get(keys::schedule(name)).await?.is_none();

@@ -13,6 +13,8 @@ use clap::Args;
 use connect::flags::duration_or_seconds;
 use connect::{Failure, Settings};
 use jobs::{Effect, End, JobRecord, LaneKeys, Outcome, PoolSet, Run, StopReason, StoreResponse, keys, pool_set, txn};
+use sinew_client::Tally;
+use sinew_client::raw::lease::KeptLease;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -20,9 +22,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::connection::{Connection, is_denied};
 use super::signals::stop;
 use super::template::{SAFE_FORM, Template};
-use super::worker::{self, Assignment, RunOptions, Stop, Tally};
+use super::worker::{self, Assignment, RunOptions, Stop};
 use super::{lifecycle, now_ms, scheduled, stream};
-use crate::session::Session;
 use crate::streams::Streams;
 
 /// The poll interval of an idle worker. A watch wakes it earlier if there is new work.
@@ -101,7 +102,7 @@ fn ttl_seconds(text: &str) -> Result<i64, String> {
 enum Event {
     Polled(usize, StoreResponse),
     Written(usize, u64, StoreResponse),
-    Opened(usize, Result<Box<Session>, Failure>),
+    Opened(usize, Result<Box<KeptLease>, Failure>),
     SessionEnded(usize, String),
     /// A task is ready to start, with the value of its target.
     Ready(Box<Run>, Result<Option<(bytes::Bytes, Revision)>, Failure>),
@@ -348,12 +349,12 @@ impl Work {
             Event::Written(pool, number, response) => self.crews.at(pool).on_response(number, response, now_ms()),
             Event::Woken(pool) => self.crews.at(pool).wake(),
             Event::Opened(pool, Ok(session)) => {
-                let id = format!("{:x}", session.lease);
+                let id = format!("{:x}", session.id);
                 self.sessions.insert(pool, id.clone());
                 self.crews.at(pool).session_opened(&id);
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    session.ended().await;
+                    session.lost().await;
                     let _ = events.send(Event::SessionEnded(pool, id));
                 });
             }
@@ -501,7 +502,7 @@ async fn listen(connection: Connection, pool: usize, all: bytes::Bytes, events: 
         // The periodic reads of the pool report an outage, and replace the connection and its token.
         if let Ok(mut changes) = connection.watch(all.clone()).await {
             // The creation response also wakes the pool, which then reads the changes that preceded the watch.
-            while let Ok(Some(change)) = changes.message().await
+            while let Ok(Some(change)) = changes.responses.message().await
                 && !change.canceled
             {
                 let _ = events.send(Event::Woken(pool));
@@ -518,12 +519,11 @@ async fn target(connection: &Connection, run: &Run) -> Result<Option<(bytes::Byt
     Ok(Some(found.map_or_else(Default::default, |kv| (kv.value, kv.mod_revision))))
 }
 
-async fn open_session(connection: &Connection, place: &LaneKeys, ttl: i64) -> Result<Session, Failure> {
-    let (lease, ttl) = connection.grant(ttl).await?;
-    let session = Session::of(&connection.client, lease, ttl);
-    let key = place.session(&format!("{:x}", session.lease));
+async fn open_session(connection: &Connection, place: &LaneKeys, ttl: i64) -> Result<KeptLease, Failure> {
+    let session = connection.grant(ttl).await?;
+    let key = place.session(&format!("{:x}", session.id));
     let name = bytes::Bytes::from(std::process::id().to_string());
-    connection.send_with_retry(&txn::always(vec![txn::put_leased(key, name, LeaseId(session.lease))])).await?;
+    connection.send_with_retry(&txn::always(vec![txn::put_leased(key, name, LeaseId(session.id))])).await?;
     Ok(session)
 }
 

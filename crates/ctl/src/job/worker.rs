@@ -98,22 +98,6 @@ pub(super) struct Stop {
     requested: Notify,
 }
 
-/// The counts of outcomes, printed when the worker exits.
-#[derive(Debug, Default)]
-pub(super) struct Tally {
-    pub(super) committed: u64,
-    pub(super) failed: u64,
-    pub(super) lost: u64,
-}
-
-impl std::fmt::Display for Tally {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { committed, failed, lost } = self;
-        let (tasks, runs) = (if *committed == 1 { "task" } else { "tasks" }, if *failed == 1 { "run" } else { "runs" });
-        write!(out, "{committed} {tasks} committed, {failed} {runs} failed, {lost} lost or refused")
-    }
-}
-
 #[derive(Debug, Default)]
 struct Stopping {
     running: Option<Pid>,

@@ -4,7 +4,7 @@
 //! written last, so that a quota can admit them.
 
 use std::io::Write;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -144,7 +144,7 @@ impl Writer<'_> {
     }
 
     /// Sends a transaction once. After an error it has not been sent, so another member may be tried.
-    async fn send(&self, link: &Rc<Link>, part: &[Change]) -> Result<Outcome, Error> {
+    async fn send(&self, link: &Arc<Link>, part: &[Change]) -> Result<Outcome, Error> {
         self.check_baseline(link).await?;
         Ok(match link.call_for_status(transaction(part)).await {
             Ok(Ok(response)) => {
@@ -162,9 +162,9 @@ impl Writer<'_> {
 
     /// The conditions of a transaction do not detect another history: a restore keeps the revisions of keys, and a
     /// missing key has none. Each transaction needs the check, because a connection is reestablished without notice.
-    async fn check_baseline(&self, link: &Rc<Link>) -> Result<(), Error> {
+    async fn check_baseline(&self, link: &Arc<Link>) -> Result<(), Error> {
         let (revision, history) = tokio::try_join!(self.store.revision_at(link), self.store.history())?;
-        if !self.store.with_link(async |current| Ok(Rc::ptr_eq(current, link))).await? {
+        if !self.store.with_link(async |current| Ok(Arc::ptr_eq(current, link))).await? {
             // The history ID is that of another endpoint.
             return Err(Error::Unavailable(format!("the connection to {} has failed", link.session.endpoint)));
         }

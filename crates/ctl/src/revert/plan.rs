@@ -17,7 +17,7 @@ use crate::store::{Error, Pages, Pairs};
 /// The changes that a plan names without `--dry-run`, and the skipped keys that it names.
 pub(super) const KEYS_SHOWN: usize = 10;
 /// An old record of a job or a transaction would misreport what has been committed.
-const RESERVED: [&str; 2] = [jobs::keys::ROOT, client::RECORDS];
+const RESERVED: [&str; 2] = [jobs::keys::ROOT, sinew_client::raw::records::RECORDS];
 
 /// One write of a plan.
 #[derive(Clone, PartialEq, Message)]

@@ -4,7 +4,7 @@
 //! Those releases do not need any, because each of their revisions has an event. Sinew's revisions may have gaps, which
 //! only progress notifications close.
 
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb::WatchCreateRequest;
@@ -27,7 +27,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// An open watch at one member.
 pub(crate) struct Feed<'a> {
     store: &'a Store,
-    link: Rc<Link>,
+    link: Arc<Link>,
     follow: Follow,
 }
 
@@ -46,7 +46,7 @@ impl<'a> Feed<'a> {
             let position = Position::new(after, link.version().await? < RELIABLE_PROGRESS_VERSION);
             // etcd does not fragment a response that is ready before it has confirmed the watch.
             let follow = link.in_time(Follow::open(&link.session, create.clone(), position, usize::MAX)).await?;
-            let mut feed = Self { store, link: Rc::clone(link), follow };
+            let mut feed = Self { store, link: Arc::clone(link), follow };
             let created = link.in_time(feed.follow.next().map(Ok)).await?;
             created.map_err(|ended| feed.error(ended))?;
             feed.request_progress();

@@ -12,8 +12,8 @@ mod limit_wait;
 mod settings;
 mod users;
 
-use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, StatusRequest};
@@ -25,9 +25,9 @@ use base::HistoryId;
 use bytes::Bytes;
 use connect::client::UnaryRequest;
 use connect::identity::Identity;
-use connect::server_error::ServerError;
+use connect::server_error::{ServerError, is_transient};
 use connect::{Client, Failure, Session, Settings};
-use tokio::sync::Mutex;
+use sinew_client::raw::{Failover, RETRY_BACKOFF};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
@@ -38,8 +38,6 @@ pub(crate) use limit_wait::{LimitRefusal, LimitWait};
 pub(crate) use settings::{auto_flags, limit_flags, partitioning_differences, shares_auto};
 pub(crate) use users::{AuthVersion, Users};
 
-/// The delay after all endpoints have failed.
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// The largest response to a unary call. A page of keys that exceeds it is requested again with fewer keys.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -126,12 +124,8 @@ pub(crate) struct Store {
     settings: Settings,
     /// The read that finds the revision.
     probe: RangeRequest,
-    /// The index of the next endpoint to try.
-    next: Cell<usize>,
     cluster: Cell<Option<u64>>,
-    link: RefCell<Option<Rc<Link>>>,
-    /// Held while connecting, so that concurrent requests share one connection.
-    connecting: Mutex<()>,
+    links: Failover<Link>,
 }
 
 /// An authenticated connection to one member.
@@ -146,17 +140,8 @@ pub(crate) struct Link {
 impl Store {
     /// Connects lazily.
     pub(crate) fn new(name: &'static str, user_flag: &'static str, settings: Settings) -> Self {
-        let (next, cluster, link) = Default::default();
-        Self {
-            name,
-            user_flag: Some(user_flag),
-            settings,
-            probe: probe(),
-            next,
-            cluster,
-            link,
-            connecting: Mutex::new(()),
-        }
+        let links = Failover::new(settings.endpoints.len(), 0);
+        Self { name, user_flag: Some(user_flag), settings, probe: probe(), cluster: Cell::default(), links }
     }
 
     /// For a user who may read only some keys, among them this one.
@@ -251,7 +236,7 @@ impl Store {
 
     /// Runs `step` at one member, and repeats it at others while they are unavailable. The retries outlast an election,
     /// but a cluster that was never reached is reported after the dial timeout.
-    pub(crate) async fn with_link<T>(&self, step: impl AsyncFn(&Rc<Link>) -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) async fn with_link<T>(&self, step: impl AsyncFn(&Arc<Link>) -> Result<T, Error>) -> Result<T, Error> {
         let started = Instant::now();
         loop {
             let mut reasons = Vec::new();
@@ -274,25 +259,15 @@ impl Store {
     }
 
     /// Makes the next request use another endpoint if `result` shows that `link` has failed.
-    pub(crate) fn release_if_failed<T>(&self, link: &Rc<Link>, result: Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn release_if_failed<T>(&self, link: &Arc<Link>, result: Result<T, Error>) -> Result<T, Error> {
         if matches!(result, Err(Error::Unavailable(_))) {
-            // A concurrent request may have replaced the link already.
-            self.link.borrow_mut().take_if(|current| Rc::ptr_eq(current, link));
+            self.links.discard(link);
         }
         result
     }
 
-    async fn link(&self) -> Result<Rc<Link>, Error> {
-        let _connecting = self.connecting.lock().await;
-        if let Some(link) = self.link.borrow().clone() {
-            return Ok(link);
-        }
-        let endpoints = &self.settings.endpoints;
-        let at = self.next.replace((self.next.get() + 1) % endpoints.len());
-        let link = Rc::new(self.connect(&endpoints[at]).await?);
-        self.revision_at(&link).await?;
-        self.link.replace(Some(Rc::clone(&link)));
-        Ok(link)
+    async fn link(&self) -> Result<Arc<Link>, Error> {
+        self.links.get(|at| self.connect(&self.settings.endpoints[at])).await
     }
 
     async fn connect(&self, endpoint: &str) -> Result<Link, Error> {
@@ -307,6 +282,7 @@ impl Store {
             timeout: self.settings.command_timeout,
         };
         link.in_time(link.session.authenticate()).await?;
+        self.revision_at(&link).await?;
         Ok(link)
     }
 
@@ -355,27 +331,15 @@ impl Link {
             // The next connection obtains a new token.
             Some(ServerError::StaleToken) => self.has_password,
             Some(ServerError::UserNameEmpty) => self.has_password && !self.session.has_token(),
-            Some(ServerError::NotSupportedForLearner) => true,
-            // The rejection of a watch has no code.
-            Some(ServerError::PermissionDenied) => false,
-            _ => matches!(
-                status.code(),
-                Code::Unavailable
-                    | Code::DeadlineExceeded
-                    | Code::Cancelled
-                    | Code::Unknown
-                    | Code::Internal
-                    | Code::Aborted
-                    | Code::ResourceExhausted
-            ),
+            _ => is_transient(&status) || status.code() == Code::ResourceExhausted,
         };
         let advice = match (error, self.user_flag) {
             (Some(ServerError::UserNameEmpty), Some(flag)) => format!("; authentication is enabled: add {flag} root"),
             (Some(ServerError::PermissionDenied), Some(flag)) => format!("; give {flag} a user with the root role"),
             _ => String::new(),
         };
-        let Session { endpoint, client, .. } = &self.session;
-        let message = format!("{} at {endpoint}: {}{advice}", self.name, client.explain(status.clone()));
+        let Session { endpoint, connector, .. } = &self.session;
+        let message = format!("{} at {endpoint}: {}{advice}", self.name, connector.explain(status.clone()));
         if is_temporary { Error::Unavailable(message) } else { Error::Rejected { status, message } }
     }
 }

@@ -3,71 +3,74 @@
 use std::io::Read;
 
 use api::etcdserverpb::request_op::Request;
-use api::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use api::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use base::Ack;
 use bytes::Bytes;
-use client::{Isolation, Outcome, Recorded, Store, Transaction, TxnId};
-use connect::client::{AttemptError, Kind, describe};
 use connect::{Client, Failure, Settings};
-use tonic::{Code, Status};
+use sinew_client::raw::records::{CommitError, Purpose, RECORDS, Records, Store};
+use sinew_client::raw::txn::{Isolation, Txn};
+use sinew_client::raw::{AttemptError, Call, CallError, Connection, Kind};
+use tonic::Code;
+use tonic::metadata::MetadataValue;
 
 use super::lines::{Lines, check_count};
-use super::{may_write, parse_operation};
+use super::parse_operation;
 use crate::streams::Streams;
 
 /// The exit code for an unknown outcome. After exit code 1, a script may safely retry the transaction.
 const UNKNOWN_OUTCOME: u8 = 3;
-/// The prefix of a status that this client generated because it could not connect.
-const LOCAL_ERROR_PREFIX: &str = "sinew: ";
+/// The exit code if a transaction with the same ID was committed. A retry would repeat it once its record has expired.
+const ALREADY_COMMITTED: u8 = 5;
 
-/// The cluster, as a [`Store`] for the client library.
+/// The cluster, as a [`Store`] for transactions.
 #[derive(Debug)]
 struct ClusterStore(Client);
 
-/// Converts a failure to a status with the code `Unknown`, which `failed` prints without a code.
-fn status(failure: Failure) -> Status {
-    match failure {
-        Failure::Usage(reason) | Failure::Request(reason) => Status::unknown(reason),
-        Failure::Silent | Failure::Exit(_) => Status::unknown("the request failed"),
-    }
-}
-
 impl Store for ClusterStore {
-    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.0.range(request).await.map_err(status)
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
+        Connection::new(&self.0).call(&self.0.call_options(Kind::Read), request).await
     }
 
-    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let kind = if may_write(&request) { Kind::Write } else { Kind::Read };
-        self.0.try_txn(kind, request).await.map_err(|error| match error {
-            AttemptError::Refused(status) => status,
-            // Nothing was sent, so the request was certainly not applied.
-            AttemptError::Unreachable(reason) | AttemptError::Tls(reason) => {
-                Status::failed_precondition(format!("{LOCAL_ERROR_PREFIX}{reason}"))
-            }
-        })
+    async fn txn(&self, purpose: Purpose, request: TxnRequest) -> Result<TxnResponse, CallError> {
+        let mut call = match purpose {
+            Purpose::Read => self.0.call_options(Kind::Read),
+            Purpose::Commit => self.0.call_options(Kind::Write),
+            // Without fences and `--ack all`: the outcome is needed most after losing a lock or a member.
+            Purpose::Settle => Call::persistent(Kind::Read, Some(self.0.config.request_timeout)),
+        };
+        call.metadata.insert(api::LARGE_TXN_METADATA, MetadataValue::from_static("true"));
+        Connection::new(&self.0).call(&call, request).await
     }
 
-    async fn grant(&self, ttl_s: i64) -> Result<i64, Status> {
-        self.0.lease_grant(ttl_s).await.map(|granted| granted.id).map_err(status)
+    async fn grant(&self, ttl: i64) -> Result<i64, CallError> {
+        Ok(Connection::new(&self.0).call(&self.0.call_options(Kind::Read), LeaseGrantRequest { id: 0, ttl }).await?.id)
     }
 }
 
-fn failed(error: client::Error) -> Failure {
+/// The text of an error, in which Sinew's own rejections have neither their code nor their prefix.
+fn reason(error: &CommitError, id: Option<&str>) -> String {
     match error {
-        client::Error::Refused(status) => Failure::Request(match status.message().strip_prefix(LOCAL_ERROR_PREFIX) {
-            Some(reason) => reason.to_owned(),
-            None if status.code() == Code::Unknown => status.message().to_owned(),
-            None => describe(&status),
-        }),
-        error => Failure::Request(error.to_string()),
+        CommitError::Refused(AttemptError::Refused(status))
+            if let Some(text) = status.message().strip_prefix("sinew: ") =>
+        {
+            text.to_owned()
+        }
+        CommitError::Refused(AttemptError::Refused(status)) if status.code() == Code::Unknown => {
+            status.message().to_owned()
+        }
+        error => error.describe(RECORDS, id.unwrap_or_default()),
     }
+}
+
+fn record(id: &str) -> Bytes {
+    format!("{RECORDS}{id}").into()
 }
 
 const HELP: &str = "get, put, del, commit or abort";
 
 /// Runs `txn begin`. `is_terminal` means that standard input is a terminal.
 pub(crate) async fn run(
+    client: Client,
     isolation: Isolation,
     id: Option<&str>,
     is_terminal: bool,
@@ -79,11 +82,8 @@ pub(crate) async fn run(
             "txn begin always waits for a majority; --ack all requires a three-section txn".into(),
         ));
     }
-    let client = client::Client::over(ClusterStore(Client::new(settings)));
-    let mut txn = client.begin_with(isolation).await.map_err(failed)?;
-    if let Some(id) = id {
-        txn.set_id(TxnId::new(id));
-    }
+    let begun = Txn::begin(ClusterStore(client), isolation).await;
+    let mut txn = begun.map_err(|error| Failure::Request(reason(&CommitError::Refused(error.cause), id)))?;
     writeln!(streams.err, "the transaction reads revision {}; {HELP}", txn.snapshot())?;
     let mut input = Lines::new(&mut *streams.input);
     let mut writes = 0;
@@ -122,23 +122,27 @@ pub(crate) async fn run(
         }
         streams.out.flush()?;
     }
-    let outcome =
-        txn.commit().await.map_err(|error| match (matches!(error, client::Error::Refused(_)), failed(error)) {
-            (true, Failure::Request(reason)) => Failure::Request(format!("{reason}; nothing was written")),
-            (_, failure) => failure,
-        });
-    match (outcome?, id) {
-        (Outcome::Done(revision), _) => committed(revision, streams),
-        (Outcome::NotDone, _) => Err(Failure::Request(
-            "not committed, and it never will be: it conflicts with another write, or its request was lost".into(),
-        )),
-        (Outcome::Unknown, Some(id)) => unknown(
+    report(txn.commit(&Records::default(), id.map(record).as_slice()).await, id, streams)
+}
+
+fn report(outcome: Result<i64, CommitError>, id: Option<&str>, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    match (outcome, id) {
+        (Ok(revision), _) => committed(revision, streams),
+        (Err(error @ CommitError::IdUsed(_)), _) => exit(ALREADY_COMMITTED, &reason(&error, id), streams),
+        (Err(error @ CommitError::Refused(_)), _) => {
+            Err(Failure::Request(format!("{}; nothing was written", reason(&error, id))))
+        }
+        (Err(error @ (CommitError::NotDone | CommitError::Denied | CommitError::IdClosed)), _)
+        | (Err(error @ CommitError::TooLarge { .. }), _) => Err(Failure::Request(reason(&error, id))),
+        (Err(CommitError::Unknown(_)), Some(id)) => exit(
+            UNKNOWN_OUTCOME,
             &format!(
                 "it is unknown whether the transaction was committed; check within ten minutes with: txn outcome {id}"
             ),
             streams,
         ),
-        (Outcome::Unknown, None) => unknown(
+        (Err(CommitError::Unknown(_)), None) => exit(
+            UNKNOWN_OUTCOME,
             "it is unknown whether the transaction was committed; read its keys to find out (the outcome is recorded \
              only with --id)",
             streams,
@@ -163,25 +167,23 @@ fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
 
 /// Runs `txn outcome`.
 pub(crate) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    // Fences and `--ack all` are dropped: the outcome is needed most after losing a lock or a member.
-    let plain = Settings { fences: Vec::new(), ack: Ack::Majority, ..settings.clone() };
-    let client = client::Client::over(ClusterStore(Client::new(&plain)));
-    match client.outcome(&TxnId::new(id)).await.map_err(failed) {
-        Ok(Recorded::Done(revision)) => committed(revision, streams),
-        Ok(Recorded::NotRecently) => Err(Failure::Request(
+    match Records::default().outcome(&ClusterStore(Client::new(settings)), record(id)).await {
+        Ok(Some(revision)) => committed(revision, streams),
+        Ok(None) => Err(Failure::Request(
             "not committed in the last ten minutes, and a commit that is still in flight will be rejected; the record \
              of an older commit may have expired. Only IDs given with `txn begin --id` are recorded"
                 .to_owned(),
         )),
-        Err(Failure::Request(reason)) => unknown(&format!("cannot determine the outcome: {reason}"), streams),
-        Err(failure) => Err(failure),
+        Err(error) => {
+            exit(UNKNOWN_OUTCOME, &format!("cannot determine the outcome: {}", reason(&error, Some(id))), streams)
+        }
     }
 }
 
-fn unknown(reason: &str, streams: &mut Streams<'_>) -> Result<(), Failure> {
+fn exit(code: u8, reason: &str, streams: &mut Streams<'_>) -> Result<(), Failure> {
     // If standard error is closed, the exit code still reports the outcome.
     let _ = writeln!(streams.err, "Error: {reason}");
-    Err(Failure::Exit(UNKNOWN_OUTCOME))
+    Err(Failure::Exit(code))
 }
 
 fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
@@ -191,7 +193,7 @@ fn committed(revision: i64, streams: &mut Streams<'_>) -> Result<(), Failure> {
 }
 
 /// Executes one line, and returns the key-value pairs that it read.
-async fn step(txn: &mut Transaction<ClusterStore>, line: &str) -> Result<Vec<(Bytes, Bytes)>, Failure> {
+async fn step(txn: &mut Txn<ClusterStore>, line: &str) -> Result<Vec<(Bytes, Bytes)>, Failure> {
     let plain = |is_plain: bool| match is_plain {
         true => Ok(()),
         false => {
@@ -201,14 +203,14 @@ async fn step(txn: &mut Transaction<ClusterStore>, line: &str) -> Result<Vec<(By
     match parse_operation(line).map_err(Failure::Usage)?.request {
         Some(Request::RequestPut(put)) => {
             plain(put.lease == 0 && !put.prev_kv && !put.ignore_value && !put.ignore_lease)?;
-            txn.put(put.key, put.value);
+            txn.put(put);
         }
         Some(Request::RequestDeleteRange(delete)) => {
             plain(!delete.prev_kv)?;
             if delete.range_end.is_empty() {
                 txn.delete(delete.key);
             } else {
-                let found = txn.range(delete.key, delete.range_end).await.map_err(failed)?;
+                let found = txn.range(delete.key, delete.range_end).await?;
                 found.into_iter().for_each(|(key, _)| txn.delete(key));
             }
         }
@@ -216,9 +218,9 @@ async fn step(txn: &mut Transaction<ClusterStore>, line: &str) -> Result<Vec<(By
             let RangeRequest { key, range_end, .. } = range.clone();
             plain(range == RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() })?;
             if !range_end.is_empty() {
-                return txn.range(key, range_end).await.map_err(failed);
+                return txn.range(key, range_end).await.map_err(Failure::from);
             }
-            let value = txn.get(key.clone()).await.map_err(failed)?;
+            let value = txn.get(key.clone()).await?;
             return Ok(value.map(|value| (key, value)).into_iter().collect());
         }
         _ => plain(false)?,

@@ -49,8 +49,19 @@ pub struct TxnArgs {
     /// Prompt for each section
     #[arg(long, short = 'i')]
     pub(crate) interactive: bool,
+    #[command(flatten)]
+    pub(crate) commit: CommitArgs,
     #[command(subcommand)]
     pub(crate) subcommand: Option<TxnCommand>,
+}
+
+/// The flag of the subcommands that run a transaction.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct CommitArgs {
+    /// Commit protocol if the transaction spans partitions: parallel, two-phase or three-phase. By default, the member
+    /// chooses
+    #[arg(long, value_name = "PROTOCOL")]
+    pub(crate) commit_protocol: Option<txn::CommitProtocol>,
 }
 
 impl TxnArgs {
@@ -80,7 +91,7 @@ impl TxnArgs {
 
 /// Reads the request from the input, without prompts.
 pub(crate) fn read(streams: &mut Streams<'_>) -> Result<TxnRequest, Failure> {
-    TxnArgs { interactive: false, subcommand: None }.request(streams)
+    TxnArgs { interactive: false, commit: CommitArgs::default(), subcommand: None }.request(streams)
 }
 
 /// Reads the changes of a task, one per line. Empty lines are ignored.
@@ -262,7 +273,7 @@ mod tests {
     fn read(text: &str, interactive: bool) -> (Result<TxnRequest, Failure>, String) {
         let (mut input, mut out, mut err) = (text.as_bytes(), Vec::new(), Vec::new());
         let mut streams = Streams { input: &mut input, out: &mut out, err: &mut err };
-        let request = TxnArgs { interactive, subcommand: None }.request(&mut streams);
+        let request = TxnArgs { interactive, commit: CommitArgs::default(), subcommand: None }.request(&mut streams);
         (request, String::from_utf8(out).expect("text"))
     }
 

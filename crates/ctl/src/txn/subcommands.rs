@@ -6,14 +6,15 @@ use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use ::txn::CommitProtocol;
 use api::sinew::v1::transaction_part::State;
 use api::sinew::v1::{ListTransactionsRequest, ListTransactionsResponse, Transaction, TransactionPart};
 use clap::Subcommand;
-use client::Isolation;
 use connect::{Client, Failure, Format, Settings};
 use serde_json::{Value, json};
+use sinew_client::Isolation;
 
-use super::interactive;
+use super::{CommitArgs, interactive};
 use crate::streams::Streams;
 
 /// The interval and number of polls while waiting for a transaction to finish.
@@ -34,6 +35,8 @@ pub(crate) enum TxnCommand {
         /// read and write permission on the key sinew-txn/ID
         #[arg(long)]
         id: Option<String>,
+        #[command(flatten)]
+        commit: CommitArgs,
     },
     /// Determine the final outcome of a transaction. If the transaction has not committed, this command aborts it so
     /// that it cannot commit later. Outcomes are kept for at least ten minutes
@@ -59,6 +62,7 @@ pub(crate) enum TxnCommand {
 /// Runs a subcommand of `txn`.
 pub(crate) async fn run(
     subcommand: &TxnCommand,
+    outer_protocol: Option<CommitProtocol>,
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
@@ -74,9 +78,18 @@ pub(crate) async fn run(
     };
     let client = Client::new(settings);
     let found = match subcommand {
-        TxnCommand::Begin { snapshot, id } => {
+        TxnCommand::Begin { snapshot, id, commit } => {
+            let client = client.with_commit_protocol(commit.commit_protocol.or(outer_protocol));
             let isolation = if *snapshot { Isolation::Snapshot } else { Isolation::Serializable };
-            return interactive::run(isolation, id.as_deref(), std::io::stdin().is_terminal(), settings, streams).await;
+            return interactive::run(
+                client,
+                isolation,
+                id.as_deref(),
+                std::io::stdin().is_terminal(),
+                settings,
+                streams,
+            )
+            .await;
         }
         TxnCommand::Outcome { id } => return interactive::outcome(id, settings, streams).await,
         TxnCommand::List => warned(client.transactions(ListTransactionsRequest::default()).await?, streams)?,

@@ -246,7 +246,7 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
 async fn receive(client: &Client, part: &Path, bar: ProgressBar) -> Result<Summary, DownloadError> {
     let refused = |status: tonic::Status| DownloadError::Remote(describe(&status));
     let connected = client.connected(SnapshotRequest {}).await;
-    let (channel, request) = connected.map_err(|failure| DownloadError::Remote(message_of(failure)))?;
+    let (channel, request) = connected.map_err(|error| DownloadError::Remote(error.to_string()))?;
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
     let mut output = private_files::create(part).map_err(DownloadError::Local)?;

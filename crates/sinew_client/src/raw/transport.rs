@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,6 +21,9 @@ use tonic::transport::Endpoint;
 /// An unacknowledged ping closes the connection, so that a watch does not wait forever for a failed member.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(6);
+/// With these, an application leaves a frozen member after three seconds.
+const FAST_PING_INTERVAL: Duration = Duration::from_secs(1);
+const FAST_PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
 /// The flow-control window of the connection. `h2` closes a connection that has too many unread small frames, which
@@ -39,6 +43,14 @@ pub(crate) fn tuned(endpoint: Endpoint) -> Endpoint {
         .keep_alive_timeout(PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+}
+
+/// Pings often, and also while no call is open.
+pub(crate) fn with_fast_pings(endpoint: Endpoint) -> Endpoint {
+    endpoint
+        .http2_keep_alive_interval(FAST_PING_INTERVAL)
+        .keep_alive_timeout(FAST_PING_TIMEOUT)
+        .keep_alive_while_idle(true)
 }
 
 /// The address of an endpoint.
@@ -178,12 +190,18 @@ pub struct Dialler {
     address: Address,
     tls: Option<Arc<Tls>>,
     rejection: TlsRejection,
+    is_disabled: Arc<AtomicBool>,
 }
 
 impl Dialler {
     /// Creates a connector to `address` that uses TLS if `tls` is given.
     pub fn new(address: Address, tls: Option<Arc<Tls>>, rejection: TlsRejection) -> Self {
-        Self { address, tls, rejection }
+        Self { address, tls, rejection, is_disabled: Arc::default() }
+    }
+
+    /// Keeps the channel from reconnecting by itself, perhaps to a server with other features.
+    pub(crate) fn disable(&self) {
+        self.is_disabled.store(true, Ordering::Relaxed);
     }
 }
 
@@ -197,8 +215,11 @@ impl Service<Uri> for Dialler {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, tls, rejection } = self.clone();
+        let Self { address, tls, rejection, is_disabled } = self.clone();
         Box::pin(async move {
+            if is_disabled.load(Ordering::Relaxed) {
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost"));
+            }
             let socket = dial(&address, tls.as_deref(), b"h2").await?;
             Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection }))
         })

@@ -3,31 +3,33 @@
 //! Invariant: a session sends each request once. Its owner decides whether to retry, and when to replace the session,
 //! because that depends on what the requests do.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
-use parking_lot::Mutex;
+use api::methods::UnaryRequest;
 use tokio::sync::mpsc;
-use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{AttemptError, Boxed, Client, UnaryRequest, token_value, unary};
-use crate::Failure;
+use super::{AttemptError, Boxed, Connector, Token, unary};
 
 /// A connection to one endpoint.
+#[derive(Debug)]
 pub struct Session {
-    /// The client that opened it, which describes its errors.
-    pub client: Client,
+    /// The connector that opened it, which describes its errors.
+    pub connector: Connector,
     /// The endpoint, as the user gave it.
     pub endpoint: String,
     /// The metadata of every request, apart from the token.
     pub metadata: MetadataMap,
-    channel: Channel,
-    token: Mutex<Option<AsciiMetadataValue>>,
+    pub(super) channel: Channel,
+    pub(super) token: Token,
+    /// A bit for each feature that the server is known to have.
+    pub(super) features: AtomicU8,
 }
 
 /// An open watch stream. It ends when its member has no leader, instead of falling silent.
@@ -37,34 +39,37 @@ pub struct WatchStream {
     requests: mpsc::Sender<WatchRequest>,
 }
 
-impl Client {
+impl Connector {
     /// Connects to one endpoint, without authenticating.
     pub fn open<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Session, AttemptError>> {
         Box::pin(async move {
             let channel = self.try_connect(endpoint).await?;
-            let (client, endpoint, metadata) = (self.clone(), endpoint.to_owned(), self.options());
-            Ok(Session { client, endpoint, metadata, channel, token: Mutex::default() })
+            let (connector, endpoint, metadata) = (self.clone(), endpoint.to_owned(), self.config.metadata.clone());
+            let token = Token::new(self.config.identity.clone());
+            Ok(Session { connector, endpoint, metadata, channel, token, features: AtomicU8::new(0) })
         })
     }
 
     /// Connects to the first reachable endpoint, and obtains a new token.
-    pub async fn session(&self) -> Result<Session, Failure> {
+    pub async fn session(&self) -> Result<Session, AttemptError> {
         let mut unreachable = Vec::new();
-        for (at, endpoint) in self.endpoints_in_order() {
+        let (endpoints, first) = (&self.config.endpoints, self.first());
+        for at in (first..endpoints.len()).chain(0..first) {
+            let endpoint = &endpoints[at];
             match self.open(endpoint).await {
                 Ok(session) => {
-                    self.first.store(at, Ordering::Relaxed);
-                    session.authenticate().await.map_err(|status| Failure::Request(self.explain(status)))?;
+                    self.hints.first.store(at, Ordering::Relaxed);
+                    session.authenticate().await.map_err(|status| self.explained(status))?;
                     return Ok(session);
                 }
                 Err(reason) => unreachable.push(format!("{endpoint}: {reason}")),
             }
         }
-        Err(Failure::Request(format!("cannot connect ({})", unreachable.join("; "))))
+        Err(AttemptError::Unreachable(format!("cannot connect ({})", unreachable.join("; "))))
     }
 
     /// Opens a new session and builds a request without a timeout, for blocking calls and streams.
-    pub async fn connected<M>(&self, message: M) -> Result<(Channel, Request<M>), Failure> {
+    pub async fn connected<M>(&self, message: M) -> Result<(Channel, Request<M>), AttemptError> {
         Ok(self.session().await?.prepare(message))
     }
 
@@ -77,7 +82,10 @@ impl Client {
     ) -> Result<WatchStream, AttemptError> {
         let session = self.open(endpoint).await?;
         session.authenticate().await.map_err(|status| self.classify(status))?;
-        session.watch(watches, requests_max, self.receive_bytes_max).await.map_err(|status| self.classify(status))
+        session
+            .watch(watches, requests_max, self.config.receive_bytes_max)
+            .await
+            .map_err(|status| self.classify(status))
     }
 }
 
@@ -91,32 +99,23 @@ impl Session {
 
     /// Obtains a token, or replaces one that has expired.
     pub fn authenticate(&self) -> Boxed<'_, Result<(), Status>> {
-        Box::pin(async move {
-            let token = self.client.token(self.channel.clone()).await?.map(token_value).transpose()?;
-            *self.token.lock() = token;
-            Ok(())
-        })
+        self.token.authenticate(&self.channel)
     }
 
     /// Whether requests have a token. They have none while authentication is disabled.
     pub fn has_token(&self) -> bool {
-        self.token.lock().is_some()
+        self.token.value.lock().is_some()
     }
 
     /// The connection, and a request with the metadata and the token, but without a timeout.
     pub fn prepare<M>(&self, message: M) -> (Channel, Request<M>) {
-        let mut request = Request::new(message);
-        request.metadata_mut().clone_from(&self.metadata);
-        if let Some(token) = self.token.lock().clone() {
-            request.metadata_mut().insert("token", token);
-        }
-        (self.channel.clone(), request)
+        (self.channel.clone(), self.token.request(self.metadata.clone(), message))
     }
 
-    /// Sends a request with the command timeout, and accepts a response of up to `receive_bytes_max` bytes.
+    /// Sends a request with the request timeout, and accepts a response of up to `receive_bytes_max` bytes.
     pub async fn call<M: UnaryRequest>(&self, message: M, receive_bytes_max: usize) -> Result<M::Response, Status> {
         let (channel, mut request) = self.prepare(message);
-        request.set_timeout(self.client.command_timeout);
+        request.set_timeout(self.connector.config.request_timeout);
         unary(channel, request, receive_bytes_max).await.map(Response::into_inner)
     }
 
@@ -133,12 +132,17 @@ impl Session {
             requests.try_send(request).expect("the channel has capacity for all watches");
         }
         let (channel, mut request) = self.prepare(ReceiverStream::new(outgoing));
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        require_leader(request.metadata_mut());
         Box::pin(async move {
             let mut client = WatchClient::new(channel).max_decoding_message_size(receive_bytes_max);
             Ok(WatchStream { responses: client.watch(request).await?.into_inner(), requests })
         })
     }
+}
+
+/// Makes a member without a leader refuse the call, or end the stream, so that the client can use another one.
+pub fn require_leader(metadata: &mut MetadataMap) {
+    metadata.insert("hasleader", MetadataValue::from_static("true"));
 }
 
 impl WatchStream {

@@ -3,6 +3,8 @@
 //! The etcd API uses one gRPC code for many errors, so the text is the only way to distinguish them. Invariant: only
 //! texts that are fixed by etcd or sent by a release of Sinew are listed here, and callers match on [`ServerError`].
 
+use std::time::Duration;
+
 use api::ErrorCode;
 use api::etcdserverpb::WatchResponse;
 use tonic::{Code, Status};
@@ -60,6 +62,10 @@ pub enum ServerError {
     FutureRevision,
     /// The lease has ended, or has never existed.
     LeaseNotFound,
+    /// The transaction has too many conditions or operations.
+    TooManyOperations,
+    /// The request has too many bytes.
+    RequestTooLarge,
     /// The server does not implement the method.
     Unimplemented,
     /// An error that etcd does not have.
@@ -67,7 +73,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 24] = [
+const PREFIXES: [(&str, ServerError); 27] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -87,6 +93,9 @@ const PREFIXES: [(&str, ServerError); 24] = [
     ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
     ("etcdserver: mvcc: required revision is a future revision", ServerError::FutureRevision),
     ("etcdserver: requested lease not found", ServerError::LeaseNotFound),
+    ("etcdserver: too many operations", ServerError::TooManyOperations),
+    ("etcdserver: request is too large", ServerError::RequestTooLarge),
+    ("grpc: received message larger than max", ServerError::RequestTooLarge),
     // Parts of a successful response of Sinew, so they have no code.
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     ("a replica is missing in ", ServerError::ReplicasMissing),
@@ -102,7 +111,7 @@ impl ServerError {
         ErrorCode::of(status).map(Self::Own).or_else(|| Self::parse(status.message()))
     }
 
-    /// Recognizes a message from a server, or the output of [`describe`](crate::client::describe). Only a status has
+    /// Recognizes a message from a server, or the output of [`describe`](crate::raw::describe). Only a status has
     /// the code for [`ServerError::Own`].
     pub fn parse(message: &str) -> Option<Self> {
         PREFIXES.iter().find(|(prefix, _)| message.starts_with(prefix)).map(|&(_, error)| error)
@@ -138,6 +147,48 @@ pub fn is_not_applied(status: &Status) -> bool {
         }
 }
 
+/// Whether a write whose response is small may have been applied, although it failed with this status.
+pub(crate) fn may_be_applied(status: &Status) -> bool {
+    match (ServerError::of(status), status.code()) {
+        (Some(ServerError::Own(ErrorCode::ResponseDropped | ErrorCode::Unconfirmed)), _) => true,
+        (Some(ServerError::NotSupportedForLearner), _) | (_, Code::OutOfRange) => false,
+        // Unlike etcd and proxies, Sinew uses this code only for a write that it has not applied.
+        (Some(ServerError::Own(_)), Code::Unavailable) => false,
+        (None, Code::Unavailable) => !has_own_prefix(status.message()),
+        _ => !is_not_applied(status),
+    }
+}
+
+/// Whether the same request may succeed later, or at another member.
+pub fn is_transient(status: &Status) -> bool {
+    use ServerError::{NotSupportedForLearner, PermissionDenied, StaleToken, UserNameEmpty};
+    match (ServerError::of(status), status.code()) {
+        (Some(NotSupportedForLearner), _) => true,
+        // The rejection of a watch has no code.
+        (Some(PermissionDenied | StaleToken | UserNameEmpty), _) => false,
+        (_, Code::ResourceExhausted) => pushback(status).is_some() || std::error::Error::source(status).is_some(),
+        (_, code) => matches!(
+            code,
+            Code::Unavailable
+                | Code::DeadlineExceeded
+                | Code::Cancelled
+                | Code::Unknown
+                | Code::Internal
+                | Code::Aborted
+        ),
+    }
+}
+
+/// How long an overloaded server wants the client to wait.
+pub(crate) fn pushback(status: &Status) -> Option<Duration> {
+    status.metadata().get("grpc-retry-pushback-ms")?.to_str().ok()?.parse().ok().map(Duration::from_millis)
+}
+
+/// Whether a message has the prefix of Sinew's own errors.
+pub(crate) fn has_own_prefix(message: &str) -> bool {
+    message.starts_with("sinew: ")
+}
+
 /// Whether a message has the prefix of etcd's errors.
 pub(crate) fn has_etcd_prefix(message: &str) -> bool {
     message.starts_with("etcdserver: ")
@@ -146,7 +197,7 @@ pub(crate) fn has_etcd_prefix(message: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::describe;
+    use crate::raw::describe;
 
     #[test]
     fn no_prefix_hides_another() {

@@ -6,8 +6,8 @@ use api::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use api::mvccpb::Event;
 use tonic::Status;
 
-use crate::client::{Session, WatchStream};
-use crate::server_error::watch_rejection;
+use super::server_error::watch_rejection;
+use super::{Session, WatchStream};
 
 /// An open watch. Large responses arrive in fragments, and the server sends no faster than they are taken.
 pub struct Follow {

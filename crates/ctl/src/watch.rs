@@ -2,9 +2,7 @@
 //!
 //! Invariant: each event is printed once, whatever happens to the connection; see [`resume`].
 
-pub(crate) mod resume;
-
-use std::ffi::OsString;
+pub(crate) use std::ffi::OsString;
 use std::process::Command;
 
 use api::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -12,10 +10,10 @@ use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use clap::{Args, FromArgMatches as _};
 use connect::flags::go_style;
-use connect::{Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings};
+use sinew_client::raw::watcher::{Notification, Watcher};
 use tokio::sync::mpsc;
 
-use self::resume::{Notification, Watcher};
 use crate::print::Output;
 use crate::quote::quoted;
 use crate::streams::Streams;
@@ -138,7 +136,7 @@ pub(crate) async fn run(arguments: &WatchArgs, settings: &Settings, streams: &mu
         return Err(usage("table not supported as output format"));
     }
     let preset = Preset::from_environment()?;
-    let mut watcher = Watcher::new(settings);
+    let mut watcher = Watcher::new(&Client::new(settings));
     let mut commands: Vec<Vec<OsString>> = Vec::new();
     let mut lines = if arguments.interactive {
         lines()?
@@ -149,9 +147,10 @@ pub(crate) async fn run(arguments: &WatchArgs, settings: &Settings, streams: &mu
         mpsc::channel(1).1
     };
     loop {
+        let report = |message| writeln!(streams.err, "{message}").map_err(Failure::from);
         let notification = if arguments.interactive {
             tokio::select! {
-                notification = watcher.next(streams.err) => notification?,
+                notification = watcher.next(report) => notification?,
                 line = lines.recv() => {
                     let line = line.ok_or_else(|| Failure::Request("error reading watch request line: EOF".into()))?;
                     match parse_input(&line, &preset) {
@@ -166,7 +165,7 @@ pub(crate) async fn run(arguments: &WatchArgs, settings: &Settings, streams: &mu
                 }
             }
         } else {
-            watcher.next(streams.err).await?
+            watcher.next(report).await?
         };
         let Notification { number, response } = notification;
         let command = number.and_then(|number| commands.get(number)).cloned().unwrap_or_default();

@@ -4,17 +4,16 @@
 //! revisions, so no event is missed or repeated, whichever endpoint serves it.
 
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::time::Duration;
 
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
-use connect::client::{AttemptError, WatchStream, describe};
-use connect::follow::complete_revision;
-use connect::server_error::watch_rejection;
-use connect::{Client, Failure, Settings};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
+
+use super::follow::complete_revision;
+use super::server_error::watch_rejection;
+use super::{AttemptError, Connector, WatchStream, describe};
 
 /// The capacity of the request queue.
 const REQUESTS_AHEAD: usize = 1024;
@@ -25,12 +24,12 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A set of watches that fails over between endpoints.
-pub(crate) struct Watcher {
-    client: Client,
-    endpoints: Vec<String>,
+pub struct Watcher {
+    connector: Connector,
     /// The index of the next endpoint to try.
     at: usize,
-    dial_timeout: Duration,
+    /// Progress is requested after this time without a response.
+    progress_interval: Option<Duration>,
     /// The request that would resume each watch, indexed by its number. The watch ID is the number plus one.
     watches: Vec<Option<WatchCreateRequest>>,
     /// The numbers of the watches whose creation the current connection has not yet confirmed or rejected.
@@ -45,20 +44,20 @@ struct Connection {
 }
 
 /// A response, and the watch that it belongs to.
-pub(crate) struct Notification {
+pub struct Notification {
     /// The number of the watch; `None` if the response concerns all watches.
-    pub(crate) number: Option<usize>,
+    pub number: Option<usize>,
     /// Events, a progress notification or a cancellation.
-    pub(crate) response: WatchResponse,
+    pub response: WatchResponse,
 }
 
 impl Watcher {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    /// Connects when the first response is awaited.
+    pub fn new(connector: &Connector) -> Self {
         Self {
-            client: Client::new(settings),
-            endpoints: settings.endpoints.clone(),
-            at: 0,
-            dial_timeout: settings.dial_timeout,
+            connector: connector.separate(),
+            at: connector.first(),
+            progress_interval: None,
             watches: Vec::new(),
             unconfirmed: BTreeSet::new(),
             connection: None,
@@ -66,8 +65,13 @@ impl Watcher {
         }
     }
 
+    /// For a cluster that has been reached before: no connection times out.
+    pub(crate) fn persistent(connector: &Connector, progress_interval: Option<Duration>) -> Self {
+        Self { was_connected: true, progress_interval, ..Self::new(connector) }
+    }
+
     /// Adds a watch. The first one has number 0.
-    pub(crate) fn watch(&mut self, create: WatchCreateRequest) {
+    pub fn watch(&mut self, create: WatchCreateRequest) {
         let create = WatchCreateRequest { watch_id: self.watches.len() as i64 + 1, ..create };
         self.send(RequestUnion::CreateRequest(create.clone()));
         self.unconfirmed.insert(self.watches.len());
@@ -75,7 +79,7 @@ impl Watcher {
     }
 
     /// Requests a progress notification for all watches. It arrives like any other response.
-    pub(crate) fn request_progress(&mut self) {
+    pub fn request_progress(&mut self) {
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
     }
 
@@ -86,22 +90,32 @@ impl Watcher {
         }
     }
 
-    /// Waits for the next response. Cancel-safe.
-    pub(crate) async fn next(&mut self, err: &mut dyn Write) -> Result<Notification, Failure> {
+    /// Waits for the next response, and passes messages about the connection to `report`. Cancel-safe.
+    pub async fn next<E: From<AttemptError>>(
+        &mut self,
+        mut report: impl FnMut(String) -> Result<(), E>,
+    ) -> Result<Notification, E> {
         loop {
             if self.watches.iter().all(Option::is_none) {
                 // There is nothing to wait for until a watch is added.
                 std::future::pending::<()>().await;
             }
             if self.connection.is_none() {
-                self.connect(err).await?;
+                self.connect(&mut report).await?;
             }
             let Some(connection) = &mut self.connection else { continue };
-            let lost = match connection.stream.responses.message().await {
+            let interval = self.progress_interval.unwrap_or(Duration::MAX);
+            let Ok(received) = timeout(interval, connection.stream.responses.message()).await else {
+                if self.unconfirmed.is_empty() {
+                    connection.stream.request_progress();
+                }
+                continue;
+            };
+            let lost = match received {
                 // The token belongs to the stream, so a new one needs a new connection.
                 Ok(Some(response))
                     if let Some(status) = watch_rejection(&response)
-                        && self.client.can_reauthenticate(&status) =>
+                        && self.connector.can_reauthenticate(&status) =>
                 {
                     status
                 }
@@ -114,11 +128,12 @@ impl Watcher {
             };
             let endpoint = connection.endpoint.clone();
             self.connection = None;
-            let is_token_rejected = self.client.can_reauthenticate(&lost);
+            self.connector.adapt_pings(&lost);
+            let is_token_rejected = self.connector.can_reauthenticate(&lost);
             if is_final(&lost) && !is_token_rejected {
-                return Err(Failure::Request(describe(&lost)));
+                return Err(AttemptError::Refused(lost).into());
             }
-            writeln!(err, "lost {endpoint} ({}), reconnecting", describe(&lost))?;
+            report(format!("lost {endpoint} ({}), reconnecting", describe(&lost)))?;
             if self.unconfirmed.len() == self.watches.iter().flatten().count() {
                 sleep(REFUSAL_BACKOFF).await;
             }
@@ -155,18 +170,21 @@ impl Watcher {
     }
 
     /// Tries the endpoints in turn until one accepts the watches. Only the first connection has a timeout.
-    async fn connect(&mut self, err: &mut dyn Write) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.dial_timeout;
+    async fn connect<E: From<AttemptError>>(
+        &mut self,
+        mut report: impl FnMut(String) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let deadline = Instant::now() + self.connector.config.dial_timeout;
         let mut reported = BTreeSet::new();
         loop {
             let mut errors = Vec::new();
-            for _ in 0..self.endpoints.len() {
-                let endpoint = self.endpoints[self.at].clone();
-                self.at = (self.at + 1) % self.endpoints.len();
+            for _ in 0..self.connector.config.endpoints.len() {
+                let endpoint = self.connector.config.endpoints[self.at].clone();
+                self.at = (self.at + 1) % self.connector.config.endpoints.len();
                 match self.attempt(&endpoint).await {
                     Ok(connection) => {
                         if self.was_connected {
-                            writeln!(err, "resumed at {endpoint}")?;
+                            report(format!("resumed at {endpoint}"))?;
                         }
                         self.was_connected = true;
                         self.unconfirmed = (0..self.watches.len()).filter(|&at| self.watches[at].is_some()).collect();
@@ -174,28 +192,28 @@ impl Watcher {
                         return Ok(());
                     }
                     Err(AttemptError::Refused(status))
-                        if is_final(&status) && !self.client.can_reauthenticate(&status) =>
+                        if is_final(&status) && !self.connector.can_reauthenticate(&status) =>
                     {
-                        return Err(Failure::Request(describe(&status)));
+                        return Err(AttemptError::Refused(status).into());
                     }
                     Err(error) => errors.push(format!("{endpoint}: {error}")),
                 }
             }
             if !self.was_connected && Instant::now() + RETRY_BACKOFF >= deadline {
-                return Err(Failure::Request(format!("cannot connect ({})", errors.join("; "))));
+                return Err(AttemptError::Unreachable(format!("cannot connect ({})", errors.join("; "))).into());
             }
             for error in errors {
                 if self.was_connected && reported.insert(error.clone()) {
-                    writeln!(err, "cannot connect ({error}); trying again")?;
+                    report(format!("cannot connect ({error}); trying again"))?;
                 }
             }
             sleep(RETRY_BACKOFF).await;
         }
     }
 
-    async fn attempt(&self, endpoint: &str) -> Result<Connection, AttemptError> {
-        let stream =
-            self.client.watch(endpoint, self.watches.iter().flatten().cloned().collect(), REQUESTS_AHEAD).await?;
+    async fn attempt(&mut self, endpoint: &str) -> Result<Connection, AttemptError> {
+        let watches = self.watches.iter().flatten().cloned().collect();
+        let stream = self.connector.watch(endpoint, watches, REQUESTS_AHEAD).await?;
         Ok(Connection { stream, endpoint: endpoint.to_owned() })
     }
 }
@@ -216,10 +234,8 @@ mod tests {
     use super::*;
 
     fn watcher(watches: usize) -> Watcher {
-        let settings = <connect::Globals as clap::FromArgMatches>::from_arg_matches(
-            &<connect::Globals as clap::Args>::augment_args(clap::Command::new("x")).get_matches_from(["x"]),
-        );
-        let mut watcher = Watcher::new(&settings.expect("flags").settings().expect("settings"));
+        let config = crate::Client::builder(["unused:1"]).config().expect("valid settings");
+        let mut watcher = Watcher::new(&Connector::new(config));
         for _ in 0..watches {
             watcher.watch(WatchCreateRequest::default());
         }

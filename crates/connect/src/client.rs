@@ -1,23 +1,20 @@
 //! The client of the command-line tools: sends each request to the first endpoint that responds.
+//!
+//! Each call has its own connection. A tool may have waited for its user or a command since the last one, and a write
+//! on a connection that has failed meanwhile would have an unknown outcome.
 
-mod encoded;
-mod retry;
-mod session;
-
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::ops::Deref;
 use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AuthenticateRequest, CompactionRequest, CompactionResponse, DefragmentRequest,
-    DeleteRangeRequest, DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
-    LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberAddRequest, MemberAddResponse,
-    MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
-    MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, DefragmentRequest, DeleteRangeRequest,
+    DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberAddRequest, MemberAddResponse, MemberListRequest,
+    MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
 };
 use api::sinew::v1::{
     AddRuleRequest, AddRuleResponse, ListPartitionsRequest, ListPartitionsResponse, ListTransactionsRequest,
@@ -26,22 +23,15 @@ use api::sinew::v1::{
 };
 use base::{Ack, Consistency};
 use bytes::Bytes;
-use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
-use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Extensions, Request, Status};
+use sinew_client::raw::{Call, Config, Connection, Connector, Feature};
+use tokio::time::sleep;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Request};
 
-use crate::identity::Identity;
-use crate::security::Security;
-use crate::server_error::{ServerError, has_etcd_prefix};
-use crate::transport::{self, Dialler, TlsRejection};
 use crate::{Failure, Settings, progress_bar, set_progress};
 
 pub use api::methods::UnaryRequest;
-pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
-pub use retry::Kind;
-pub use session::{Session, WatchStream};
+pub use sinew_client::raw::{AttemptError, Kind, RECEIVE_BYTES_DEFAULT, describe, unary};
 
 /// The maximum number of keys per request when a range is deleted in parts. Other writes wait while one is applied.
 const PART_KEYS_MAX: i64 = 1000;
@@ -51,90 +41,85 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A client of a cluster, with one user's credentials.
 #[derive(Debug, Clone)]
 pub struct Client {
-    endpoints: Vec<String>,
-    dial_timeout: Duration,
-    command_timeout: Duration,
+    connector: Connector,
     long_command_timeout: Option<Duration>,
-    security: Security,
-    /// The TLS error of a server that rejected the connection.
-    tls_rejection: TlsRejection,
-    identity: Identity,
-    /// The token obtained for the password, cached until a server rejects it.
-    token: Arc<Mutex<Option<String>>>,
-    fences: Vec<Vec<u8>>,
-    ack: Ack,
-    consistency: Option<Consistency>,
-    receive_bytes_max: usize,
-    /// The index of the endpoint to try first: the last one that was reachable.
-    first: Arc<AtomicUsize>,
+    commit_protocol: Option<String>,
 }
 
-/// Why one attempt failed.
-#[derive(Debug)]
-pub enum AttemptError {
-    /// No connection could be established; nothing was sent.
-    Unreachable(String),
-    /// The server accepted the connection, but the two sides did not agree on TLS; no request was processed.
-    Tls(String),
-    /// The request failed with this status.
-    Refused(Status),
-}
+impl Deref for Client {
+    type Target = Connector;
 
-impl AttemptError {
-    /// Whether the server rejected the request with this code.
-    pub fn has_code(&self, code: ErrorCode) -> bool {
-        matches!(self, Self::Refused(status) if ErrorCode::of(status) == Some(code))
-    }
-
-    /// Whether the error shows that the server is running.
-    pub fn is_rejection(&self) -> bool {
-        match self {
-            Self::Unreachable(_) => false,
-            Self::Tls(_) => true,
-            Self::Refused(status) => has_etcd_prefix(status.message()),
-        }
-    }
-}
-
-impl fmt::Display for AttemptError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(reason) | Self::Tls(reason) => out.write_str(reason),
-            Self::Refused(status) => out.write_str(&describe(status)),
-        }
-    }
-}
-
-impl From<AttemptError> for Failure {
-    fn from(error: AttemptError) -> Self {
-        Self::Request(error.to_string())
+    fn deref(&self) -> &Connector {
+        &self.connector
     }
 }
 
 impl Client {
     /// Creates a client for the endpoints in `settings`. It connects lazily.
     pub fn new(settings: &Settings) -> Self {
-        Self {
+        let connector = Connector::new(Config {
             endpoints: settings.endpoints.clone(),
             dial_timeout: settings.dial_timeout,
-            command_timeout: settings.command_timeout,
-            long_command_timeout: settings.long_command_timeout,
+            request_timeout: settings.command_timeout,
             security: settings.security.clone(),
-            tls_rejection: TlsRejection::default(),
             identity: settings.identity.clone(),
-            token: Arc::default(),
-            fences: settings.fences.clone(),
-            ack: settings.ack,
-            consistency: settings.consistency,
+            metadata: metadata(settings),
             receive_bytes_max: settings.receive_bytes_max,
-            first: Arc::default(),
-        }
+            is_monitored: false,
+        });
+        Self { connector, long_command_timeout: settings.long_command_timeout, commit_protocol: None }
     }
 
     /// Returns a copy that uses only `endpoint`.
     pub fn only(&self, endpoint: &str) -> Self {
-        // Copies run concurrently, and must not report each other's TLS errors.
-        Self { endpoints: vec![endpoint.to_owned()], tls_rejection: TlsRejection::default(), ..self.clone() }
+        Self { connector: self.connector.only(endpoint), ..self.clone() }
+    }
+
+    /// Makes writes use this commit protocol, or fail at a server that would ignore it.
+    pub fn with_commit_protocol(self, protocol: Option<impl ToString>) -> Self {
+        Self { commit_protocol: protocol.map(|protocol| protocol.to_string()), ..self }
+    }
+
+    /// How this client sends a request.
+    pub fn call_options(&self, kind: Kind) -> Call {
+        let Config { metadata, receive_bytes_max, request_timeout, .. } = &*self.config;
+        let mut call = Call::brief(kind, Some(*request_timeout));
+        (call.metadata, call.receive_bytes_max) = (metadata.clone(), *receive_bytes_max);
+        if let (Kind::Write, Some(protocol)) = (kind, &self.commit_protocol) {
+            call.metadata
+                .insert(Feature::CommitProtocol.key(), protocol.parse().expect("a protocol is printable text"));
+            call.features.push(Feature::CommitProtocol);
+        }
+        call
+    }
+
+    /// Sends a message, and retries it as far as `kind` and the timeouts allow.
+    pub async fn call<M: UnaryRequest>(&self, kind: Kind, message: M) -> Result<M::Response, Failure> {
+        self.try_call(kind, message, RECEIVE_BYTES_DEFAULT).await.map_err(Failure::from)
+    }
+
+    /// Like [`Client::call`], for a response with stored data, whose size the user limits.
+    async fn call_for_data<M: UnaryRequest>(&self, kind: Kind, message: M) -> Result<M::Response, Failure> {
+        self.try_call(kind, message, self.config.receive_bytes_max).await.map_err(Failure::from)
+    }
+
+    /// Like [`Client::call`], for a caller that distinguishes errors.
+    pub async fn try_call<M: UnaryRequest>(
+        &self,
+        kind: Kind,
+        message: M,
+        receive_bytes_max: usize,
+    ) -> Result<M::Response, AttemptError> {
+        let call = Call { receive_bytes_max, ..self.call_options(kind) };
+        Connection::new(self).call(&call, message).await.map_err(|error| error.cause)
+    }
+
+    /// Like [`Client::call`], for work whose duration grows with the store. Without a timeout, the pings of the
+    /// connection detect a member that has failed.
+    async fn call_long<M: UnaryRequest>(&self, kind: Kind, message: M) -> Result<M::Response, Failure> {
+        let (timeout, receive_bytes_max) = (self.long_command_timeout, RECEIVE_BYTES_DEFAULT);
+        let call = Call { timeout, attempt_timeout: timeout, receive_bytes_max, ..self.call_options(kind) };
+        Ok(Connection::new(self).call(&call, message).await?)
     }
 
     /// Reads a range.
@@ -149,7 +134,7 @@ impl Client {
 
     /// Deletes a range.
     pub async fn delete(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, AttemptError> {
-        self.try_call(Kind::Write, request, self.receive_bytes_max).await
+        self.try_call(Kind::Write, request, self.config.receive_bytes_max).await
     }
 
     /// Deletes a range that may be too large for one request. Each part is deleted at its own revision.
@@ -189,12 +174,7 @@ impl Client {
 
     /// Runs a transaction.
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
-        self.try_txn(Kind::Write, request).await.map_err(Failure::from)
-    }
-
-    /// Runs a transaction, and distinguishes an unreachable cluster from a failed request.
-    pub async fn try_txn(&self, kind: Kind, request: TxnRequest) -> Result<TxnResponse, AttemptError> {
-        self.try_call(kind, request, self.receive_bytes_max).await
+        self.call_for_data(Kind::Write, request).await
     }
 
     /// Compacts the history.
@@ -369,149 +349,21 @@ impl Client {
     pub async fn move_leader(&self, target_id: u64) -> Result<(), Failure> {
         self.call(Kind::Write, MoveLeaderRequest { target_id }).await.map(drop)
     }
-
-    /// Distinguishes a rejected connection from a rejected request.
-    fn classify(&self, status: Status) -> AttemptError {
-        match self.tls_rejection.take() {
-            Some(reason) => AttemptError::Tls(reason),
-            None if requires_tls(&status) => AttemptError::Tls(TLS_REQUIRED.to_owned()),
-            // A channel reconnects by itself after it has lost its connection.
-            None if is_connect_error(&status) => not_connected(&status),
-            None => AttemptError::Refused(status),
-        }
-    }
-
-    /// Describes the failure of a request on a channel from [`Client::connected`], including a rejected certificate.
-    pub fn explain(&self, status: Status) -> String {
-        match self.classify(status) {
-            AttemptError::Unreachable(reason) | AttemptError::Tls(reason) => format!("cannot connect: {reason}"),
-            AttemptError::Refused(status) => describe(&status),
-        }
-    }
-
-    /// Whether the server rejected only the token, and the next connection can obtain a new one.
-    pub fn can_reauthenticate(&self, status: &Status) -> bool {
-        matches!(self.identity, Identity::Password { .. }) && is_stale_token(status)
-    }
-
-    /// Returns the cached token or obtains one, and whether it is new.
-    async fn cached_token(&self, channel: &Channel) -> Result<(Option<String>, bool), Status> {
-        if let Some(token) = self.token.lock().clone() {
-            return Ok((Some(token), false));
-        }
-        let token = self.token(channel.clone()).await?;
-        self.token.lock().clone_from(&token);
-        Ok((token, true))
-    }
-
-    /// Builds a request with `token` and this client's fences, acknowledgement mode and consistency level.
-    pub fn with_metadata<M>(&self, token: Option<String>, message: M) -> Result<Request<M>, Status> {
-        let mut request = Request::from_parts(self.options(), Extensions::new(), message);
-        if let Some(token) = token {
-            request.metadata_mut().insert("token", token_value(token)?);
-        }
-        Ok(request)
-    }
-
-    fn options(&self) -> MetadataMap {
-        let mut request = Request::new(());
-        for fence in &self.fences {
-            request.metadata_mut().append_bin("sinew-fence-bin", MetadataValue::from_bytes(fence));
-        }
-        if self.ack == Ack::All {
-            request.metadata_mut().insert(Ack::METADATA, MetadataValue::from_static("all"));
-        }
-        if let Some(level) = self.consistency {
-            set_consistency(&mut request, level);
-        }
-        request.into_parts().0
-    }
-
-    /// Connects to one endpoint.
-    pub fn connect<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Channel, String>> {
-        Box::pin(async move { self.try_connect(endpoint).await.map_err(|error| error.to_string()) })
-    }
-
-    async fn try_connect(&self, endpoint: &str) -> Result<Channel, AttemptError> {
-        let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
-        let channel = target.connect_with_connector(dialler).await.map_err(|error| not_connected(&error))?;
-        if self.endpoints.len() > 1 {
-            self.probe(&channel).await?;
-        }
-        Ok(channel)
-    }
-
-    /// Waits for any response to a health check, including `Unimplemented`. The kernel accepts connections even for a
-    /// process that is suspended or stopping.
-    async fn probe(&self, channel: &Channel) -> Result<(), AttemptError> {
-        let check = Request::new(Bytes::new());
-        let response = encoded::send(channel.clone(), "/grpc.health.v1.Health/Check", check, RECEIVE_BYTES_DEFAULT);
-        match timeout(self.dial_timeout, response).await {
-            Err(_) => Err(AttemptError::Unreachable("no response".to_owned())),
-            // A status from the server has no source.
-            Ok(Err(status)) if std::error::Error::source(&status).is_some() => Err(match self.classify(status) {
-                AttemptError::Refused(status) => not_connected(&status),
-                error @ (AttemptError::Unreachable(_) | AttemptError::Tls(_)) => error,
-            }),
-            Ok(_) => Ok(()),
-        }
-    }
-
-    /// Returns the tonic endpoint and the connector for `endpoint`.
-    pub fn target(&self, endpoint: &str) -> Result<(Endpoint, Dialler), String> {
-        let target = self.security.target(endpoint)?;
-        let endpoint = Endpoint::from_shared(target.url()).map_err(|error| root_cause(&error))?;
-        Ok((
-            transport::tuned(endpoint).connect_timeout(self.dial_timeout),
-            Dialler::new(target.address, target.tls, self.tls_rejection.clone()),
-        ))
-    }
-
-    /// Authenticates and returns a token, or `None` if the client is anonymous or authentication is disabled.
-    pub async fn token(&self, channel: Channel) -> Result<Option<String>, Status> {
-        let (name, password) = match &self.identity {
-            Identity::Anonymous => return Ok(None),
-            Identity::Token(token) => return Ok(Some(token.clone())),
-            Identity::Password { name, password } => (name.clone(), password.clone()),
-        };
-        match unary(channel, Request::new(AuthenticateRequest { name, password }), RECEIVE_BYTES_DEFAULT).await {
-            Ok(response) => Ok(Some(response.into_inner().token)),
-            // Credentials are ignored if authentication is disabled.
-            Err(status) if ServerError::of(&status) == Some(ServerError::AuthNotEnabled) => Ok(None),
-            Err(status) => Err(status),
-        }
-    }
 }
 
-fn token_value(token: String) -> Result<AsciiMetadataValue, Status> {
-    token.try_into().map_err(|_| Status::unauthenticated("the token contains non-printable characters"))
-}
-
-/// Describes a failure to connect.
-fn not_connected(error: &(dyn std::error::Error + 'static)) -> AttemptError {
-    let reason = root_cause(error);
-    if transport::is_handshake_error(error) { AttemptError::Tls(reason) } else { AttemptError::Unreachable(reason) }
-}
-
-/// Whether the request was not sent, because no connection could be established for it.
-fn is_connect_error(status: &Status) -> bool {
-    let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-    causes.any(|cause| cause.is::<tonic::ConnectError>())
-}
-
-/// Whether the token has expired, or users or roles have changed since it was issued.
-fn is_stale_token(status: &Status) -> bool {
-    ServerError::of(status) == Some(ServerError::StaleToken)
-}
-
-/// The error for a plaintext connection to a TLS port.
-const TLS_REQUIRED: &str = "the server requires TLS; use https:// in the endpoint, and pass --cacert, --cert and --key";
-
-/// Whether the server closed a plaintext connection because it requires TLS.
-fn requires_tls(status: &Status) -> bool {
-    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
-    let mut reasons = causes.filter_map(|cause| cause.downcast_ref::<h2::Error>()?.reason());
-    reasons.any(|reason| reason == h2::Reason::INADEQUATE_SECURITY)
+/// The fences, the acknowledgement mode and the consistency level.
+fn metadata(settings: &Settings) -> MetadataMap {
+    let mut request = Request::new(());
+    for fence in &settings.fences {
+        request.metadata_mut().append_bin(Feature::Fences.key(), MetadataValue::from_bytes(fence));
+    }
+    if settings.ack == Ack::All {
+        request.metadata_mut().insert(Ack::METADATA, MetadataValue::from_static("all"));
+    }
+    if let Some(level) = settings.consistency {
+        set_consistency(&mut request, level);
+    }
+    request.into_parts().0
 }
 
 /// Sets the consistency level of a read.
@@ -520,51 +372,9 @@ pub fn set_consistency<M>(request: &mut Request<M>, level: Consistency) {
     request.metadata_mut().insert(Consistency::METADATA, value);
 }
 
-/// Formats a status for the user: an etcd error as its text alone, any other with its code.
-pub fn describe(status: &Status) -> String {
-    if requires_tls(status) {
-        return format!("cannot connect: {TLS_REQUIRED}");
-    }
-    let message = status.message();
-    // tonic reports its own timeout with this message.
-    let is_timeout = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
-    // Scripts recognize an unknown outcome by this output.
-    let is_timeout =
-        is_timeout || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
-    if is_timeout && !message.starts_with("sinew: ") {
-        crate::server_error::DEADLINE_EXCEEDED.to_owned()
-    } else if let Some(limit) = status.metadata().get(ErrorCode::LIMIT_METADATA) {
-        format!("{message} (limit {}; see `sinew limit list`)", limit.as_bytes().escape_ascii())
-    } else if has_etcd_prefix(message) {
-        message.to_owned()
-    } else {
-        // tonic reports only that the connection failed; the cause is in the source chain.
-        let cause = std::error::Error::source(status).map(root_cause);
-        format!("rpc error: code = {:?} desc = {}", status.code(), cause.as_deref().unwrap_or(message))
-    }
-}
-
-/// The innermost error, which is the useful one ("Connection refused").
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_errors_other_than_etcd_errors_show_their_code() {
-        let text = "etcdserver: requested lease not found";
-        assert_eq!(describe(&Status::not_found(text)), text);
-        assert_eq!(describe(&Status::internal("etcdserver: request timed out")), "context deadline exceeded");
-        assert_eq!(describe(&Status::unknown("hm")), "rpc error: code = Unknown desc = hm");
-        assert_eq!(describe(&Status::deadline_exceeded("x")), "context deadline exceeded");
-    }
 
     #[tokio::test]
     async fn only_a_timeout_that_the_user_gave_ends_work_that_grows_with_the_store() {

@@ -1,0 +1,188 @@
+//! The settings of a connection, from code or from the environment.
+//!
+//! Invariant: a wrong address, certificate or password fails in [`Builder::connect`], with its cause.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tonic::metadata::MetadataMap;
+
+use crate::client::Client;
+use crate::error::{Error, ErrorKind};
+use crate::raw::security::Security;
+use crate::raw::server_error::is_transient;
+use crate::raw::{Call, Config, Connection, Connector, Identity, Kind, require_leader};
+
+/// The TTL of a transaction's record is a multiple of the timeout, so that needs a bound.
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The settings of a [`Client`].
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Builder {
+    endpoints: Vec<String>,
+    tls: Option<Tls>,
+    identity: Identity,
+    connect_timeout: Duration,
+    timeout: Duration,
+}
+
+/// The PEM files for TLS, which are reloaded when they change. The default trusts the system's authorities.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[must_use]
+pub struct Tls {
+    ca: Option<PathBuf>,
+    own: Option<tls::Pair>,
+}
+
+impl Tls {
+    /// Verifies servers against the CA certificates in this file.
+    pub fn ca(self, file: impl Into<PathBuf>) -> Self {
+        Self { ca: Some(file.into()), ..self }
+    }
+
+    /// Presents this client certificate.
+    pub fn certificate(self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        Self { own: Some(tls::Pair { certificate: certificate.into(), key: key.into() }), ..self }
+    }
+}
+
+impl Client {
+    /// Starts the settings for these endpoints: `host:port`, or an `http`, `https`, `unix` or `unixs` URL.
+    pub fn builder(endpoints: impl IntoIterator<Item: AsRef<str>>) -> Builder {
+        let endpoints = endpoints.into_iter().map(|endpoint| endpoint.as_ref().trim().to_owned());
+        Builder {
+            endpoints: endpoints.filter(|endpoint| !endpoint.is_empty()).collect(),
+            tls: None,
+            identity: Identity::Anonymous,
+            connect_timeout: Duration::from_secs(2),
+            timeout: Duration::from_secs(30),
+        }
+    }
+
+    /// Connects with the settings of [`Builder::from_env`].
+    pub async fn from_env() -> Result<Self, Error> {
+        Builder::from_env()?.connect().await
+    }
+}
+
+impl Builder {
+    /// Reads `SINEW_ENDPOINTS` (by default `127.0.0.1:2379`), `SINEW_CACERT`, `SINEW_CERT`, `SINEW_KEY`, `SINEW_USER`
+    /// and `SINEW_PASSWORD`, or their `ETCDCTL_` equivalents, as the command line does.
+    pub fn from_env() -> Result<Self, Error> {
+        Self::from_variables(|name| {
+            let values = ["SINEW", "ETCDCTL"].map(|prefix| std::env::var_os(format!("{prefix}_{name}")));
+            values
+                .into_iter()
+                .flatten()
+                .find(|value| !value.is_empty())
+                .map(|value| value.to_string_lossy().into_owned())
+        })
+    }
+
+    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
+        let mut builder = Client::builder(variable("ENDPOINTS").as_deref().unwrap_or("127.0.0.1:2379").split(','));
+        builder.tls = variable("CACERT").map(|file| Tls::default().ca(file));
+        match (variable("CERT"), variable("KEY")) {
+            (Some(certificate), Some(key)) => {
+                builder.tls = Some(builder.tls.unwrap_or_default().certificate(certificate, key))
+            }
+            (None, None) => {}
+            _ => return Err(invalid("set both SINEW_CERT and SINEW_KEY, or neither")),
+        }
+        match (variable("USER"), variable("PASSWORD")) {
+            (None, None) => Ok(builder),
+            (Some(name), Some(password)) => Ok(builder.user(name, password)),
+            (Some(ref user), None) if let Some((name, password)) = user.split_once(':') => {
+                Ok(builder.user(name, password))
+            }
+            _ => Err(invalid("set SINEW_USER to NAME:PASSWORD, or set both SINEW_USER and SINEW_PASSWORD")),
+        }
+    }
+
+    /// Uses TLS for every endpoint that does not start with `http://`.
+    pub fn tls(self, tls: Tls) -> Self {
+        Self { tls: Some(tls), ..self }
+    }
+
+    /// Authenticates as this user, again whenever the token expires.
+    pub fn user(self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        Self { identity: Identity::Password { name: name.into(), password: password.into() }, ..self }
+    }
+
+    /// Sets the timeout for connecting to one endpoint: 2 s by default.
+    pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
+        Self { connect_timeout, ..self }
+    }
+
+    /// Sets for how long a request or a transaction is retried: 30 s by default, and at most a day.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Connects to the first endpoint that responds, and authenticates.
+    pub async fn connect(self) -> Result<Client, Error> {
+        let connection = Connection::new(&Connector::new(self.config()?));
+        let established = match connection.establish(&Call::brief(Kind::Read, Some(self.timeout))).await {
+            // A member has responded, but authentication needs a leader.
+            Err(error) if error.cause.status().is_some_and(is_transient) => {
+                connection.establish(&Call::persistent(Kind::Read, Some(self.timeout))).await
+            }
+            established => established,
+        };
+        established.map(|()| Client::new(connection)).map_err(Error::of_read)
+    }
+
+    pub(crate) fn config(&self) -> Result<Config, Error> {
+        if self.endpoints.is_empty() {
+            return Err(invalid("specify at least one endpoint"));
+        }
+        if [self.timeout, self.connect_timeout].iter().any(|timeout| timeout.is_zero() || *timeout > TIMEOUT_MAX) {
+            return Err(invalid("a timeout must be more than zero, and at most a day"));
+        }
+        let Tls { ca, own } = self.tls.clone().unwrap_or_default();
+        let settings = tls::Settings { trusted: ca, client_certificate: own, ..tls::Settings::default() };
+        let security = Security::new(settings, self.tls.is_some());
+        for endpoint in &self.endpoints {
+            security.target(endpoint).map_err(|reason| invalid(&format!("cannot use {endpoint}: {reason}")))?;
+        }
+        let mut metadata = MetadataMap::new();
+        require_leader(&mut metadata);
+        Ok(Config {
+            endpoints: self.endpoints.clone(),
+            dial_timeout: self.connect_timeout,
+            request_timeout: self.timeout,
+            security,
+            identity: self.identity.clone(),
+            metadata,
+            receive_bytes_max: usize::MAX,
+            is_monitored: true,
+        })
+    }
+}
+
+fn invalid(message: &str) -> Error {
+    Error::new(ErrorKind::Invalid, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(variables: &[(&str, &str)]) -> Result<Builder, Error> {
+        Builder::from_variables(|name| variables.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned()))
+    }
+
+    #[test]
+    fn the_environment_is_read_as_by_the_command_line() {
+        let all = [("ENDPOINTS", "a:1, b:2,"), ("USER", "ann:se:cret"), ("CACERT", "a"), ("CERT", "c"), ("KEY", "k")];
+        let builder = check(&all).expect("valid variables");
+        assert_eq!(builder.endpoints, ["a:1", "b:2"]);
+        assert_eq!(builder.identity, Identity::Password { name: "ann".into(), password: "se:cret".into() });
+        assert_eq!(builder.tls, Some(Tls::default().ca("a").certificate("c", "k")));
+        assert!(!format!("{builder:?}").contains("cret"));
+        for half in ["USER", "PASSWORD", "CERT", "KEY"] {
+            assert!(check(&[(half, "x")]).is_err_and(|error| error.to_string().contains(half)), "{half}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The handle to a cluster, and how its options become the metadata of calls. Other modules add its operations.
+//!
+//! Invariant: a call that has an option also requires the server's support for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use api::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use parking_lot::Mutex;
+use tonic::metadata::MetadataValue;
+
+use crate::error::Error;
+use crate::options::{CommitProtocol, Consistency, Options};
+use crate::raw::records::{ID_TTL, Records};
+use crate::raw::requests::{joined, owned, revision};
+use crate::raw::txn::Isolation;
+use crate::raw::{Call, CallError, Connection, Feature, Kind};
+
+/// A handle to a cluster. Its clones, and the handles that its `with_` methods return, share one connection.
+#[derive(Debug, Clone)]
+pub struct Client {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) options: Arc<Options>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) connection: Connection,
+    /// For records that only settle a lost response.
+    pub(crate) records: Records,
+    /// For transactions with an application's ID.
+    pub(crate) id_records: Records,
+    /// The writer IDs that no open transaction has.
+    pub(crate) idle_writers: Mutex<Vec<u64>>,
+    revision: AtomicI64,
+}
+
+impl Client {
+    pub(crate) fn new(connection: Connection) -> Self {
+        // A record lives for at least half of this, which must cover a commit and the query for its outcome.
+        let ttl = 4 * (connection.connector.config.request_timeout + Duration::from_secs(1));
+        let (records, id_records) = (Records::new(ttl), Records::new(ttl.max(ID_TTL)));
+        // The revision of an empty store.
+        let revision = AtomicI64::new(1);
+        let shared = Shared { connection, records, id_records, idle_writers: Mutex::default(), revision };
+        Self { shared: Arc::new(shared), options: Arc::default() }
+    }
+
+    /// A handle whose reads have this level. Transactions, watches and caches ignore it.
+    #[must_use]
+    pub fn with_consistency(&self, level: Consistency) -> Self {
+        self.with(|options| options.consistency = level)
+    }
+
+    /// A handle whose cross-partition writes use this protocol instead of the member's default.
+    #[must_use]
+    pub fn with_commit_protocol(&self, protocol: CommitProtocol) -> Self {
+        self.with(|options| options.commit_protocol = Some(protocol))
+    }
+
+    /// A handle whose transactions have this isolation level.
+    #[must_use]
+    pub fn with_isolation(&self, isolation: Isolation) -> Self {
+        self.with(|options| options.isolation = isolation)
+    }
+
+    /// A handle whose puts, deletes and transactions are applied only while the lock with this key and token is held.
+    /// Earlier fences apply too.
+    #[must_use]
+    pub fn with_fence(&self, key: impl AsRef<[u8]>, token: i64) -> Self {
+        self.with(|options| options.fences.push((owned(key), token)))
+    }
+
+    /// A handle whose transactions store their records under this prefix instead of `sinew-txn/`. The user must be
+    /// allowed to read and write it.
+    #[must_use]
+    pub fn with_records(&self, prefix: impl AsRef<[u8]>) -> Self {
+        self.with(|options| options.records_prefix = owned(prefix))
+    }
+
+    /// A handle whose transactions leave no record unless they have an ID. They are cheaper, but a lost response is then
+    /// an error with an unknown outcome.
+    #[must_use]
+    pub fn without_settling(&self) -> Self {
+        self.with(|options| options.settles = false)
+    }
+
+    /// The highest revision that this client has read or written.
+    pub fn session_revision(&self) -> i64 {
+        self.shared.revision.load(Ordering::Relaxed)
+    }
+
+    /// Makes reads at [`Consistency::Session`] reflect this revision too, such as that of another process.
+    pub fn advance_session(&self, revision: i64) {
+        self.shared.revision.fetch_max(revision, Ordering::Relaxed);
+    }
+
+    fn with(&self, change: impl FnOnce(&mut Options)) -> Self {
+        let mut client = self.clone();
+        change(Arc::make_mut(&mut client.options));
+        client
+    }
+
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.shared.connection
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.connection().connector.config.request_timeout
+    }
+
+    /// Adds a response to the session, and returns its revision.
+    pub(crate) fn observe(&self, header: Option<ResponseHeader>) -> i64 {
+        self.advance_session(revision(header));
+        revision(header)
+    }
+
+    /// A call without this handle's options.
+    pub(crate) fn plain_call(&self, kind: Kind) -> Call {
+        Call::persistent(kind, Some(self.timeout()))
+    }
+
+    /// A call with this handle's fences and commit protocol.
+    pub(crate) fn write_call(&self) -> Call {
+        let mut call = self.plain_call(Kind::Write);
+        for (key, token) in &self.options.fences {
+            call.metadata
+                .append_bin(Feature::Fences.key(), MetadataValue::from_bytes(&joined(key, format!("={token}"))));
+            call.features.push(Feature::Fences);
+        }
+        if let Some(protocol) = self.options.commit_protocol {
+            call.metadata.insert(Feature::CommitProtocol.key(), MetadataValue::from_static(protocol.value()));
+            call.features.push(Feature::CommitProtocol);
+        }
+        call
+    }
+
+    pub(crate) async fn read(&self, level: Consistency, mut request: RangeRequest) -> Result<RangeResponse, CallError> {
+        let mut call = self.plain_call(Kind::Read);
+        if let Some(value) = level.value(self.session_revision()) {
+            // A weak read does not require a leader.
+            call.metadata.clear();
+            call.metadata.insert(Feature::Consistency.key(), value.parse().expect("a level is printable text"));
+            call.features.push(Feature::Consistency);
+        }
+        if let Consistency::Snapshot(revision) = level {
+            request.revision = revision;
+        }
+        let response = self.connection().call(&call, request).await?;
+        self.observe(response.header);
+        Ok(response)
+    }
+
+    /// Fails unless the current server has the feature.
+    pub(crate) async fn require(&self, feature: Feature) -> Result<(), Error> {
+        let call = Call { features: vec![feature], ..self.plain_call(Kind::Read) };
+        self.connection().establish(&call).await.map_err(Error::of_read)
+    }
+}

@@ -1,0 +1,146 @@
+//! The error of every operation: its kind, and the outcome of the write.
+//!
+//! Invariant: the outcome is [`Outcome::NotApplied`] only if the write can never take effect.
+
+use std::fmt;
+
+use api::ErrorCode;
+use tonic::{Code, Status};
+
+use crate::raw::server_error::{ServerError, is_transient};
+use crate::raw::{AttemptError, CallError};
+
+/// Any error of an application.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why an operation has failed.
+#[derive(Debug, Clone)]
+pub struct Error {
+    kind: ErrorKind,
+    outcome: Outcome,
+    code: Option<ErrorCode>,
+    message: String,
+}
+
+/// Whether a failed operation has changed the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// It has, despite the error. Do not repeat it.
+    Applied,
+    /// It has not, and never will. This is the outcome of every read.
+    NotApplied,
+    /// It may have, or may still. Repeat it only if a duplicate is harmless.
+    Unknown,
+}
+
+/// The class of an [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// A setting, an argument or a stored value is invalid.
+    Invalid,
+    /// No member has served the request within the timeout, or the connection broke during a write.
+    Unavailable,
+    /// One side does not accept the other's certificate, or only one uses TLS.
+    Tls,
+    /// The credentials are wrong or missing.
+    Authentication,
+    /// The user lacks a permission.
+    PermissionDenied,
+    /// The server lacks the feature.
+    Unsupported,
+    /// The lock is not held.
+    FenceLost,
+    /// The revision is compacted.
+    Compacted,
+    /// The transaction has conflicted with other writes until the timeout.
+    Conflict,
+    /// An earlier transaction with the same ID was committed.
+    AlreadyCommitted {
+        /// The revision of that transaction.
+        revision: i64,
+    },
+    /// The request or its response exceeds a limit.
+    TooLarge,
+    /// The lease or the job does not exist.
+    NotFound,
+    /// The cluster has refused the request for another reason; see [`Error::code`].
+    Rejected,
+}
+
+impl Error {
+    /// The class of the error.
+    pub const fn kind(&self) -> ErrorKind {
+        self.kind
+    }
+
+    /// Whether the operation has changed the store.
+    pub const fn outcome(&self) -> Outcome {
+        self.outcome
+    }
+
+    /// The stable code of a rejection that etcd does not have, such as [`ErrorCode::Standby`].
+    pub const fn code(&self) -> Option<ErrorCode> {
+        self.code
+    }
+
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, outcome: Outcome::NotApplied, code: None, message: message.into() }
+    }
+
+    pub(crate) fn of_read(error: CallError) -> Self {
+        error.cause.into()
+    }
+
+    pub(crate) fn of_write(error: CallError) -> Self {
+        let refusal = Self::from(error.cause);
+        match refusal.code {
+            Some(ErrorCode::ResponseDropped | ErrorCode::Unconfirmed) => Self { outcome: Outcome::Applied, ..refusal },
+            _ if error.may_be_applied => Self { outcome: Outcome::Unknown, ..refusal },
+            _ => refusal,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl From<AttemptError> for Error {
+    fn from(error: AttemptError) -> Self {
+        let kind = match &error {
+            AttemptError::Unreachable(_) => ErrorKind::Unavailable,
+            AttemptError::Tls(_) => ErrorKind::Tls,
+            AttemptError::Refused(status) => kind_of(status),
+        };
+        Self { code: error.status().and_then(ErrorCode::of), ..Self::new(kind, error.to_string()) }
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.message)?;
+        out.write_str(match self.outcome {
+            Outcome::Applied => "; the write was applied",
+            Outcome::NotApplied => "",
+            Outcome::Unknown => "; it is unknown whether the write was applied",
+        })
+    }
+}
+
+impl std::error::Error for Error {}
+
+fn kind_of(status: &Status) -> ErrorKind {
+    use ErrorCode::{DeleteTooLarge, KeyTooLong, ReadTooLarge, ResponseDropped, ResponseTooLarge};
+    use ServerError::{AuthFailed, Own, RequestTooLarge, StaleToken, TooManyOperations, UserNameEmpty};
+    match (ServerError::of(status), status.code()) {
+        (Some(AuthFailed | StaleToken | UserNameEmpty), _) | (_, Code::Unauthenticated) => ErrorKind::Authentication,
+        (Some(ServerError::PermissionDenied), _) | (_, Code::PermissionDenied) => ErrorKind::PermissionDenied,
+        (Some(ServerError::Compacted), _) => ErrorKind::Compacted,
+        (Some(Own(ErrorCode::FenceLost)), _) => ErrorKind::FenceLost,
+        (Some(Own(DeleteTooLarge | KeyTooLong | ReadTooLarge | ResponseDropped | ResponseTooLarge)), _)
+        | (Some(RequestTooLarge | TooManyOperations), _) => ErrorKind::TooLarge,
+        (_, Code::Unimplemented) => ErrorKind::Unsupported,
+        (_, Code::InvalidArgument) => ErrorKind::Invalid,
+        (_, Code::NotFound) => ErrorKind::NotFound,
+        _ if is_transient(status) => ErrorKind::Unavailable,
+        _ => ErrorKind::Rejected,
+    }
+}

@@ -1,0 +1,56 @@
+//! The Rust client of Sinew. It runs on tokio, and fails over between the members of a cluster.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), sinew_client::Error> {
+//! let db = sinew_client::Client::builder(["a:2379", "b:2379", "c:2379"]).connect().await?;
+//! db.transact(async |tx| {
+//!     if tx.get("stock/apple").await?.is_some() {
+//!         tx.delete("stock/apple");
+//!         tx.put("orders/17", "apple");
+//!     }
+//!     Ok(())
+//! })
+//! .await
+//! # }
+//! ```
+//!
+//! A [`Client`] reads and writes keys, and creates everything else: a [`Transaction`], [`Watch`], [`Lease`], [`Lock`],
+//! [`Cache`] or [`Job`].
+//!
+//! Invariants: a write is applied at most once, and its [`Error`] says whether it was. A server that would ignore a
+//! fence, a consistency level or a commit protocol never receives a request that depends on one.
+
+mod builder;
+mod cache;
+mod client;
+mod counter;
+mod error;
+mod job;
+mod keys;
+mod lease;
+mod lock;
+mod options;
+#[doc(hidden)]
+pub mod raw;
+mod transaction;
+mod watch;
+mod worker;
+
+pub use api::ErrorCode;
+pub use api::mvccpb::KeyValue;
+pub use builder::{Builder, Tls};
+pub use bytes::Bytes;
+pub use cache::Cache;
+pub use client::Client;
+pub use counter::Counter;
+pub use error::{BoxError, Error, ErrorKind, Outcome};
+pub use job::{Job, JobDefinition, NewTask, Progress, TaskResult};
+pub use keys::Pages;
+pub use lease::Lease;
+pub use lock::Lock;
+pub use options::{CommitProtocol, Consistency};
+pub use raw::txn::Isolation;
+pub use raw::work_stream::Tally;
+pub use transaction::Transaction;
+pub use watch::{Event, Watch};
+pub use worker::{Finished, Task};

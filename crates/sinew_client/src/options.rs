@@ -1,0 +1,84 @@
+//! The options that distinguish handles on one connection.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::raw::records::RECORDS;
+use crate::raw::txn::Isolation;
+
+/// What a read outside a transaction reflects at least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// Every write that was acknowledged before the read began.
+    #[default]
+    Strong,
+    /// Every write that was acknowledged more than this long ago.
+    Bounded(Duration),
+    /// Everything that this client and its clones have read or written.
+    Session,
+    /// Exactly this revision, until it is compacted.
+    Snapshot(i64),
+    /// The local state of the member.
+    Eventual,
+}
+
+/// How a write to several partitions is committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CommitProtocol {
+    /// One round of log entries.
+    Parallel,
+    /// Two rounds. Only the loss of the deciding partition keeps keys locked in others.
+    TwoPhase,
+    /// Two rounds. The loss of any one partition keeps no keys locked in others.
+    ThreePhase,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Options {
+    pub(crate) consistency: Consistency,
+    pub(crate) commit_protocol: Option<CommitProtocol>,
+    pub(crate) isolation: Isolation,
+    /// The key and the token of each lock.
+    pub(crate) fences: Vec<(Bytes, i64)>,
+    pub(crate) records_prefix: Bytes,
+    pub(crate) settles: bool,
+}
+
+impl Consistency {
+    /// The value in the metadata; `None` for the default, which every server has.
+    pub(crate) fn value(self, session_revision: i64) -> Option<String> {
+        match self {
+            Self::Strong => None,
+            Self::Bounded(age) => Some(format!("bounded={}ms", age.as_millis())),
+            Self::Session => Some(format!("session={session_revision}")),
+            Self::Snapshot(_) => Some("snapshot".to_owned()),
+            Self::Eventual => Some("eventual".to_owned()),
+        }
+    }
+}
+
+impl CommitProtocol {
+    pub(crate) const fn value(self) -> &'static str {
+        match self {
+            Self::Parallel => "parallel",
+            Self::TwoPhase => "two-phase",
+            Self::ThreePhase => "three-phase",
+        }
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            consistency: Consistency::Strong,
+            commit_protocol: None,
+            isolation: Isolation::Serializable,
+            fences: Vec::new(),
+            records_prefix: RECORDS.into(),
+            settles: true,
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! A lease that is kept alive while the process needs it. Locks, candidacies and job workers are attached to one.
+//!
+//! Invariant: the TTL counts from when a request was sent, so the lease is reported as lost before the cluster lets it
+//! expire.
+
+use std::time::Duration;
+
+use api::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
+};
+use api::methods::UnaryRequest as _;
+use bytes::Bytes;
+use prost::Message;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tonic::Status;
+
+use super::server_error::ServerError;
+use super::{Boxed, Call, CallError, Connection, Kind, encoded};
+
+/// Renewals per TTL. Two of them may fail without losing the lease.
+const RENEWALS_PER_TTL: u32 = 3;
+
+/// A lease and the task that renews it. Dropping it revokes the lease in the background.
+#[derive(Debug)]
+pub struct KeptLease {
+    /// The ID of the lease.
+    pub id: i64,
+    /// `None` if the lease need not be revoked.
+    connection: Option<Connection>,
+    /// When the lease may expire. The channel is closed once it is lost.
+    expiry: watch::Receiver<Instant>,
+    renewer: JoinHandle<()>,
+}
+
+impl KeptLease {
+    /// Grants a lease and starts renewing it. The request may be repeated, because an unused lease just expires.
+    pub fn grant<'a>(connection: &'a Connection, call: &'a Call, ttl_s: i64) -> Boxed<'a, Result<Self, CallError>> {
+        Box::pin(async move {
+            let request = LeaseGrantRequest { id: 0, ttl: ttl_s }.encode_to_vec().into();
+            let (mut renewed, LeaseGrantResponse { id, ttl, .. }) =
+                timed(connection, call, LeaseGrantRequest::PATH, request).await?;
+            let interval = renewal_interval(ttl);
+            // A grant that has waited for an election would otherwise count as expired from the start.
+            if renewed.elapsed() > interval
+                && let (sent, LeaseKeepAliveResponse { ttl: 1.., .. }) = renew(connection, call, id).await?
+            {
+                renewed = sent;
+            }
+            let (sender, expiry) = watch::channel(renewed + interval * RENEWALS_PER_TTL);
+            let renewer = tokio::spawn(keep_alive(connection.clone(), id, interval, sender));
+            Ok(Self { id, connection: Some(connection.clone()), expiry, renewer })
+        })
+    }
+
+    /// Whether the lease may have expired.
+    pub fn is_lost(&self) -> bool {
+        // After a pause of the process, the renewer may not have run yet.
+        self.expiry.has_changed().is_err() || *self.expiry.borrow() <= Instant::now()
+    }
+
+    /// Waits until the lease may have expired.
+    pub async fn lost(&self) {
+        let mut expiry = self.expiry.clone();
+        while expiry.changed().await.is_ok() {}
+    }
+
+    /// Stops renewing the lease without revoking it, and returns its ID.
+    pub fn detach(mut self) -> i64 {
+        self.connection = None;
+        self.id
+    }
+}
+
+impl Drop for KeptLease {
+    fn drop(&mut self) {
+        self.renewer.abort();
+        let (Some(connection), Ok(runtime), id) = (self.connection.take(), Handle::try_current(), self.id) else {
+            return;
+        };
+        runtime.spawn(async move {
+            if let Err(error) = revoke(&connection, id).await {
+                tracing::debug!(lease = id, cause = %error.cause, "cannot revoke a lease; it will expire");
+            }
+        });
+    }
+}
+
+/// How long to wait before the next renewal of a lease.
+pub fn renewal_interval(ttl_s: i64) -> Duration {
+    Duration::from_secs(ttl_s.clamp(1, u32::MAX.into()).unsigned_abs()) / RENEWALS_PER_TTL
+}
+
+/// Renews a lease once, on a stream with one request. Also returns when that was sent.
+pub fn renew<'a>(
+    connection: &'a Connection,
+    call: &'a Call,
+    id: i64,
+) -> Boxed<'a, Result<(Instant, LeaseKeepAliveResponse), CallError>> {
+    let request = LeaseKeepAliveRequest { id }.encode_to_vec().into();
+    Box::pin(timed(connection, call, "/etcdserverpb.Lease/LeaseKeepAlive", request))
+}
+
+/// Revokes a lease, unless it has ended.
+pub(crate) async fn revoke(connection: &Connection, id: i64) -> Result<(), CallError> {
+    let call = Call::persistent(Kind::Read, Some(connection.connector.config.request_timeout));
+    match connection.call(&call, LeaseRevokeRequest { id }).await {
+        Err(error) if error.cause.server_error() != Some(ServerError::LeaseNotFound) => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Makes a call, and also returns when its successful attempt began.
+async fn timed<R: Message + Default>(
+    connection: &Connection,
+    call: &Call,
+    path: &'static str,
+    request: Bytes,
+) -> Result<(Instant, R), CallError> {
+    let request = &request;
+    let step = |session: std::sync::Arc<_>| -> Boxed<'_, _> {
+        Box::pin(async move {
+            let sent = Instant::now();
+            // tonic's timeout ends with the headers, which a stream sends before its response.
+            let response =
+                timeout(call.attempt_timeout.unwrap_or(Duration::MAX), call.send(&session, path, request.clone()));
+            let response = response.await.map_err(|_| Status::deadline_exceeded("the request timed out"))??;
+            Ok((sent, encoded::decode(response)?))
+        })
+    };
+    connection.run(call, &step).await
+}
+
+/// Renews a lease until it no longer exists, or until no renewal has succeeded for a whole TTL.
+async fn keep_alive(connection: Connection, id: i64, interval: Duration, expiry: watch::Sender<Instant>) {
+    let ttl = interval * RENEWALS_PER_TTL;
+    let call = Call { attempt_timeout: Some(ttl / 4), ..Call::persistent(Kind::Read, None) };
+    loop {
+        let expires = *expiry.borrow();
+        sleep_until(expires + interval - ttl).await;
+        match timeout_at(expires, renew(&connection, &call, id)).await {
+            Ok(Ok((sent, response))) if response.ttl > 0 && Instant::now() < expires => {
+                expiry.send_replace(sent + ttl);
+            }
+            Ok(Ok(_)) | Err(_) => return,
+            Ok(Err(error)) => {
+                tracing::debug!(lease = id, cause = %error.cause, "cannot renew a lease");
+                if timeout_at(expires, sleep(interval / 4)).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}

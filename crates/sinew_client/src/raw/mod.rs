@@ -1,0 +1,34 @@
+//! The layer that the library shares with Sinew's command-line tools and with the package `client`. It exposes gRPC
+//! types, and may change in any release.
+//!
+//! A [`Connector`] opens [`Session`]s, each with one endpoint. A [`Connection`] keeps one, replaces it when it fails, and
+//! retries calls. Invariant: nothing here depends on the modules of the application interface.
+
+mod connector;
+mod encoded;
+mod errors;
+mod failover;
+mod feature;
+pub mod follow;
+pub mod lease;
+pub mod queue;
+pub mod records;
+pub mod requests;
+mod retry;
+pub mod security;
+pub mod server_error;
+mod session;
+mod token;
+pub mod transport;
+pub mod txn;
+pub mod watcher;
+pub mod work_stream;
+
+pub use connector::{Config, Connector};
+pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
+pub use errors::{AttemptError, CallError, describe};
+pub use failover::Failover;
+pub use feature::Feature;
+pub use retry::{Call, Connection, Kind, RETRY_BACKOFF};
+pub use session::{Session, WatchStream, require_leader};
+pub use token::{Identity, Token};

@@ -1,0 +1,258 @@
+//! Which requests are retried, at which endpoint, and for how long.
+//!
+//! Invariant: a write is applied at most once. It is sent again only if it is certain that no attempt was applied.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use api::methods::UnaryRequest;
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Response, Status};
+
+use super::server_error::{ServerError, is_transient, may_be_applied, pushback};
+use super::{AttemptError, Boxed, CallError, Connector, Failover, Feature, Session, encoded, require_leader};
+
+/// The delay after all endpoints have failed.
+pub const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Whether a request is safe to retry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Idempotent.
+    Read,
+    /// May have been applied even if no response arrives.
+    Write,
+}
+
+/// How to send a request.
+#[derive(Debug, Clone)]
+pub struct Call {
+    /// Whether it is safe to retry.
+    pub kind: Kind,
+    /// Whether every transient error is retried until the timeout. Otherwise the retries end after the dial timeout,
+    /// and cover only unreachable endpoints, learners, and reads that fail with `Unavailable`.
+    pub is_persistent: bool,
+    /// The timeout of all attempts together.
+    pub timeout: Option<Duration>,
+    /// The timeout of each unary request, which the server applies too.
+    pub attempt_timeout: Option<Duration>,
+    /// The metadata of a unary request, apart from the token.
+    pub metadata: MetadataMap,
+    /// What the server must support.
+    pub features: Vec<Feature>,
+    /// The maximum size of a unary response.
+    pub receive_bytes_max: usize,
+}
+
+/// A session that is opened on first use, and replaced when it fails. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Connection {
+    /// Opens the sessions.
+    pub connector: Connector,
+    sessions: Arc<Failover<Session>>,
+}
+
+/// One attempt of a call.
+type Step<'a, T> = dyn Fn(Arc<Session>) -> Boxed<'a, Result<T, Status>> + Sync + 'a;
+
+/// The state of a call, which outlives its timeout.
+#[derive(Default)]
+struct Attempts {
+    /// The session of the attempt in progress.
+    session: Option<Arc<Session>>,
+    /// Whether that attempt has sent the request, and lacks a proof that it was not applied.
+    is_in_doubt: AtomicBool,
+    /// The same for any earlier attempt.
+    was_in_doubt: bool,
+    /// Why the last complete round over the endpoints has failed.
+    cause: Option<AttemptError>,
+}
+
+impl Call {
+    /// A persistent call that needs a leader.
+    pub fn persistent(kind: Kind, timeout: Option<Duration>) -> Self {
+        let (mut metadata, features) = (MetadataMap::new(), Vec::new());
+        require_leader(&mut metadata);
+        Self {
+            kind,
+            is_persistent: true,
+            timeout,
+            attempt_timeout: None,
+            metadata,
+            features,
+            receive_bytes_max: usize::MAX,
+        }
+    }
+
+    /// A call that is not persistent, and has no metadata.
+    pub fn brief(kind: Kind, timeout: Option<Duration>) -> Self {
+        let metadata = MetadataMap::new();
+        Self { is_persistent: false, attempt_timeout: timeout, metadata, ..Self::persistent(kind, timeout) }
+    }
+
+    /// Sends an encoded request once.
+    pub(super) async fn send(&self, session: &Session, path: &'static str, message: Bytes) -> Result<Bytes, Status> {
+        let mut request = session.token.request(self.metadata.clone(), message);
+        if let Some(timeout) = self.attempt_timeout {
+            request.set_timeout(timeout);
+        }
+        encoded::send(session.channel.clone(), path, request, self.receive_bytes_max).await.map(Response::into_inner)
+    }
+}
+
+impl Connection {
+    /// Starts with the endpoint that the connector has reached last.
+    pub fn new(connector: &Connector) -> Self {
+        let sessions = Arc::new(Failover::new(connector.config.endpoints.len(), connector.first()));
+        Self { connector: connector.clone(), sessions }
+    }
+
+    /// Sends a message, and retries it as far as `call` allows.
+    pub async fn call<M: UnaryRequest>(&self, call: &Call, message: M) -> Result<M::Response, CallError> {
+        let response = self.call_encoded(call, M::PATH, message.encode_to_vec().into()).await?;
+        encoded::decode(response)
+            .map_err(|status| CallError { cause: AttemptError::Refused(status), may_be_applied: true })
+    }
+
+    fn call_encoded<'a>(
+        &'a self,
+        call: &'a Call,
+        path: &'static str,
+        message: Bytes,
+    ) -> Boxed<'a, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            let message = &message;
+            self.run(call, &|session| Box::pin(async move { call.send(&session, path, message.clone()).await })).await
+        })
+    }
+
+    /// Connects and authenticates, unless that has been done, and checks the features of `call`.
+    pub fn establish<'a>(&'a self, call: &'a Call) -> Boxed<'a, Result<(), CallError>> {
+        Box::pin(async move { self.run(call, &|_| Box::pin(async { Ok(()) })).await })
+    }
+
+    /// Runs `step` on a session, and retries it as far as `call` allows.
+    pub async fn run<T>(&self, call: &Call, step: &Step<'_, T>) -> Result<T, CallError> {
+        let mut attempts = Attempts::default();
+        let result =
+            timeout(call.timeout.unwrap_or(Duration::MAX), self.try_endpoints(call, step, &mut attempts)).await;
+        let is_in_doubt = attempts.is_in_doubt.into_inner();
+        let result = result.unwrap_or_else(|_| {
+            if let Some(session) = &attempts.session {
+                self.discard(session);
+            }
+            let cause = attempts.cause.filter(|_| call.is_persistent && !is_in_doubt);
+            Err(cause.unwrap_or_else(|| AttemptError::Refused(Status::deadline_exceeded("the request timed out"))))
+        });
+        result.map_err(|cause| CallError { cause, may_be_applied: is_in_doubt || attempts.was_in_doubt })
+    }
+
+    /// Tries the endpoints in turn until one responds.
+    async fn try_endpoints<T>(
+        &self,
+        call: &Call,
+        step: &Step<'_, T>,
+        attempts: &mut Attempts,
+    ) -> Result<T, AttemptError> {
+        let (config, started) = (&self.connector.config, Instant::now());
+        loop {
+            let (mut unreachable, mut has_tls_error, mut refused) = (Vec::new(), false, None);
+            let mut backoff = RETRY_BACKOFF;
+            for _ in 0..config.endpoints.len() {
+                match self.attempt(call, step, attempts).await {
+                    Ok(response) => return Ok(response),
+                    Err((_, AttemptError::Refused(status))) if self.may_retry(call, &status, attempts) => {
+                        if let Some(delay) = pushback(refused.insert(status)) {
+                            backoff = delay;
+                            break;
+                        }
+                    }
+                    Err((_, error @ AttemptError::Refused(_))) => return Err(error),
+                    Err((endpoint, error)) => {
+                        has_tls_error |= matches!(error, AttemptError::Tls(_));
+                        unreachable.push(format!("{endpoint}: {error}"));
+                    }
+                }
+            }
+            let reasons = format!("cannot connect ({})", unreachable.join("; "));
+            let cause = match refused {
+                Some(status) => AttemptError::Refused(status),
+                None if has_tls_error => AttemptError::Tls(reasons),
+                None => AttemptError::Unreachable(reasons),
+            };
+            if !call.is_persistent && started.elapsed() + RETRY_BACKOFF >= config.dial_timeout {
+                return Err(cause);
+            }
+            attempts.cause = Some(cause);
+            sleep(backoff).await;
+        }
+    }
+
+    fn may_retry(&self, call: &Call, status: &Status, attempts: &Attempts) -> bool {
+        if call.is_persistent {
+            let may_succeed = is_transient(status) || self.connector.can_reauthenticate(status);
+            return may_succeed && (call.kind == Kind::Read || !attempts.was_in_doubt);
+        }
+        call.kind == Kind::Read && status.code() == Code::Unavailable
+            || self.connector.config.endpoints.len() > 1
+                && ServerError::of(status) == Some(ServerError::NotSupportedForLearner)
+    }
+
+    /// The error comes with its endpoint.
+    async fn attempt<T>(
+        &self,
+        call: &Call,
+        step: &Step<'_, T>,
+        attempts: &mut Attempts,
+    ) -> Result<T, (String, AttemptError)> {
+        let session = self.sessions.get(|at| self.open(at)).await?;
+        attempts.session = Some(Arc::clone(&session));
+        let is_in_doubt = &attempts.is_in_doubt;
+        let send = || async {
+            for &feature in &call.features {
+                session.require(feature).await?;
+            }
+            is_in_doubt.store(true, Ordering::Relaxed);
+            let result = step(Arc::clone(&session)).await;
+            result.inspect_err(|status| {
+                is_in_doubt.store(may_be_applied(status), Ordering::Relaxed);
+                if session.token.is_rejected_by(status) {
+                    *self.connector.hints.token.lock() = None;
+                }
+            })
+        };
+        let error = match session.token.with_renewal(&session.channel, send).await {
+            Ok(response) => return Ok(response),
+            Err(status) => session.connector.classify(status),
+        };
+        attempts.session = None;
+        attempts.was_in_doubt |= is_in_doubt.swap(false, Ordering::Relaxed) && error.status().is_some();
+        if error.is_transient() && error.status().and_then(pushback).is_none() {
+            self.discard(&session);
+        }
+        Err((session.endpoint.clone(), error))
+    }
+
+    /// Makes the next call use another endpoint, because a call or a stream of this session has failed.
+    pub fn discard(&self, session: &Arc<Session>) {
+        self.sessions.discard(session);
+    }
+
+    fn open(&self, at: usize) -> Boxed<'_, Result<Session, (String, AttemptError)>> {
+        Box::pin(async move {
+            let connector = self.connector.separate();
+            let (endpoint, hints) = (&connector.config.endpoints[at], &connector.hints);
+            let session = connector.open(endpoint).await.map_err(|error| (endpoint.clone(), error))?;
+            *session.token.value.lock() = hints.token.lock().clone();
+            if !session.has_token() {
+                session.authenticate().await.map_err(|status| (endpoint.clone(), connector.classify(status)))?;
+                *hints.token.lock() = session.token.value.lock().clone();
+            }
+            hints.first.store(at, Ordering::Relaxed);
+            Ok(session)
+        })
+    }
+}

@@ -1,0 +1,247 @@
+//! Retried transactions. `raw::txn` holds one attempt, and `raw::records` settles its commit.
+//!
+//! Invariant: the body runs again only if it is certain that the previous attempt will never be applied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use api::mvccpb::KeyValue;
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::metadata::MetadataValue;
+
+use crate::client::Client;
+use crate::error::{Error, ErrorKind, Outcome};
+use crate::lease::Lease;
+use crate::options::Consistency;
+use crate::raw::records::{CommitError, Purpose, Store};
+use crate::raw::requests::{is_created_at, joined, owned, prefix_range, random, random_id, read_key};
+use crate::raw::txn::{Txn, back_off};
+use crate::raw::{Boxed, CallError, Kind};
+
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// One attempt of a transaction. Its reads show the revision of the first one, with its own writes on top. Others see
+/// those writes only after the commit.
+#[derive(Debug)]
+pub struct Transaction {
+    txn: Txn<Calls>,
+    id: Option<String>,
+    /// The error of a read that another attempt may not have.
+    interruption: Option<Error>,
+    pub(crate) writer: Arc<Writer>,
+    /// Whether it commits with the result of a task.
+    pub(crate) is_of_task: bool,
+}
+
+/// An ID that no concurrent transaction has. It names the keys of counters, and is reused to keep them few.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    pub(crate) id: u64,
+    client: Client,
+}
+
+impl Client {
+    /// Runs `body`, and applies its writes atomically and at most once.
+    ///
+    /// After a conflict, a compaction or a lost request, `body` runs again until the client's timeout, so its other
+    /// effects must be safe to repeat. An error from `body` aborts the transaction, and is returned. If the response to
+    /// the commit is lost, the outcome is looked up at another member. Dropping the future leaves it unknown.
+    // With `AsyncFn`, the compiler could not prove that the future of a borrowing closure is `Send`.
+    pub async fn transact<T, E: From<Error>>(
+        &self,
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
+        let (deadline, mut backoff) = (Instant::now() + self.timeout(), BACKOFF_MIN);
+        loop {
+            let mut tx = Transaction::new(self);
+            let result = body.clone()(&mut tx).await;
+            let error = match tx.interruption.take() {
+                Some(error) => error,
+                None => {
+                    let value = result?;
+                    match tx.commit().await {
+                        Ok(()) => return Ok(value),
+                        Err(error) => error,
+                    }
+                }
+            };
+            if !is_retried(&error) || Instant::now() >= deadline {
+                return Err(error.into());
+            }
+            back_off(&mut backoff, BACKOFF_MAX).await;
+        }
+    }
+
+    /// The revision at which the transaction with this [ID](Transaction::set_id) was committed. `None` means that none
+    /// was in the last ten minutes, and that none can be in the next ten.
+    pub async fn outcome(&self, id: &str) -> Result<Option<i64>, Error> {
+        let outcome = self.shared.id_records.outcome(&Calls(self.clone()), self.record(id)).await;
+        outcome.map_err(|error| self.commit_error(error, id))
+    }
+
+    fn record(&self, id: &str) -> Bytes {
+        joined(&self.options.records_prefix, id)
+    }
+
+    fn commit_error(&self, error: CommitError, id: &str) -> Error {
+        let prefix = self.options.records_prefix.escape_ascii();
+        let kind = match error {
+            CommitError::Refused(cause) => return cause.into(),
+            CommitError::Unknown(cause) => return Error::of_write(CallError { cause, may_be_applied: true }),
+            CommitError::Denied => {
+                let message = format!(
+                    "permission denied: a transaction needs permission for its own keys, and to read and write its \
+                     record under {prefix}; `Client::with_records` sets another prefix"
+                );
+                return Error::new(ErrorKind::PermissionDenied, message);
+            }
+            CommitError::NotDone => ErrorKind::Conflict,
+            CommitError::IdUsed(revision) => ErrorKind::AlreadyCommitted { revision },
+            CommitError::IdClosed => ErrorKind::Rejected,
+            CommitError::TooLarge { .. } => ErrorKind::TooLarge,
+        };
+        Error::new(kind, error.describe(prefix, id))
+    }
+}
+
+impl Transaction {
+    pub(crate) fn new(client: &Client) -> Self {
+        // Taken before the snapshot, which therefore includes the last commit with this ID.
+        let id = client.shared.idle_writers.lock().pop().unwrap_or_else(random);
+        let (txn, writer) =
+            (Txn::new(Calls(client.clone()), client.options.isolation), Writer { id, client: client.clone() });
+        Self { txn, id: None, interruption: None, writer: Arc::new(writer), is_of_task: false }
+    }
+
+    /// The value of a key, if it exists.
+    pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        self.txn.get(owned(key)).await.map_err(|error| self.on_read_error(error))
+    }
+
+    /// All keys with this prefix and their values, in key order. A key that is added to it meanwhile is a conflict too.
+    pub async fn list(&mut self, prefix: impl AsRef<[u8]>) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let (from, end) = prefix_range(prefix.as_ref());
+        self.range(from, end).await
+    }
+
+    /// Like [`Transaction::list`], from one key up to, but excluding, another. The end `b"\0"` means no upper bound.
+    pub async fn range(&mut self, from: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        // To the server, an empty end would mean the single key.
+        if end.as_ref().is_empty() {
+            return Ok(Vec::new());
+        }
+        self.txn.range(owned(from), owned(end)).await.map_err(|error| self.on_read_error(error))
+    }
+
+    /// Writes a key, without a lease.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.txn.put(PutRequest { key: owned(key), value: owned(value), ..Default::default() });
+    }
+
+    /// Writes a key that is deleted when the lease ends.
+    pub fn put_leased(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: &Lease) {
+        self.txn.put(PutRequest { key: owned(key), value: owned(value), lease: lease.id(), ..Default::default() });
+    }
+
+    /// Writes a key, which must exist, and keeps its lease.
+    pub fn put_keeping_lease(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.txn.put(PutRequest { key: owned(key), value: owned(value), ignore_lease: true, ..Default::default() });
+    }
+
+    /// Deletes a key.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.txn.delete(owned(key));
+    }
+
+    /// Sets an ID of the application, such as an order number. If a transaction with that ID was committed in the last
+    /// ten minutes, this call or the commit fails with [`ErrorKind::AlreadyCommitted`].
+    pub async fn set_id(&mut self, id: impl Into<String>) -> Result<(), Error> {
+        if self.is_of_task {
+            return Err(Error::new(ErrorKind::Invalid, "the transaction of a task commits once, and takes no ID"));
+        }
+        let id = self.id.insert(id.into()).clone();
+        match self.read_unguarded(read_key(self.client().record(&id))).await?.first() {
+            Some(record) => Err(self.client().commit_error(CommitError::of_record(record), &id)),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) async fn read_unguarded(&mut self, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {
+        self.txn.read_unguarded(request).await.map_err(|error| self.on_read_error(error))
+    }
+
+    /// The conditions, including the fences, and the changes to commit with the result of a task.
+    pub(crate) async fn into_request(mut self) -> Result<TxnRequest, Error> {
+        if let Some(error) = self.interruption {
+            return Err(error);
+        }
+        let mut request = self.txn.request().await.map_err(Error::of_read)?;
+        request
+            .compare
+            .extend(self.client().options.fences.iter().map(|(key, token)| is_created_at(key.clone(), *token)));
+        Ok(request)
+    }
+
+    fn commit(mut self) -> Boxed<'static, Result<(), Error>> {
+        Box::pin(async move {
+            let client = self.client().clone();
+            // An attempt has its own record, because settling it as "not done" must not close the application's ID.
+            let attempt = (self.id.is_some() || client.options.settles && self.txn.has_writes()).then(random_id);
+            let keys: Vec<_> = attempt.iter().chain(&self.id).map(|id| client.record(id)).collect();
+            let records = if self.id.is_some() { &client.shared.id_records } else { &client.shared.records };
+            let committed = self.txn.commit(records, &keys).await;
+            committed.map(drop).map_err(|error| client.commit_error(error, &self.id.or(attempt).unwrap_or_default()))
+        })
+    }
+
+    fn client(&self) -> &Client {
+        &self.txn.store.0
+    }
+
+    fn on_read_error(&mut self, error: CallError) -> Error {
+        let error = Error::of_read(error);
+        if is_retried(&error) {
+            self.interruption = Some(error.clone());
+        }
+        error
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.client.shared.idle_writers.lock().push(self.id);
+    }
+}
+
+fn is_retried(error: &Error) -> bool {
+    error.outcome() == Outcome::NotApplied
+        && matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Compacted | ErrorKind::Unavailable)
+}
+
+#[derive(Debug)]
+struct Calls(Client);
+
+impl Store for Calls {
+    async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
+        self.0.read(Consistency::Strong, request).await
+    }
+
+    async fn txn(&self, purpose: Purpose, request: TxnRequest) -> Result<TxnResponse, CallError> {
+        let mut call = match purpose {
+            Purpose::Commit => self.0.write_call(),
+            Purpose::Read | Purpose::Settle => self.0.plain_call(Kind::Read),
+        };
+        // It needs no probe: a server that ignores it rejects a large transaction.
+        call.metadata.insert(api::LARGE_TXN_METADATA, MetadataValue::from_static("true"));
+        let response = self.0.connection().call(&call, request).await?;
+        self.0.observe(response.header);
+        Ok(response)
+    }
+
+    async fn grant(&self, ttl: i64) -> Result<i64, CallError> {
+        Ok(self.0.connection().call(&self.0.plain_call(Kind::Read), LeaseGrantRequest { id: 0, ttl }).await?.id)
+    }
+}
