@@ -16,6 +16,7 @@ mod faults;
 mod http;
 mod jobs;
 mod kv;
+mod library;
 mod members;
 mod migration;
 mod operations;

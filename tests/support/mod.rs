@@ -25,6 +25,7 @@ pub(crate) mod jobs;
 pub(crate) mod json_client;
 pub(crate) mod judge;
 pub(crate) mod leases;
+pub(crate) mod library;
 pub(crate) mod load;
 pub(crate) mod members;
 pub(crate) mod metrics;

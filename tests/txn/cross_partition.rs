@@ -348,18 +348,19 @@ fn a_transaction_can_be_entered_interactively() {
             let Ended { status, output } = typed(words, text);
             assert!(status.success() && output.contains("committed at revision"), "{output}");
         }
-        let many: String = (0..200).map(|key| format!("put many/{key} 1\n")).collect();
+        let many: String = (0..16_385).map(|key| format!("put many/{key} 1\n")).collect();
         for (words, text, why) in [
             (&["begin"][..], "put a 3\n", "nothing was written"),
             (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
-            (&["begin", "--id", "typed"], "put a 3\ncommit\n", "the id typed was already used"),
-            (&["begin"], &format!("{many}commit\n"), "writes 200 keys, which exceeds the server's limit"),
+            (&["begin"], &format!("{many}commit\n"), "writes 16385 keys, which exceeds the server's limit"),
             (&["outcome", "never"], "", "not committed in the last ten minutes"),
             (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
         ] {
             let Ended { status, output } = typed(words, text);
             assert!(matches!(status.code(), Some(1 | 2)) && output.contains(why), "{output}");
         }
+        let Ended { status, output } = typed(&["begin", "--id", "typed"], "put a 3\ncommit\n");
+        assert!(status.code() == Some(5) && output.contains("the id typed was already used"), "{output}");
         assert!(typed(&["outcome", "typed", "--fence=lost=1"], "").status.success(), "a fence hides no outcome");
         assert_eq!(typed(&["outcome", "typed", "-w", "json"], "").status.code(), Some(2));
         Cli::new(["txn", "list"]).env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).succeeds();

@@ -79,8 +79,8 @@ impl Client {
         self.with(|options| options.records_prefix = owned(prefix))
     }
 
-    /// A handle whose transactions leave no record unless they have an ID. They are cheaper, but a lost response is then
-    /// an error with an unknown outcome.
+    /// A handle whose transactions leave no record unless they have an ID. They are cheaper, but a lost response is
+    /// then an error with an unknown outcome.
     #[must_use]
     pub fn without_settling(&self) -> Self {
         self.with(|options| options.settles = false)

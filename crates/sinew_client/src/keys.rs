@@ -36,7 +36,7 @@ impl Client {
         self.first_of(read_key(owned(key))).await
     }
 
-    /// All keys with this prefix at one revision, in key order. It starts again if that revision is compacted meanwhile.
+    /// All keys with this prefix at one revision, in key order. It starts again if that revision gets compacted.
     pub async fn list(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, Error> {
         Ok(self.list_with_revision(owned(prefix)).await?.0)
     }

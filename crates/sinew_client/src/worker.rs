@@ -138,7 +138,8 @@ impl Runner for Handlers {
             let report = tokio::select! {
                 biased;
                 ended = &mut running => {
-                    ended.map_err(BoxError::from).flatten().unwrap_or_else(|error| failed(run, &error.to_string(), false))
+                    let ended = ended.map_err(BoxError::from).flatten();
+                    ended.unwrap_or_else(|error| failed(run, &error.to_string(), false))
                 }
                 reason = stopped => match reason {
                     Ok(StopReason::Shutdown) => failed(run, "its worker was stopped", false),

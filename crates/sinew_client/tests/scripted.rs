@@ -132,7 +132,11 @@ fn every_operation_can_be_spawned() {
         db.outcome(&name).await?;
         db.delete_prefix(&name).await?;
         let job = db.submit(&name, [&name].iter().map(|name| name.trim())).await?;
-        job.work(1, |task| async { Ok(task.done("")) }).await?;
+        job.work(1, async |mut task| {
+            let value = task.tx.get(&task.id).await?.ok_or("no value")?;
+            Ok(task.done(value))
+        })
+        .await?;
         job.wait().await?;
         job.results().await?;
         held.release().await

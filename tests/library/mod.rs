@@ -1,0 +1,9 @@
+//! The Rust client library, and the commands that share its locks and transactions.
+
+mod commands;
+mod examples;
+mod failover;
+mod features;
+mod release_0_4;
+mod security;
+mod transactions;
