@@ -1,4 +1,5 @@
-//! `cargo xtask codegen`: generates `crates/sinew_api/src/gen/` and the reference of Sinew's own API from `proto/**`.
+//! `cargo xtask codegen`: generates `crates/sinew_api/src/gen/`, the descriptors of the Python package and the
+//! reference of Sinew's own API from `proto/**`.
 //!
 //! The output is committed, so that building Sinew needs neither protoc nor a generator. Invariant: the committed files
 //! are exactly what the generator would write; a test checks this.
@@ -39,6 +40,16 @@ const PROTOS: [&str; 20] = [
 /// The file name of the committed descriptor set, next to the generated modules.
 const DESCRIPTOR_FILE: &str = "descriptor.bin";
 
+/// The descriptor set that the Python package loads, and the files that it has, besides their imports.
+const PYTHON_DESCRIPTORS: &str = "python/src/sinew/descriptor.bin";
+const PYTHON_PROTOS: [&str; 5] = [
+    "etcdserverpb/auth.proto",
+    "etcdserverpb/kv.proto",
+    "etcdserverpb/lease.proto",
+    "etcdserverpb/watch.proto",
+    "sinew/jobs.proto",
+];
+
 /// Field names that would come out garbled in Rust (`peer_ur_ls`). Only the generator sees the new name: the wire knows
 /// numbers, and the committed descriptor set (reflection, JSON) keeps the original.
 const RENAMED_FIELDS: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientURLs", "client_urls")];
@@ -49,14 +60,19 @@ const RENAMED_FIELDS: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientUR
 /// A proto file that does not compile, a file that cannot be written, or with `check` a file that differs.
 pub fn run(check: bool) -> Result<(), String> {
     let directory = root().join("crates/sinew_api/src/gen");
-    let descriptors = compile()?;
-    let (page_path, page) = (root().join(reference::PAGE), reference::render(&descriptors));
+    let descriptors = compile(&PROTOS)?;
+    let others = [
+        (root().join(reference::PAGE), reference::render(&descriptors).into_bytes()),
+        (root().join(PYTHON_DESCRIPTORS), without_comments(compile(&PYTHON_PROTOS)?).encode_to_vec()),
+    ];
     let wanted = generate(descriptors)?;
     if check {
         compare(&directory, &wanted)?;
-        return compare_page(&page_path, &page);
+        return others.iter().try_for_each(|(path, content)| compare_file(path, content));
     }
-    std::fs::write(&page_path, page).map_err(|error| at(&page_path, &error))?;
+    for (path, content) in others {
+        std::fs::write(&path, content).map_err(|error| at(&path, &error))?;
+    }
     std::fs::create_dir_all(&directory).map_err(|error| at(&directory, &error))?;
     for stale in names_in(&directory)? {
         if !wanted.contains_key(&stale) {
@@ -71,12 +87,12 @@ pub fn run(check: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Compiles [`PROTOS`], with their comments.
-fn compile() -> Result<FileDescriptorSet, String> {
+/// Compiles files and their imports, with their comments. Each file follows those that it imports.
+fn compile(protos: &[&str]) -> Result<FileDescriptorSet, String> {
     let include = root().join("proto");
     let mut compiler = protox::Compiler::new([&include]).map_err(|error| error.to_string())?;
     compiler.include_source_info(true).include_imports(true);
-    compiler.open_files(PROTOS).map_err(|error| format!("{error:?}"))?;
+    compiler.open_files(protos).map_err(|error| format!("{error:?}"))?;
     Ok(compiler.file_descriptor_set())
 }
 
@@ -115,12 +131,12 @@ fn compare(directory: &Path, wanted: &BTreeMap<String, Vec<u8>>) -> Result<(), S
     Err(format!("crates/sinew_api/src/gen is out of date with proto/ ({}); run cargo xtask codegen", stale.join(", ")))
 }
 
-/// Fails with advice if the page at `path` is missing or differs.
-fn compare_page(path: &Path, wanted: &str) -> Result<(), String> {
-    if std::fs::read_to_string(path).is_ok_and(|found| found == wanted) {
+/// Fails with advice if the file at `path` is missing or differs.
+fn compare_file(path: &Path, wanted: &[u8]) -> Result<(), String> {
+    if std::fs::read(path).is_ok_and(|found| found == wanted) {
         return Ok(());
     }
-    Err(format!("{} is out of date with proto/; run cargo xtask codegen", reference::PAGE))
+    Err(format!("{} is out of date with proto/; run cargo xtask codegen", path.display()))
 }
 
 /// Applies [`RENAMED_FIELDS`].
@@ -231,9 +247,9 @@ mod tests {
     fn a_stale_reference_is_noticed() {
         let scratch = Scratch::new().expect("scratch directory");
         let path = scratch.0.join("api.md");
-        assert!(compare_page(&path, "one").is_err(), "a missing page must be detected");
+        assert!(compare_file(&path, b"one").is_err(), "a missing page must be detected");
         std::fs::write(&path, "one").expect("write");
-        assert_eq!(compare_page(&path, "one"), Ok(()));
-        assert!(compare_page(&path, "two").is_err(), "a changed page must be detected");
+        assert_eq!(compare_file(&path, b"one"), Ok(()));
+        assert!(compare_file(&path, b"two").is_err(), "a changed page must be detected");
     }
 }

@@ -12,10 +12,10 @@ pub(crate) mod console;
 mod faults;
 mod guide;
 mod helm;
-mod jobs;
 mod limits;
 mod lint;
 mod parallel;
+mod python;
 mod s3;
 mod scenarios;
 mod security;
@@ -61,7 +61,7 @@ type Check = fn(&Path, &Path, &Path) -> Result<(), String>;
 const CHECKS: &[(&str, Check)] = &[
     (lint::NAME, |root, work, _| lint::run(root, work)),
     (guide::NAME, guide::run),
-    (jobs::NAME, jobs::run),
+    (python::NAME, python::run),
     (faults::NAME, faults::run),
     (limits::NAME, limits::run),
     (s3::NAME, s3::run),

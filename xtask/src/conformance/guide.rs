@@ -1,62 +1,37 @@
-//! Runs the programs in `examples`, and checks that every code block of the client guide is an excerpt of one.
+//! Runs the Go program in `examples`, and checks that every code block of the client guide is an excerpt of it.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::{
-    RUST_CLIENT, drive_python, etcd_client_cargo, go, install, install_clientv3, install_etcd_client, install_etcd3,
-    run_command, scratch, start_cluster,
-};
+use super::{go, install, install_clientv3, run_command, scratch, start_cluster};
 use crate::{output_of, say};
 
 /// Its name on the command line.
 pub(super) const NAME: &str = "guide";
 
 const PAGE: &str = "docs/clients.md";
-/// What each program must print.
+/// What the program must print.
 const OUTPUT: &str = "examples/output.txt";
 pub(super) const GO: &str = "examples/guide.go";
-pub(super) const PYTHON: &str = "examples/guide.py";
-const RUST: &str = "examples/guide.rs";
 /// Ends a program whose watch waits for an event that never arrives.
 const TIMEOUT: &str = "120s";
 
-/// Runs the programs against one cluster.
+/// Runs the program against a cluster.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
     let read = |path: &str| fs::read_to_string(root.join(path)).map_err(|cause| format!("reading {path}: {cause}"));
     let (page, expected) = (read(PAGE)?, read(OUTPUT)?);
-    for (language, path) in [("go", GO), ("python", PYTHON), ("rust", RUST)] {
-        check_excerpts(&page, language, &read(path)?).map_err(|cause| format!("{PAGE} and {path}: {cause}"))?;
-    }
-    let programs = build(root, work)?;
+    check_excerpts(&page, "go", &read(GO)?).map_err(|cause| format!("{PAGE} and {GO}: {cause}"))?;
+    install("clientv3", work, install_clientv3)?;
+    let program = work.join("clientv3/guide");
+    run_command(go(&work.join("clientv3")).args(["build", "-o"]).arg(&program).arg(root.join(GO)))?;
     let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some("raft"), &[], None)?;
     let endpoints = cluster.endpoints();
     // With several endpoints, a watch could reach a member that has not applied the compaction yet.
     let endpoint = endpoints.split(',').next().unwrap_or_default();
-    for (path, program) in programs {
-        say(&format!("==> {path}"));
-        let mut command = Command::new("timeout");
-        command.arg(TIMEOUT).arg(program.get_program()).args(program.get_args()).arg(endpoint);
-        command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        check_output(&mut command, &expected).map_err(|cause| format!("{path}: {cause}\n{}", cluster.logs()))?;
-    }
-    Ok(())
-}
-
-/// Returns the command of each program. The libraries and their builds are shared with the clients' scripts.
-fn build(root: &Path, work: &Path) -> Result<[(&'static str, Command); 3], String> {
-    install("clientv3", work, install_clientv3)?;
-    install("etcd3", work, install_etcd3)?;
-    install(RUST_CLIENT, work, install_etcd_client)?;
-    let (go_program, rust) = (work.join("clientv3/guide"), work.join(RUST_CLIENT));
-    run_command(go(&work.join("clientv3")).args(["build", "-o"]).arg(&go_program).arg(root.join(GO)))?;
-    run_command(etcd_client_cargo("build", &rust, &root.join("tests/conformance")).arg("--bin=guide"))?;
-    Ok([
-        (GO, Command::new(go_program)),
-        (PYTHON, drive_python(&work.join("etcd3"), &root.join(PYTHON))),
-        (RUST, Command::new(rust.join("target/debug/guide"))),
-    ])
+    say(&format!("==> {GO}"));
+    check_output(Command::new("timeout").arg(TIMEOUT).arg(program).arg(endpoint), &expected)
+        .map_err(|cause| format!("{GO}: {cause}\n{}", cluster.logs()))
 }
 
 fn check_excerpts(page: &str, language: &str, source: &str) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! Lints the scripts of the conformance tests and of CI: Python with ruff and mypy, and shell with ShellCheck. Also
-//! lints the examples, and the Go and Rust programs that are outside the workspace. `repository` lints the
-//! dependencies and the workflows.
+//! lints the Go and Rust programs that are outside the workspace. `repository` lints the dependencies and the
+//! workflows.
 
 mod repository;
 
@@ -29,12 +29,11 @@ pub(super) fn run(root: &Path, work: &Path) -> Result<(), String> {
         command.current_dir(root.join("tests/conformance"));
         command
     };
-    let example = root.join(guide::PYTHON);
     let ruff = ["--quiet", "--no-cache", "--config=pyproject.toml", "."];
-    run_command(tool("ruff").arg("check").args(ruff).arg(&example))?;
-    run_command(tool("ruff").args(["format", "--diff"]).args(ruff).arg(&example))?;
+    run_command(tool("ruff").arg("check").args(ruff))?;
+    run_command(tool("ruff").args(["format", "--diff"]).args(ruff))?;
     let cache = work.join(PYTHON).join("mypy");
-    run_command(tool("mypy").arg("--cache-dir").arg(cache).args(["--no-error-summary", "."]).arg(&example))?;
+    run_command(tool("mypy").arg("--cache-dir").arg(cache).args(["--no-error-summary", "."]))?;
     let shellcheck = work.join(SHELLCHECK).join("usr/bin/shellcheck");
     run_command(Command::new(&shellcheck).args(SHELL_SCRIPTS).current_dir(root))?;
     repository::run(root, work, &shellcheck)?;
@@ -63,5 +62,5 @@ fn lint_rust(root: &Path, work: &Path) -> Result<(), String> {
     let cargo = |subcommand| etcd_client_cargo(subcommand, &work.join(RUST_CLIENT), &scripts);
     run_command(cargo("fmt").arg("--check"))?;
     // Unlike `cargo clippy`, this shares the compiled dependencies with the client's script.
-    run_command(cargo("build").args(["--bin=load", "--bin=guide"]).env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))
+    run_command(cargo("build").arg("--bin=load").env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver"))
 }

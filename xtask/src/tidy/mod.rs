@@ -26,6 +26,9 @@ use std::path::{Path, PathBuf};
 
 use source::SourceFile;
 
+/// Version control, build output, installed packages and caches.
+const SKIPPED_FOLDERS: [&str; 6] = [".git", "target", "node_modules", ".venv", ".mypy_cache", ".ruff_cache"];
+
 /// A violation of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
@@ -103,7 +106,7 @@ pub fn read_texts(root: &Path) -> Result<Vec<(PathBuf, String)>, String> {
             let entry = entry.map_err(|cause| format!("reading {}: {cause}", folder.display()))?;
             let (path, name) = (entry.path(), entry.file_name());
             if path.is_dir() {
-                if name != "target" && name != ".git" && name != "node_modules" {
+                if !SKIPPED_FOLDERS.iter().any(|skipped| name == *skipped) {
                     folders.push(path);
                 }
             } else if name != "Cargo.lock"

@@ -1,0 +1,88 @@
+"""Creates a client from arguments, and from the environment variables of the command-line tool."""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+import grpc
+
+from ._client import Client
+from ._connection import Connection, after
+from ._endpoint import Endpoint
+from ._errors import Unreachable
+from ._options import Options
+from ._transaction import Transactions
+
+
+def connect(
+    endpoints: str | Sequence[str] | None = None,
+    *,
+    cacert: str | Path | None = None,
+    cert: str | Path | None = None,
+    key: str | Path | None = None,
+    user: str | None = None,
+    password: str | None = None,
+    timeout: float = 30,
+    failover: float = 3,
+) -> Client:
+    """Connects to the first reachable endpoint, and authenticates.
+
+    Omitted arguments come from SINEW_ENDPOINTS, SINEW_CACERT and so on. `timeout` limits each call with its retries. A
+    member that is silent for `failover` seconds is abandoned.
+    """
+    options = Options(timeout, fences=_fences())
+    if endpoints is None:
+        endpoints = _variable("ENDPOINTS") or "127.0.0.1:2379"
+    urls = [url.strip() for url in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+    if not urls:
+        raise ValueError("at least one endpoint is required")
+    files = [cacert or _variable("CACERT"), key or _variable("KEY"), cert or _variable("CERT")]
+    if bool(files[1]) != bool(files[2]):
+        raise ValueError("cert and key must be given together")
+    tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
+    targets = [_parse(url, any(files)) for url in urls]
+    credentials = _credentials(user or _variable("USER"), password)
+    members = [Endpoint(address, tls if is_secure else None, failover) for address, is_secure in targets]
+    connection = Connection(members, credentials)
+    try:
+        connection.open(after(timeout))
+    except BaseException as error:
+        connection.close()
+        if isinstance(error, Unreachable):
+            error.message += "; check the endpoints, and whether they require TLS (cacert) or a certificate (cert, key)"
+        raise
+    return Client(Transactions(connection), options)
+
+
+def _variable(name: str) -> str | None:
+    return os.environ.get(f"SINEW_{name}") or os.environ.get(f"ETCDCTL_{name}")
+
+
+def _parse(url: str, has_certificates: bool) -> tuple[str, bool]:
+    """The address of an endpoint, and whether it uses TLS."""
+    scheme, _, address = url.removesuffix("/").rpartition("://")
+    host, _, port = address.rpartition(":")
+    if scheme not in ("", "http", "https") or not host or not port.isdecimal():
+        raise ValueError(f"invalid endpoint {url!r}: expected HOST:PORT, optionally after http:// or https://")
+    return address, scheme == "https" or (has_certificates and not scheme)
+
+
+def _credentials(user: str | None, password: str | None) -> tuple[str, str] | None:
+    if not user:
+        return None
+    if (password := _variable("PASSWORD") if password is None else password) is not None:
+        return user, password
+    name, separator, password = user.partition(":")
+    if not separator:
+        raise ValueError(f"the user {user!r} needs a password")
+    return name, password
+
+
+def _fences() -> tuple[tuple[bytes, int], ...]:
+    """The fence that `sinew lock` and `sinew job work` set for their commands."""
+    if not (fence := _variable("FENCE")):
+        return ()
+    key, _, token = fence.rpartition("=")
+    if not key or not token.isdecimal():
+        raise ValueError(f"invalid SINEW_FENCE {fence!r}: expected KEY=TOKEN")
+    return ((os.fsencode(key), int(token)),)

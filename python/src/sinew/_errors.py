@@ -1,0 +1,173 @@
+"""The exceptions, and their classification. Only this module matches the texts of etcd and grpcio.
+
+Invariant: an error that is not recognized has an unknown outcome.
+"""
+
+import enum
+from collections.abc import Iterable
+from typing import cast
+
+import grpc
+from grpc import StatusCode
+
+
+class Outcome(enum.Enum):
+    """What became of the write of a failed call. A failed read is `NOT_APPLIED`."""
+
+    APPLIED = "applied"
+    NOT_APPLIED = "not applied"
+    UNKNOWN = "outcome unknown"
+
+
+class Error(Exception):
+    """A failed call. `status` is the name of its gRPC code and `code` is Sinew's stable code, if it has them."""
+
+    status: str | None = None
+    code: str | None = None
+
+    def __init__(self, message: str, outcome: Outcome = Outcome.NOT_APPLIED) -> None:
+        super().__init__(message)
+        self.message = message
+        self.outcome = outcome
+
+    def __str__(self) -> str:
+        return f"{self.message} ({self.outcome.value})"
+
+
+class Unavailable(Error):
+    """No member served the call in time, or the response to a write was lost."""
+
+
+class Denied(Error):
+    """The password is wrong, or the user lacks a permission."""
+
+
+class Unsupported(Error):
+    """The server lacks a feature that the call needs."""
+
+
+class Compacted(Error):
+    """The requested revision has been compacted."""
+
+
+class FenceLost(Error):
+    """The lock that fences this write is no longer held."""
+
+
+class LeaseLost(Error):
+    """The lease has expired or was revoked."""
+
+
+class Conflict(Error):
+    """A transaction conflicted with other writes until its timeout."""
+
+
+class AlreadyCommitted(Error):
+    """A transaction with this ID was committed before, at `revision`."""
+
+    revision = 0
+
+
+class Timeout(Error):
+    """A wait for a lock, a job or a revision has timed out."""
+
+
+class JobFailed(Error):
+    """A job has ended with failed or cancelled tasks."""
+
+
+class Closed(Error):
+    """The client, watch or cache is closed."""
+
+
+class Unreachable(Unavailable):
+    """There is no connection to the member, so the request was never sent."""
+
+
+class Throttled(Unavailable):
+    """The server requests a backoff."""
+
+    backoff_seconds = 0.0
+
+
+class StaleToken(Denied):
+    """The client must authenticate again."""
+
+
+class AuthenticationDisabled(Error):
+    """The cluster needs no token."""
+
+
+# Each of these requests was not applied.
+_BY_TEXT: dict[str, type[Error]] = {
+    "etcdserver: invalid auth token": StaleToken,
+    "etcdserver: revision of auth store is old": StaleToken,
+    "etcdserver: user name is empty": StaleToken,
+    "etcdserver: authentication is not enabled": AuthenticationDisabled,
+    "etcdserver: authentication failed": Denied,
+    "etcdserver: permission denied": Denied,
+    "etcdserver: mvcc: required revision has been compacted": Compacted,
+    "etcdserver: requested lease not found": LeaseLost,
+    "etcdserver: rpc not supported for learner": Unavailable,
+    "etcdserver: too many requests": Throttled,
+    "grpc: received message larger than max": Error,
+    # grpcio reports only in the text that it had no connection for a call.
+    "failed to connect to all addresses": Unreachable,
+    "DNS resolution failed": Unreachable,
+    "errors resolving": Unreachable,
+}
+_BY_STATUS: dict[StatusCode, tuple[type[Error], Outcome]] = {
+    StatusCode.ABORTED: (Unavailable, Outcome.NOT_APPLIED),
+    StatusCode.ALREADY_EXISTS: (Error, Outcome.NOT_APPLIED),
+    StatusCode.DATA_LOSS: (Error, Outcome.UNKNOWN),
+    StatusCode.FAILED_PRECONDITION: (Error, Outcome.NOT_APPLIED),
+    StatusCode.INVALID_ARGUMENT: (Error, Outcome.NOT_APPLIED),
+    StatusCode.NOT_FOUND: (Error, Outcome.NOT_APPLIED),
+    StatusCode.OUT_OF_RANGE: (Error, Outcome.NOT_APPLIED),
+    StatusCode.PERMISSION_DENIED: (Denied, Outcome.NOT_APPLIED),
+    StatusCode.RESOURCE_EXHAUSTED: (Error, Outcome.UNKNOWN),
+    StatusCode.UNAUTHENTICATED: (Denied, Outcome.NOT_APPLIED),
+    StatusCode.UNIMPLEMENTED: (Unsupported, Outcome.NOT_APPLIED),
+}
+_EXECUTED = ("the request was executed at revision", "sinew: the request was executed at revision")
+# Unlike Sinew, etcd sends these as `Unavailable` although the write may be applied.
+_IN_DOUBT = ("etcdserver: request timed out", "etcdserver: server stopped")
+
+
+def classify(status: StatusCode, text: str, code: str | None) -> tuple[type[Error], Outcome]:
+    """The type of an error, and its outcome if the request was a write."""
+    # Members before 0.4 send no code.
+    if code == "fence-lost" or text.startswith("sinew: fence does not hold"):
+        return FenceLost, Outcome.NOT_APPLIED
+    if code in ("response-dropped", "unconfirmed") or text.startswith(_EXECUTED):
+        return Error, Outcome.APPLIED
+    if "Client sent an HTTP request to an HTTPS server" in text:
+        return Unreachable, Outcome.NOT_APPLIED
+    for prefix, kind in _BY_TEXT.items():
+        if text.startswith(prefix):
+            return kind, Outcome.NOT_APPLIED
+    kind, outcome = _BY_STATUS.get(status, (Unavailable, Outcome.UNKNOWN))
+    # grpcio generates these two codes too.
+    is_refusal = text.startswith(("etcdserver:", "sinew:")) and not text.startswith(_IN_DOUBT)
+    if is_refusal and status in (StatusCode.UNAVAILABLE, StatusCode.RESOURCE_EXHAUSTED):
+        outcome = Outcome.NOT_APPLIED
+    return kind, outcome
+
+
+def from_call(address: str, failure: grpc.RpcError) -> Error:
+    """Converts grpcio's exception."""
+    # The stubs of grpcio do not declare these as pairs.
+    trailers = dict(cast(Iterable[tuple[str, str]], failure.trailing_metadata() or ()))
+    text, code = failure.details() or "", trailers.get("sinew-error")
+    kind, outcome = classify(failure.code(), text, code)
+    error = kind(f"{address}: {text}", outcome)
+    error.status, error.code = failure.code().name, code
+    if isinstance(error, Throttled) and (pushback := trailers.get("grpc-retry-pushback-ms", "")).isdecimal():
+        error.backoff_seconds = int(pushback) / 1000
+    return error
+
+
+def from_cancelled_watch(reason: str) -> Error:
+    """Converts the reason for which the server has cancelled a watch."""
+    kind = next((kind for text, kind in _BY_TEXT.items() if text in reason), Error)
+    return kind(f"the watch was cancelled: {reason}")

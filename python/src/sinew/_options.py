@@ -1,0 +1,44 @@
+"""The options of a client, and the metadata that they become."""
+
+import math
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Literal, TypeAlias
+
+from ._connection import REQUIRE_LEADER
+from ._endpoint import ACK, COMMIT, CONSISTENCY, FENCE, Metadata
+
+CommitProtocol: TypeAlias = Literal["parallel", "two-phase", "three-phase"]
+Ack: TypeAlias = Literal["majority", "all"]
+
+
+@dataclass(frozen=True)
+class Options:
+    timeout: float
+    consistency: str = "strong"
+    commit: CommitProtocol | None = None
+    ack: Ack = "majority"
+    records: bytes = b"sinew-txn/"
+    settle: bool = True
+    fences: tuple[tuple[bytes, int], ...] = ()
+
+    def __post_init__(self) -> None:
+        if not 0 < self.timeout < math.inf:
+            raise ValueError(f"the timeout must be a positive number of seconds, not {self.timeout}")
+
+    def for_read(self, session_revision: int) -> Metadata:
+        if self.consistency == "strong":
+            return REQUIRE_LEADER
+        level, _, given = self.consistency.partition("=")
+        if level == "session":
+            return [(CONSISTENCY, f"session={max(session_revision, int(given or 1))}")]
+        return [(CONSISTENCY, self.consistency)]
+
+    @cached_property
+    def for_write(self) -> Metadata:
+        metadata = [*REQUIRE_LEADER, *((FENCE, b"%b=%d" % fence) for fence in self.fences)]
+        if self.commit:
+            metadata.append((COMMIT, self.commit))
+        if self.ack != "majority":
+            metadata.append((ACK, self.ack))
+        return metadata

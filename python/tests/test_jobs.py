@@ -1,0 +1,99 @@
+"""Jobs and workers."""
+
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from cluster import TIMEOUT_SECONDS, wait_until
+from relay import Relay
+
+import sinew
+from sinew import Client, Task
+
+
+def test_worker_claims_only_what_it_can_run(db: Client, pool: ThreadPoolExecutor) -> None:
+    payloads = [b"%d" % number * 60_000 for number in range(8)]
+    job, proceed, stop, started = db.submit("claims", payloads, tries=1), threading.Event(), threading.Event(), []
+
+    def handle(task: Task) -> bytes:
+        started.append(task.number)
+        proceed.wait(TIMEOUT_SECONDS)
+        return task.payload
+
+    worker = pool.submit(db.work, "claims", handle, parallel=2, stop=stop)
+    wait_until(lambda: len(started) == 2)
+    with pytest.raises(sinew.Timeout):
+        job.wait(0.3)
+    assert job.progress().running == 2
+    stop.set()
+    proceed.set()
+    worker.result()
+    assert db.submit("claims", payloads, tries=1).progress().committed == 2
+    db.work("claims", handle)
+    assert job.results() == payloads and sorted(started) == list(range(8))
+
+
+def test_failures_affect_only_their_tasks(db: Client) -> None:
+    def handle(task: Task) -> bytes:
+        task.tx[b"effects/" + task.payload] = str(task.attempt)
+        if task.payload == b"permanent":
+            raise sinew.PermanentFailure(f"in attempt {task.attempt}")
+        if task.payload == b"flaky" and task.attempt == 1:
+            sys.exit("once")
+        return bytes(3_000_000) if task.payload == b"large" else b"ok"
+
+    job = db.submit("failures", ["permanent", "flaky", "large"], pause=0)
+    db.work("failures", handle)
+    with pytest.raises(sinew.JobFailed, match="2 failed.*in attempt 1"):
+        job.results()
+    assert job.committed() == {1: b"ok"} and "exceed" in job.errors()[2]
+    assert [entry[:2] for entry in db.list("effects/")] == [(b"effects/flaky", b"2")]
+    job.retry()
+    db.work("failures", lambda task: None)
+    assert job.results() == [b"", b"ok", b""]
+
+
+def test_conflict_repeats_the_task(db: Client) -> None:
+    def handle(task: Task) -> None:
+        task.tx[task.target] = (task.tx.get(task.target) or b"") + b"+"
+        if task.attempt == 1:
+            db.put(task.target, "other")
+
+    db.submit("conflict", [sinew.NewTask(target="target")], pause=0)
+    db.work("conflict", handle)
+    assert db.get("target") == b"other+"
+
+
+def test_fence_applies_to_tasks(db: Client) -> None:
+    job = db.submit("fenced", ["a"], tries=1)
+    db.options(fence=("missing", 5)).work("fenced", lambda task: task.tx.put("fenced-task", ""))
+    assert job.wait().failed == 1 and db.get("fenced-task") is None
+
+
+def test_cancellation_stops_a_running_task(db: Client) -> None:
+    job, stopped = db.submit("cancelled", ["a"]), []
+    job.pause()
+    assert job.progress().state == "paused"
+    job.resume()
+
+    def handle(task: Task) -> None:
+        job.cancel("enough")
+        stopped.append(task.stop.wait(TIMEOUT_SECONDS))
+
+    db.work("cancelled", handle)
+    assert stopped == [True] and job.wait().reason == "enough"
+    job.remove()
+    with pytest.raises(sinew.Error, match="no-such-job"):
+        db.work("no-such-job", handle)
+
+
+@pytest.mark.parametrize("lost", ["report", "outcome"])
+def test_lost_message_does_not_repeat_the_task(db: Client, relayed: Client, relay: Relay, lost: str) -> None:
+    job = db.submit(lost, ["a"], tries=1)
+    if lost == "report":
+        relay.faults[b"MARK"] = lambda forward, disconnect: disconnect()
+    else:
+        relay.lose_response(b"MARK", job.committed)
+    relayed.work(lost, lambda task: b"MARK")
+    assert job.results() == [b"MARK"]

@@ -1,0 +1,84 @@
+"""Keys, lists, read options and leases."""
+
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from cluster import SERVE, TIMEOUT_SECONDS, Cluster, wait_until
+from relay import Relay
+
+import sinew
+from sinew import Client
+
+
+def test_put_get_and_delete(db: Client) -> None:
+    first, second = db.put("keys/ä", "one"), db.put("keys/ä", b"")
+    assert db.entry("keys/ä") == sinew.KeyValue("keys/ä".encode(), b"", first, second, 2, 0)
+    assert (db.get("keys/ä"), db.get("keys/ä", revision=first)) == (b"", b"one")
+    assert (db.delete("keys/"), db.delete("keys/", prefix=True), db.get("keys/ä")) == (0, 1, None)
+    with pytest.raises(TypeError):
+        db.put("keys/ä", None)  # type: ignore[arg-type]
+
+
+def test_pages_have_one_revision(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sinew._keys.PAGE_KEYS_MAX", 2)
+    keys = [b"page\xff" + bytes([byte]) for byte in (0, 1, 2, 3, 255)]
+    for key in [*keys, b"pagf"]:
+        db.put(key, "")
+    listed = db.list(b"page\xff")
+    assert next(listed).key == keys[0]
+    db.delete(keys[4])
+    assert [entry.key for entry in listed] == keys[1:]
+
+
+def test_pages_shrink_to_the_response_limit(tmp_path: Path) -> None:
+    with Cluster(tmp_path, command=[*SERVE, "--memory-limit=200MiB"]) as small, small.connect() as db:
+        for number in range(50):
+            db.put(f"big/{number}", bytes(100_000))
+        assert len(list(db.list(""))) == 50
+
+
+def test_options_reach_the_server(db: Client) -> None:
+    revision = db.options(ack="all").put("levels", "a")
+    for level in ("session", "eventual", "bounded=1s"):
+        assert db.options(consistency=level).get("levels") == b"a"
+    assert db.options(consistency="snapshot").get("levels", revision=revision) == b"a"
+    with pytest.raises(sinew.Error, match="sinew-consistency"):
+        db.options(consistency="wrong").get("levels")
+    with pytest.raises(sinew.Error, match="sinew-commit"):
+        db.options(commit="wrong").transact(lambda tx: tx.put("levels", "b"))  # type: ignore[arg-type]
+
+
+def test_session_does_not_go_back(server: Cluster, relay: Relay, tmp_path: Path) -> None:
+    with Cluster(tmp_path) as empty, server.connect(endpoints=[relay.endpoint, *empty.endpoints]) as client:
+        for _ in range(20):
+            client.put("session", "a")
+        relay.cut()
+        assert client.options(consistency="eventual").get("session") is None
+        with pytest.raises(sinew.Error, match="future revision"):
+            client.options(consistency="session").get("session")
+
+
+def test_lease_lasts_while_it_can_be_renewed(db: Client, relayed: Client, relay: Relay) -> None:
+    with db.lease(4) as renewed:
+        db.put("leased/renewed", "", lease=renewed)
+        isolated = relayed.lease(4)
+        db.put("leased/isolated", "", lease=isolated)
+        relay.cut()
+        assert isolated.lost.wait(TIMEOUT_SECONDS)
+        wait_until(lambda: db.get("leased/isolated") is None)
+        assert db.get("leased/renewed") == b"" and not renewed.lost.is_set()
+    assert db.get("leased/renewed") is None
+    with pytest.raises(sinew.LeaseLost):
+        db.put("leased/renewed", "", lease=renewed)
+
+
+def test_throttled_write_is_retried(
+    db: Client, server: Cluster, pool: ThreadPoolExecutor, caplog: pytest.LogCaptureFixture
+) -> None:
+    server.cli("limit", "set", "slow", "--prefix=slow/", "--writes-per-second=0")
+    caplog.set_level("INFO", "sinew")
+    write = pool.submit(db.put, "slow/a", "")
+    wait_until(lambda: "too many requests" in caplog.text)
+    server.cli("limit", "remove", "slow")
+    assert write.result() == next(db.list("slow/")).create_revision

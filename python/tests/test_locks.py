@@ -1,0 +1,74 @@
+"""Locks, elections and fences."""
+
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from cluster import TIMEOUT_SECONDS, Cluster, wait_until
+from relay import Relay
+
+import sinew
+from sinew import Client, Transaction
+
+
+def test_contenders_are_served_in_order(db: Client, pool: ThreadPoolExecutor) -> None:
+    with db.lock("queue", value="first") as first:
+        second = pool.submit(db.lock, "queue", value="second")
+        wait_until(lambda: len(list(db.list("queue/"))) == 2)
+        third = pool.submit(db.lock, "queue")
+        wait_until(lambda: len(list(db.list("queue/"))) == 3)
+        first.proclaim("new")
+        assert (leader := db.leader("queue")) and leader.value == b"new" and not second.done()
+    with second.result() as held:
+        assert held.token > first.token and not third.done()
+        assert (leader := db.leader("queue")) and leader.value == b"second"
+    third.result().close()
+    assert db.leader("queue") is None
+
+
+def test_deposed_holder_cannot_write(db: Client) -> None:
+    with db.lock(b"deposed=\xff", ttl=4) as held:
+        held.put("fenced", "1")
+        db.delete(held.key)
+        for write in (
+            lambda: held.put("fenced", "2"),
+            lambda: held.delete("fenced"),
+            lambda: held.options(timeout=10).transact(Transaction.put, "fenced", "2"),
+        ):
+            with pytest.raises(sinew.FenceLost):
+                write()
+        assert held.lost.wait(TIMEOUT_SECONDS) and held.get("fenced") == b"1"
+
+
+def test_removed_contender_does_not_acquire(db: Client, pool: ThreadPoolExecutor) -> None:
+    with db.lock("removed"):
+        waiter = pool.submit(db.lock, "removed")
+        wait_until(lambda: len(list(db.list("removed/"))) == 2)
+        db.delete("removed/", prefix=True)
+        assert isinstance(waiter.exception(), sinew.LeaseLost)
+
+
+def test_lost_response_keeps_the_token(db: Client, relayed: Client, relay: Relay) -> None:
+    relay.lose_response(b"MARK", lambda: db.leader("rejoined"), then=lambda: db.put("elsewhere", ""))
+    with relayed.lock("rejoined", value="MARK") as held:
+        assert [entry.create_revision for entry in db.list("rejoined/")] == [held.token]
+
+
+def test_command_line_shares_the_queue(db: Client, server: Cluster, pool: ThreadPoolExecutor, tmp_path: Path) -> None:
+    with db.lock("nightly"):
+        script = "touch held; until test -e done; do sleep .05; done"
+        command = pool.submit(server.cli, "lock", "nightly", "--", "sh", "-c", script, cwd=tmp_path)
+        wait_until(lambda: len(list(db.list("nightly/"))) == 2)
+        assert not (tmp_path / "held").exists()
+    wait_until((tmp_path / "held").exists)
+    with pytest.raises(sinew.Timeout):
+        db.lock("nightly", timeout=0)
+    (tmp_path / "done").touch()
+    command.result()
+    assert db.leader("nightly") is None
+
+
+def test_fence_is_inherited_from_the_environment(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SINEW_FENCE", "missing=5")
+    with server.connect() as db, pytest.raises(sinew.FenceLost):
+        db.put("inherited", "")
