@@ -2,14 +2,15 @@
 //!
 //! Each part owns its state and receives the shared [`Turn`].
 
-use std::collections::BTreeSet;
+mod status;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Ballot, Fault, GroupId, Index, Instant, LeaseId, Lsn, NodeId, ReplicaId, Synced};
+use base::{Fault, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Synced};
 use bytes::Bytes;
-use kernel::{Entry, Message, ReadId, Ready, Record, Refusal, Replica, Status};
-use placement::{Report, Topology};
+use kernel::{Entry, Message, ReadId, Ready, Record, Refusal};
+use placement::Topology;
 
 use crate::budget::Budget;
 use crate::cluster_version::{self, PeerVersions};
@@ -19,14 +20,13 @@ use crate::failover;
 use crate::group::{Group, Groups, Incoming, LeaderHints, LeaderOrder, Load, LogRetention, Queued, Reader};
 use crate::leaders::{Balance, Pings};
 use crate::lease::LeaseRequest;
-use crate::partitioned::{Partitioned, TxnCounts, decisions};
+use crate::partitioned::{Partitioned, decisions};
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Event, KeyStatus, PeerMessage, ReplyTo, Request, Response, Ticket};
-use crate::remote::{Leader, Locator};
 use crate::replicas::Replicas;
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
 use crate::revision_oracle::{Allocator, WINDOW};
-use crate::snapshot::{self, SnapshotCounts};
+use crate::snapshot;
 use crate::turn::Turn;
 
 /// How often waiting requests are checked for timeouts and retried.
@@ -615,136 +615,6 @@ impl Node {
     #[must_use]
     pub fn background_share(&self) -> Option<u64> {
         self.turn.budget.share()
-    }
-
-    /// The replica of a group, for inspection.
-    #[must_use]
-    pub fn replica(&self, group: GroupId) -> Option<&Replica> {
-        self.turn.groups.get(group).map(|group| &group.replica)
-    }
-
-    /// The status of a group's replica, for operators and routing.
-    #[must_use]
-    pub fn status(&self, group: GroupId) -> Option<Status> {
-        self.replica(group).map(Replica::status)
-    }
-
-    /// The status of group 0, for operators. A member that does not yet vote in all partitions is shown as a learner,
-    /// because it cannot replace another member. So is a removed member that some partitions still contain, because
-    /// they may need its vote to remove it. Under a managed topology the roles in group 0 are internal, and every
-    /// member that serves clients is shown as a voter.
-    #[must_use]
-    pub fn cluster_status(&self) -> Option<Status> {
-        let mut status = self.status(GroupId::META)?;
-        match &self.partitioned {
-            _ if self.topology().is_managed => crate::elastic::show_roles(self.topology(), &mut status),
-            Some(partitioned) => partitioned.colocation.merge_memberships(&self.turn, &mut status),
-            None => {}
-        }
-        Some(status)
-    }
-
-    /// Whether the host should shut down gracefully, because the planner is about to take this node out of group 0.
-    #[must_use]
-    pub fn may_leave(&self) -> bool {
-        crate::elastic::may_leave(&self.turn)
-    }
-
-    /// The newest topology that this node knows.
-    #[must_use]
-    pub const fn topology(&self) -> &Arc<Topology> {
-        &self.turn.config.topology
-    }
-
-    /// The state of this node and its replicas, as the planner gets it.
-    #[must_use]
-    pub fn report(&self) -> Report {
-        self.elastic.report(&self.turn)
-    }
-
-    /// The leader of each group that this node holds, in any role, as far as it knows.
-    pub fn leaders(&self) -> impl Iterator<Item = (GroupId, Option<NodeId>)> {
-        self.turn.groups.iter().map(|group| (group.id, group.replica.leader()))
-    }
-
-    /// Passes on the leaders that this node knows, also of partitions that it lacks, and the unresponsive members.
-    pub fn update_locator(&self, locator: &mut Locator) {
-        for (group, leader) in self.leaders() {
-            locator.observe(group, leader, self.replica(group).map_or(Ballot::ZERO, Replica::ballot));
-        }
-        for (partition, ballot) in self.turn.hints.ballots() {
-            locator.raise_hint(partition, Leader { node: ballot.node, ballot });
-        }
-        locator.set_unresponsive(self.pings.unresponsive().clone());
-    }
-
-    /// A counter that changes whenever [`Node::leaders`] or the result of [`Node::update_locator`] may have changed.
-    #[must_use]
-    pub const fn leader_changes(&self) -> u64 {
-        self.leader_changes + self.turn.hints.changes()
-    }
-
-    /// The replicas that are unreachable or far behind, in the groups that this node leads. A node that is down is also
-    /// reported for group 0, whoever leads that, because the problem is not one of single partitions.
-    #[must_use]
-    pub fn missing_replicas(&self) -> Vec<(GroupId, NodeId)> {
-        let is_connected = |node| node == self.turn.config.id || self.turn.peers.is_connected(node);
-        let led = self.turn.groups.iter().filter(|group| group.leading().is_some());
-        let mut missing = BTreeSet::new();
-        for group in led {
-            for node in group.missing_replicas(is_connected) {
-                missing.insert((group.id, node));
-                missing.extend((!self.turn.peers.is_alive(self.turn.now, node)).then_some((GroupId::META, node)));
-            }
-        }
-        missing.into_iter().collect()
-    }
-
-    /// The partitions in which this node votes, and has stayed behind a known leader. Must be called every few seconds.
-    pub fn lagging_replicas(&mut self, now: Instant) -> Vec<GroupId> {
-        let mut lagging = Vec::new();
-        self.turn.groups.update_all(|Group { id, replica, lag, applied, .. }| {
-            let is_voter = replica.membership().is_voter(replica.replica_id());
-            if lag.check(now, *applied) && is_voter && replica.leader().is_some() && *id != GroupId::META {
-                lagging.push(*id);
-            }
-            false
-        });
-        lagging
-    }
-
-    /// When a lease expires by this node's timer, which is authoritative only while the node leads.
-    #[must_use]
-    pub fn lease_deadline(&self, group: GroupId, lease: LeaseId) -> Option<Instant> {
-        self.leases.deadline(lease).filter(|_| group == GroupId::META)
-    }
-
-    /// The members to which this node has no connection, or that do not respond to its pings.
-    pub fn unreachable_members(&self) -> impl Iterator<Item = NodeId> {
-        let is_silent = |node| self.pings.unresponsive().contains(&node);
-        let members =
-            self.replica(GroupId::META).into_iter().flat_map(|meta| meta.membership().nodes.values().copied());
-        members.filter(move |node| {
-            *node != self.turn.config.id && (!self.turn.peers.is_connected(*node) || is_silent(*node))
-        })
-    }
-
-    /// The groups whose replicas wait for a snapshot because they have lost their state.
-    pub fn groups_without_state(&self) -> impl Iterator<Item = GroupId> {
-        self.turn.groups.awake().filter(|group| group.replica.lacks_state()).map(|group| group.id)
-    }
-
-    /// The counters of cross-partition transactions; `None` with one partition.
-    #[must_use]
-    pub fn transaction_counts(&self) -> Option<TxnCounts> {
-        let partitioned = self.partitioned.as_ref().filter(|_| self.turn.config.has_several_partitions());
-        partitioned.map(|partitioned| partitioned.transactions.counts())
-    }
-
-    /// The snapshot transfers in progress.
-    #[must_use]
-    pub const fn snapshot_counts(&self) -> SnapshotCounts {
-        self.snapshots.counts()
     }
 
     /// Checks every invariant that the state of one node can show, and panics if one is violated.
