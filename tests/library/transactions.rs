@@ -62,6 +62,7 @@ fn a_body_runs_again_after_conflicts_and_compaction_but_not_after_its_own_error(
 
         let overtaken = order(&db, "17", async || order(&db, "17", async || ()).await.expect("a commit")).await;
         let revision = db.outcome("17").await.expect("an outcome").expect("a record");
+        assert!(overtaken.as_ref().is_err_and(|error| error.outcome() == Outcome::Applied));
         assert_eq!(kind(overtaken), Some(ErrorKind::AlreadyCommitted { revision }));
         assert_eq!(
             kind(order(&db, "17", async || panic!("too late")).await),

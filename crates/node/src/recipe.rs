@@ -107,8 +107,8 @@ fn pair(result: &TxnResult, at: usize) -> Option<&KeyValue> {
     }
 }
 
-/// Puts a contender at the end of the queue. If its lease is already there, it keeps that position and rewrites the key,
-/// so that the earlier call can no longer [abandon](QueueEntry::abandon) it.
+/// Puts a contender at the end of the queue. If its lease is already there, it keeps that position and rewrites the
+/// key, so that the earlier call can no longer [abandon](QueueEntry::abandon) it.
 #[must_use]
 pub fn join(name: &[u8], lease: LeaseId, value: Bytes) -> Txn {
     let prefix = prefix_of(name);

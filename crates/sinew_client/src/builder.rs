@@ -23,6 +23,7 @@ pub struct Builder {
     endpoints: Vec<String>,
     tls: Option<Tls>,
     identity: Identity,
+    fence: Option<(String, i64)>,
     connect_timeout: Duration,
     timeout: Duration,
 }
@@ -55,6 +56,7 @@ impl Client {
             endpoints: endpoints.filter(|endpoint| !endpoint.is_empty()).collect(),
             tls: None,
             identity: Identity::Anonymous,
+            fence: None,
             connect_timeout: Duration::from_secs(2),
             timeout: Duration::from_secs(30),
         }
@@ -68,7 +70,8 @@ impl Client {
 
 impl Builder {
     /// Reads `SINEW_ENDPOINTS` (by default `127.0.0.1:2379`), `SINEW_CACERT`, `SINEW_CERT`, `SINEW_KEY`, `SINEW_USER`
-    /// and `SINEW_PASSWORD`, or their `ETCDCTL_` equivalents, as the command line does.
+    /// and `SINEW_PASSWORD`, or their `ETCDCTL_` equivalents, as the command line does. Under `sinew lock`, all writes
+    /// have the fence in `SINEW_FENCE`.
     pub fn from_env() -> Result<Self, Error> {
         Self::from_variables(|name| {
             let values = ["SINEW", "ETCDCTL"].map(|prefix| std::env::var_os(format!("{prefix}_{name}")));
@@ -89,6 +92,10 @@ impl Builder {
             }
             (None, None) => {}
             _ => return Err(invalid("set both SINEW_CERT and SINEW_KEY, or neither")),
+        }
+        if let Some(text) = variable("FENCE") {
+            let fence = text.rsplit_once('=').and_then(|(key, token)| Some((key.to_owned(), token.parse().ok()?)));
+            builder.fence = Some(fence.ok_or_else(|| invalid("set SINEW_FENCE to KEY=TOKEN, or unset it"))?);
         }
         match (variable("USER"), variable("PASSWORD")) {
             (None, None) => Ok(builder),
@@ -130,7 +137,9 @@ impl Builder {
             }
             established => established,
         };
-        established.map(|()| Client::new(connection)).map_err(Error::of_read)
+        established.map_err(Error::of_read)?;
+        let client = Client::new(connection);
+        Ok(if let Some((key, token)) = self.fence { client.with_fence(key, token) } else { client })
     }
 
     pub(crate) fn config(&self) -> Result<Config, Error> {
@@ -181,7 +190,8 @@ mod tests {
         assert_eq!(builder.identity, Identity::Password { name: "ann".into(), password: "se:cret".into() });
         assert_eq!(builder.tls, Some(Tls::default().ca("a").certificate("c", "k")));
         assert!(!format!("{builder:?}").contains("cret"));
-        for half in ["USER", "PASSWORD", "CERT", "KEY"] {
+        assert_eq!(check(&[("FENCE", "a=b=7")]).expect("a fence").fence, Some(("a=b".into(), 7)));
+        for half in ["USER", "PASSWORD", "CERT", "KEY", "FENCE"] {
             assert!(check(&[(half, "x")]).is_err_and(|error| error.to_string().contains(half)), "{half}");
         }
     }

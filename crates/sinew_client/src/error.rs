@@ -88,6 +88,12 @@ impl Error {
         Self { kind, outcome: Outcome::NotApplied, code: None, message: message.into() }
     }
 
+    /// It counts as applied, so that a caller does not retry it until the record of the ID has expired.
+    pub(crate) fn already_committed(id: &str, revision: i64) -> Self {
+        let message = format!("the ID {id} was already committed at revision {revision}");
+        Self { outcome: Outcome::Applied, ..Self::new(ErrorKind::AlreadyCommitted { revision }, message) }
+    }
+
     pub(crate) fn of_read(error: CallError) -> Self {
         error.cause.into()
     }

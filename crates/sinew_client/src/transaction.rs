@@ -99,7 +99,7 @@ impl Client {
                 return Error::new(ErrorKind::PermissionDenied, message);
             }
             CommitError::NotDone => ErrorKind::Conflict,
-            CommitError::IdUsed(revision) => ErrorKind::AlreadyCommitted { revision },
+            CommitError::IdUsed(revision) => return Error::already_committed(id, revision),
             CommitError::IdClosed => ErrorKind::Rejected,
             CommitError::TooLarge { .. } => ErrorKind::TooLarge,
         };

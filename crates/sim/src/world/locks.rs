@@ -184,7 +184,7 @@ impl World<'_> {
         }
     }
 
-    /// Checks that an abandoned call has not deposed a holder. The history's checker permits that, because etcd does it.
+    /// Checks that an abandoned call has not deposed a holder. The history's checker permits that, as etcd does it.
     fn left_queue(&mut self, token: Revision, reply: &ClientReply) {
         let is_deleted = matches!(done(reply), Some((_, OutcomeResult::Txn(result))) if result.succeeded);
         let grants = |it: &Operation| matches!(&it.reply, ClientReply::Lock(Some(held)) if held.token == token);
