@@ -97,3 +97,8 @@ def test_lost_message_does_not_repeat_the_task(db: Client, relayed: Client, rela
         relay.lose_response(b"MARK", job.committed)
     relayed.work(lost, lambda task: b"MARK")
     assert job.results() == [b"MARK"]
+
+
+def test_string_is_not_a_list_of_tasks(db: Client) -> None:
+    with pytest.raises(TypeError):
+        db.submit("letters", "abc")

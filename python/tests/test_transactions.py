@@ -141,3 +141,17 @@ def test_counter_merges_the_keys_of_exited_writers(
 def fill(tx: Transaction, pattern: str, count: int, value: str) -> None:
     for number in range(count):
         tx[pattern.format(number)] = value
+
+
+def test_decorated_function_cannot_run_inside_a_transaction(db: Client) -> None:
+    put = db.transactional()(Transaction.put)
+    with pytest.raises(RuntimeError, match="nested"):
+        db.transact(lambda _: put("nested", "inner"))
+    assert db.get("nested") is None
+    put("nested", "alone")
+
+
+def test_counter_excludes_those_with_longer_names(db: Client) -> None:
+    for name in ("hits1", "hits10"):
+        db.transact(sinew.Counter(name).add)
+    assert sinew.Counter("hits1").value(db) == sinew.Counter("hits1/").value(db) == 1

@@ -97,7 +97,7 @@ fn a_lease_is_renewed_and_a_former_holder_cannot_write() {
 }
 
 async fn handle(mut task: Task) -> Result<Finished, BoxError> {
-    Counter::new("done/").add(&mut task.tx, 1).await?;
+    Counter::new("done").add(&mut task.tx, 1).await?;
     match (&task.payload[..], task.attempt) {
         (b"error", 1) => Err("temporary".into()),
         (b"panic", 1) => panic!("a handler panics"),

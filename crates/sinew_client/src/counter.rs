@@ -24,9 +24,11 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// The counter that is stored under this prefix, such as `visits/`. No other key may have the prefix.
+    /// The counter that is stored under this prefix, such as `visits/`. No other key may have the prefix, so a missing
+    /// final `/` is added.
     pub fn new(prefix: impl AsRef<[u8]>) -> Self {
-        Self { prefix: owned(prefix) }
+        let prefix = prefix.as_ref();
+        Self { prefix: if prefix.ends_with(b"/") { owned(prefix) } else { joined(prefix, "/") } }
     }
 
     /// Adds to the counter when the transaction commits.

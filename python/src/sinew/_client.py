@@ -5,6 +5,7 @@ import inspect
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any, Concatenate, ParamSpec, Self, SupportsInt, TypeVar, Unpack
 
@@ -22,6 +23,8 @@ from ._worker import Handler, Worker
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_in_transaction = ContextVar("in_transaction", default=False)
 
 
 class Client:
@@ -81,7 +84,11 @@ class Client:
         """Calls `function(tx, ...)` until its transaction commits. An exception aborts it, and propagates."""
         if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
             raise TypeError("a transaction cannot be a coroutine or a generator, which would run after the commit")
-        return self._transactions.run(lambda tx: function(tx, *args, **kwargs), self._options)
+        outer = _in_transaction.set(True)
+        try:
+            return self._transactions.run(lambda tx: function(tx, *args, **kwargs), self._options)
+        finally:
+            _in_transaction.reset(outer)
 
     def transactional(
         self, *, commit: CommitProtocol | None = None, timeout: float | None = None
@@ -92,6 +99,8 @@ class Client:
         def decorate(function: Callable[Concatenate[Transaction, P], T]) -> Callable[P, T]:
             @functools.wraps(function)
             def run(*args: P.args, **kwargs: P.kwargs) -> T:
+                if _in_transaction.get():
+                    raise RuntimeError("a nested transaction would commit alone: pass tx to an undecorated function")
                 return client.transact(function, *args, **kwargs)
 
             return run

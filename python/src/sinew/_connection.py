@@ -125,6 +125,8 @@ class Connection:
                 error.outcome = Outcome.UNKNOWN
             if self.closed.is_set() or (stop and stop.is_set()):
                 raise Closed("the client is closed", error.outcome)
+            if isinstance(error, StaleToken) and not self._credentials:
+                error.message += "; authentication is enabled: pass user to connect, or set SINEW_USER"
             if not self._recover(error, endpoint, token) or (in_doubt and kind is Kind.WRITE):
                 raise error
             causes[endpoint] = error

@@ -12,10 +12,10 @@ KEYS_MAX = 1000
 
 
 class Counter:
-    """The sum of the decimal values under a prefix, which must have no other keys."""
+    """The sum of the decimal values under a prefix, which must have no other keys. A missing final `/` is added."""
 
     def __init__(self, prefix: Data) -> None:
-        self.prefix = encode(prefix)
+        self.prefix = encode(prefix).removesuffix(b"/") + b"/"
 
     def add(self, tx: Transaction, amount: int = 1) -> None:
         """Adds to the counter when the transaction commits."""

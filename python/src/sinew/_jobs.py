@@ -113,6 +113,8 @@ class Job:
 
     def _submit(self, tasks: Iterable[Data | NewTask], settings: JobSettings) -> None:
         fields: dict[str, Any] = dict(settings)
+        if isinstance(tasks, str | bytes) or isinstance(fields.get("after"), str):
+            raise TypeError("tasks and after must be lists, not strings")
         for duration in fields.keys() & {"pause", "timeout", "deadline", "keep"}:
             # 0 would select the default.
             fields[f"{duration}_ms"] = round(fields.pop(duration) * 1000) or 1

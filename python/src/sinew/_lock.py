@@ -49,7 +49,7 @@ class Contender:
             with suppress(Compacted), Watch(self._connection, {"key": ahead[0].key}, response.header.revision) as watch:
                 while not self.lease.lost.is_set():
                     if (left := deadline - monotonic()) <= 0:
-                        raise Timeout(f"the lock {self._name!r} is held by another client")
+                        raise Timeout(f"the lock {self._name!r} is not free: the key {ahead[0].key!r} is ahead")
                     if watch.poll(min(left, POLL_INTERVAL_SECONDS)):
                         break
 

@@ -157,7 +157,10 @@ class Transactions:
                     raise
                 if has_new_leases:
                     if isinstance(error, Denied) and options.settle:
-                        error.message += f"; a commit also reads and writes a record under {options.records!r}"
+                        error.message += (
+                            "; a transaction needs permission for its own keys, and to read and write its record "
+                            f"under {options.records!r}; the option records sets another prefix"
+                        )
                     raise
                 # The lease of a record may be revoked, or have a key that this user may no longer write.
                 self.records.forget_leases()

@@ -103,6 +103,8 @@ class Worker(Stream):
                 self._busy += 1
                 self._pool.submit(self._execute, task)
             case "outcome":
+                if not response.outcome.counts:
+                    log.warning("the report of task %d of %s was refused", response.outcome.run.task, self._job)
                 self._forget(response.outcome.run)
             case "stop":
                 self._forget(response.stop)
