@@ -119,7 +119,10 @@ impl Script {
         let cut = |links: Vec<Link>, for_us| vec![Fault::Cut { links, for_us }];
         let crash = || vec![Fault::Crash { node: leader, power: true, down_us: Script::DURATION_US }];
         let faults = match (self, at) {
-            (Self::ConstrainedElection, BEFORE) => cut(both(leader, hub).to_vec(), BEFORE_US + Script::DURATION_US),
+            // A follower that reached the hub would become the leader, and bring it up to date.
+            (Self::ConstrainedElection, BEFORE) => {
+                cut(links().filter(|(a, b)| *a == hub || *b == hub).collect(), BEFORE_US)
+            }
             (Self::LaggingPreferredLeader, BEFORE) => {
                 let lags = NodeId(self.nodes());
                 cut(links().filter(|(a, b)| *a == lags || *b == lags).collect(), BEFORE_US - SHORTLY_US)
