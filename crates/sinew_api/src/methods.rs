@@ -283,7 +283,8 @@ mod tests {
     /// Whether `proto/` declares a unary method with this path and these types.
     fn is_declared<Request, Response>(path: &str) -> bool {
         // The generator changes the case of acronyms, as in `HashKvRequest`.
-        let is_same = |rust: &str, proto: &str| rust.replace("::", ".").eq_ignore_ascii_case(&format!("api{proto}"));
+        let is_same =
+            |rust: &str, proto: &str| rust.replace("::", ".").eq_ignore_ascii_case(&format!("sinew_api{proto}"));
         declared().get(path).is_some_and(|method| {
             is_same(type_name::<Request>(), method.input_type())
                 && is_same(type_name::<Response>(), method.output_type())
