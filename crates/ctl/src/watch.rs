@@ -1,6 +1,6 @@
 //! `watch`: parses the arguments, prints events, and runs a command for each.
 //!
-//! Invariant: each event is printed once, whatever happens to the connection; see [`resume`].
+//! Invariant: each event is printed once, whatever happens to the connection; see [`Watcher`].
 
 pub(crate) use std::ffi::OsString;
 use std::process::Command;
