@@ -120,6 +120,10 @@ defects! {
     LeaderYieldsAtOnce = "C37",
     /// A leader that has a successor does not wake its quiesced followers, although the successor may not reach them.
     SuccessionUnreported = "C38",
+    /// Mutually connected nodes count as a core although they lack a majority of the voters.
+    CoreWithoutMajority = "C39",
+    /// A leader hands over to a voter that is cut off from the majority of the group.
+    SuccessorWithoutMajority = "C40",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.

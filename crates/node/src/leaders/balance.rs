@@ -21,7 +21,7 @@ use base::planted::{Defect, planted};
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId};
 use placement::Intent;
 
-use super::core_set::Cores;
+use super::core_set::{Cores, Merit};
 use crate::config::LeaderPolicy;
 use crate::group::Group;
 use crate::peer_liveness::{PEERS_PER_ROUND, Peers};
@@ -126,16 +126,6 @@ impl Balance {
         self.cores.tick(turn, &voters, &members);
     }
 
-    /// How good a leader of a group a node with this reach is, before the order of the group counts.
-    fn merit(&self, group: GroupId, meta_leader: Option<NodeId>, node: NodeId, reach: u64) -> (u64, u64) {
-        let core = match meta_leader.filter(|_| reach > 0) {
-            None => 0,
-            Some(_) if group == GroupId::META => reach.saturating_sub(self.cores.excluded_by(node).count() as u64),
-            Some(leader) => u64::from(self.cores.excluded_by(leader).all(|excluded| excluded != node)),
-        };
-        (core, reach)
-    }
-
     /// Transfers the groups that have a better leader. `knows_links` is false while this node monitors no links.
     pub(crate) fn poll(&mut self, turn: &mut Turn, knows_links: bool) {
         self.candidates.clear();
@@ -163,24 +153,14 @@ impl Balance {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
             let backoff = if *id == GroupId::META { self.backoff.length(now) } else { Duration::ZERO };
             let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers, backoff);
-            let mut order = turn.leader_order.of(*id, group.replica.membership());
-            if *id == GroupId::META {
-                order.sort_by_key(|node| *node != me);
-            }
-            let own_rank = order.iter().position(|node| *node == me).unwrap_or(order.len());
-            // No voter has a higher reach than one that reaches all.
-            let rivals = if reach < reach_max { &order[..] } else { &order[..own_rank] };
+            let order = turn.leader_order.of(*id, group.replica.membership());
+            let rivals = rivals(*id, &order, me, reach >= reach_max);
             self.candidates.extend(rivals.iter().filter(|node| **node != me));
-            let merit = |node, reach| self.merit(*id, meta_leader, node, reach);
-            let mut better: Vec<_> = (rivals.iter().enumerate())
-                .filter_map(|(rank, node)| {
-                    Some((merit(*node, self.settled_reach(*node, reach_max, &turn.peers)?), Reverse(rank), *node))
-                })
-                .filter(|(other, rank, _)| (*other, *rank) > (merit(me, reach), Reverse(own_rank)))
-                .filter(|_| now >= tenure.transfer_at)
-                .collect();
-            better.sort_unstable();
-            if better.iter().rev().any(|(.., node)| tenure.try_transfer(group, now, *node)) {
+            let better = successors(&rivals, me, |node| {
+                let reach = if node == me { reach } else { self.settled_reach(node, reach_max, &turn.peers)? };
+                self.cores.is_electable(node, &order).then(|| self.cores.merit(*id, meta_leader, node, reach))
+            });
+            if now >= tenure.transfer_at && better.iter().any(|node| tenure.try_transfer(group, now, *node)) {
                 tenure.transfer_at = now + RETRY_TIMEOUTS * turn.peers.silence_max;
                 turn.groups.mark_dirty(*id);
                 if *id == GroupId::META {
@@ -245,6 +225,25 @@ impl Tenure {
 pub(super) fn is_enabled(turn: &Turn) -> bool {
     turn.config.spreads_leaders()
         || counts_all_members(turn) && turn.config.leader_policy() != Some(LeaderPolicy::Manual)
+}
+
+/// The part of a group's order in which its leader looks for a successor.
+pub(super) fn rivals(group: GroupId, order: &[NodeId], leader: NodeId, reaches_all: bool) -> Vec<NodeId> {
+    let mut order = order.to_vec();
+    if group == GroupId::META {
+        order.sort_by_key(|node| *node != leader);
+    }
+    // No voter has a higher merit than one that reaches all.
+    order.into_iter().take_while(|node| !reaches_all || *node != leader).collect()
+}
+
+/// The rivals that are strictly better than the leader, best first. A node that must not take over has no merit.
+pub(super) fn successors(rivals: &[NodeId], leader: NodeId, merit: impl Fn(NodeId) -> Option<Merit>) -> Vec<NodeId> {
+    let rank = |node: NodeId| (Reverse(merit(node)), rivals.iter().take_while(|other| **other != node).count());
+    let mut better: Vec<_> =
+        rivals.iter().copied().filter(|node| merit(*node).is_some() && rank(*node) < rank(leader)).collect();
+    better.sort_by_key(|node| rank(*node));
+    better
 }
 
 /// The groups that this node leads, except those that are changing their members. Colocated partitions follow group 0.

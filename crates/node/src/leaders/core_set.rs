@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::planted::{Defect, planted};
-use base::{Instant, NodeId};
+use base::{GroupId, Instant, NodeId};
 
 use crate::protocol::PeerMessage;
 use crate::turn::Turn;
@@ -23,6 +23,13 @@ const STABLE_ROUNDS: u32 = 3;
 const SEARCH_STEPS_MAX: u32 = 2_000;
 
 type Nodes = BTreeSet<NodeId>;
+
+/// How good a leader of a group a node is, before the order of the group counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Merit {
+    core: u64,
+    reach: u64,
+}
 
 /// What a node knows about the links of the others.
 #[derive(Debug, Default)]
@@ -53,8 +60,23 @@ impl Cores {
         current.any(|report| !report.unreached.is_empty() || !report.excluded.is_empty())
     }
 
+    pub(super) fn merit(&self, group: GroupId, meta_leader: Option<NodeId>, node: NodeId, reach: u64) -> Merit {
+        let core = match meta_leader.filter(|_| reach > 0) {
+            None => 0,
+            Some(_) if group == GroupId::META => reach.saturating_sub(self.excluded_by(node).count() as u64),
+            Some(leader) => u64::from(self.excluded_by(leader).all(|excluded| excluded != node)),
+        };
+        Merit { core, reach }
+    }
+
+    /// Whether a node reaches a majority of these voters. A transfer to any other would only cause an election.
+    pub(super) fn is_electable(&self, node: NodeId, voters: &[NodeId]) -> bool {
+        let report = self.reports.get(&node).filter(|_| !planted(Defect::SuccessorWithoutMajority));
+        report.is_none_or(|it| 2 * voters.iter().filter(|voter| it.unreached.contains(voter)).count() < voters.len())
+    }
+
     /// The members that a voter reaches, but that are not in its core.
-    pub(super) fn excluded_by(&self, voter: NodeId) -> impl Iterator<Item = NodeId> {
+    fn excluded_by(&self, voter: NodeId) -> impl Iterator<Item = NodeId> {
         let report = self.reports.get(&voter).filter(|_| !planted(Defect::LeadersIgnoreCore));
         report.into_iter().flat_map(|report| report.excluded.iter().copied())
     }
@@ -74,8 +96,13 @@ impl Cores {
         let excluded = if rounds >= STABLE_ROUNDS { &self.candidate.0 } else { &last.excluded };
         // The first report after a healing is empty.
         let is_for_all = !excluded.is_empty() || !last.excluded.is_empty();
-        let is_for_voters = !unreached.is_empty() || !last.unreached.is_empty();
-        for node in reached.iter().filter(|it| **it != me && (is_for_all || is_for_voters && voters.contains(it))) {
+        let mut recipients = Nodes::new();
+        if !unreached.is_empty() || !last.unreached.is_empty() {
+            // Among three voters, a leader and its successor are a majority, so that leader needs no report.
+            let large = turn.groups.partitions().filter(|group| group.replica.membership().voters.len() > 3);
+            recipients.extend(voters.iter().copied().chain(large.filter_map(|group| group.replica.leader())));
+        }
+        for node in reached.iter().filter(|it| **it != me && (is_for_all || recipients.contains(it))) {
             let (unreached, excluded) = (unreached.iter().copied().collect(), excluded.iter().copied().collect());
             turn.send(*node, PeerMessage::Links { unreached, excluded });
         }
@@ -86,12 +113,16 @@ impl Cores {
         now >= self.next_round
     }
 
-    fn search(&self, me: NodeId, voters: &Nodes, reached: &Nodes) -> Nodes {
+    /// The members that the voter `me` excludes. If broken links leave it no core, those are all others.
+    pub(super) fn search(&self, me: NodeId, voters: &Nodes, reached: &Nodes) -> Nodes {
         let others = self.reports.iter().filter(|(node, _)| **node != me && reached.contains(node));
         let broken = others.flat_map(|(node, report)| report.unreached.iter().map(move |other| (*node, *other)));
         let broken = broken.filter(|(node, other)| other != node && *other != me && reached.contains(other));
         let voters_min = voters.len() / 2 + 1;
-        excluded(&broken.collect::<Vec<_>>(), &voters.intersection(reached).copied().collect(), voters_min)
+        let voters = voters & reached;
+        let out = excluded(&broken.collect::<Vec<_>>(), &voters, voters_min);
+        let has_majority = voters.difference(&out).count() >= voters_min || planted(Defect::CoreWithoutMajority);
+        if has_majority || out.is_empty() { out } else { reached - &Nodes::from([me]) }
     }
 }
 

@@ -3,11 +3,14 @@
 //! - `pings`: failure detection between nodes that exchange no heartbeats.
 //! - `core_set`: the nodes that get the leaders when several links are broken.
 //! - `balance`: transfers the groups that have a better leader.
+//! - `model`: checks these rules for every set of broken links.
 //!
 //! Invariant: it only starts leadership transfers, so a wrong observation costs availability and never safety.
 
 mod balance;
 mod core_set;
+#[cfg(test)]
+mod model;
 mod pings;
 
 pub(crate) use balance::Balance;
