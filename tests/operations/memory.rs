@@ -168,12 +168,36 @@ fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
         let (before, mut watch) = (batched(&cluster), Stream::open(&client).await);
         watch.created(prefix("big/")).await;
         transact("replace", |key| put_op(key, "small")).await;
-        // Changes that wait for other transactions are dropped, and read from history.
         let changed: BTreeSet<_> =
             watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
         assert_eq!(changed.len(), 320);
         let together = batched(&cluster) - before;
         assert!(together <= 24, "{together} of 40 transactions ran in batches");
+    });
+}
+
+/// A change waits for the prepared transactions before it. Large ones are dropped meanwhile, and read from history.
+#[test]
+fn a_watch_gets_the_large_values_that_are_written_while_transactions_are_prepared() {
+    run(async {
+        let flags = ["--partitions=2", "--partition-rule==keys", "--max-request-bytes=4MiB"];
+        let cluster = Cluster::start_with(1, &flags).await;
+        let client = cluster.client(0).with_timeout(TIMEOUT);
+        let mut watch = Stream::open(&client).await;
+        watch.created(prefix("big/")).await;
+        let transactions = async {
+            let success: Vec<_> = (0..8).map(|number| put_op(&format!("small/{number}"), "")).collect();
+            loop {
+                client.txn(TxnRequest { success: success.clone(), ..Default::default() }).await.expect("a transaction");
+            }
+        };
+        let puts = async {
+            for number in 0..20 {
+                let revision = put(&client, &format!("big/{number}"), vec![7; 5 * MB / 2]).await;
+                assert_eq!(revisions(&watch.events(1).await), [revision]);
+            }
+        };
+        tokio::select! { () = puts => {}, () = transactions => {} }
     });
 }
 
