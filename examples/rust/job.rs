@@ -18,8 +18,5 @@ pub(crate) async fn main() -> Result<(), Error> {
     for task in job.results().await? {
         println!("{}: {}", task.payload.escape_ascii(), task.result.escape_ascii());
     }
-    for task in job.failures().await? {
-        println!("{} has failed: {}", task.payload.escape_ascii(), task.error);
-    }
     Ok(())
 }

@@ -127,10 +127,13 @@ class Cluster:
         for member in set(range(len(self.peers))) - self.processes.keys():
             url, peer = f"http{'s' * self.secure}://{self.endpoints[member]}", f"http://{self.peers[member]}"
             flags = [f"--name=m{member}", f"--data-dir={self.directory}/m{member}", f"--initial-cluster={members}"]
-            flags += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", f"--listen-peer-urls={peer}"]
+            flags += [f"--listen-client-urls={url},unix{'s' * self.secure}://localhost:{member}"]
+            flags += [f"--advertise-client-urls={url}", f"--listen-peer-urls={peer}"]
             flags += [f"--initial-advertise-peer-urls={peer}", f"--listen-metrics-urls=http://{self.monitors[member]}"]
             with (self.directory / f"m{member}.log").open("a") as log:
-                self.processes[member] = subprocess.Popen([*self.command, *flags], stdout=log, stderr=log)
+                self.processes[member] = subprocess.Popen(
+                    [*self.command, *flags], cwd=self.directory, stdout=log, stderr=log
+                )
         wait_until(lambda: all(map(self._is_healthy, self.processes)))
 
     def _is_healthy(self, member: int) -> bool:

@@ -36,6 +36,13 @@ def test_dead_endpoint_proxy_and_needless_user_are_ignored(server: Cluster, monk
         assert db.get("missing") is None
 
 
+def test_unix_sockets(server: Cluster, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    for each, scheme in (server, "unix"), (cluster, "unixs"):
+        monkeypatch.chdir(each.directory)
+        with each.connect(endpoints=f"{scheme}://localhost:0") as db:
+            assert db.get("missing") is None
+
+
 def test_restricted_user(cluster: Cluster) -> None:
     with cluster.connect(user=USER) as db:
         with pytest.raises(sinew.Denied, match="sinew-txn/"):

@@ -64,9 +64,11 @@ def test_lease_lasts_while_it_can_be_renewed(db: Client, relayed: Client, relay:
         db.put("leased/renewed", "", lease=renewed)
         isolated = relayed.lease(4)
         db.put("leased/isolated", "", lease=isolated)
+        db.put("leased/detached", "", lease=(detached := db.lease(4)))
+        detached.detach()
         relay.cut()
         assert isolated.lost.wait(TIMEOUT_SECONDS)
-        wait_until(lambda: db.get("leased/isolated") is None)
+        wait_until(lambda: db.get("leased/isolated") is db.get("leased/detached") is None)
         assert db.get("leased/renewed") == b"" and not renewed.lost.is_set()
     assert db.get("leased/renewed") is None
     with pytest.raises(sinew.LeaseLost):

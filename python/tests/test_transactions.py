@@ -27,6 +27,22 @@ def test_change_of_anything_read_causes_a_retry(db: Client, server: Cluster, cha
     assert db.get("attempts") == b"2" and seen[0] != seen[1]
 
 
+@pytest.mark.parametrize(("change", "attempts"), [("put skew/a 2", 1), ("put skew/b 2", 2), ("del skew/b", 2)])
+def test_snapshot_isolation_guards_only_written_keys(db: Client, server: Cluster, change: str, attempts: int) -> None:
+    db.put("skew/a", "1")
+    db.put("skew/b", "1")
+    seen = []
+
+    def function(tx: Transaction) -> None:
+        tx["skew/b"] = "written"
+        seen.append([entry.key for entry in tx.range("skew/a", "skew/b")])
+        if len(seen) == 1:
+            server.cli(*change.split())
+
+    db.options(isolation="snapshot").transact(function)
+    assert seen == [[b"skew/a"]] * attempts and db.get("skew/b") == b"written"
+
+
 def test_own_writes_are_visible_and_an_exception_aborts(db: Client) -> None:
     db.put("own/a", "1")
 

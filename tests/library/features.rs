@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use sinew_client::{BoxError, Client, Consistency, Counter, Error, ErrorCode, ErrorKind, Finished, Outcome, Task};
+use sinew_client::{Ack, BoxError, Client, Consistency, Counter, Error, ErrorCode, ErrorKind, Finished, Outcome, Task};
 use tokio::sync::mpsc;
 
 use crate::support::client::compact;
 use crate::support::cluster::Cluster;
 use crate::support::commands::done_at;
-use crate::support::library::{connect, has_keys, kind, write};
+use crate::support::library::{Loss, connect, has_keys, kind, lossy_relay, write};
 use crate::support::partitions::SIXTEEN;
 use crate::support::scenario::{TIMEOUT, run};
 
@@ -34,7 +34,7 @@ fn pages_show_one_revision_from_which_a_watch_continues() {
         assert_eq!(pages.next().await?.map(|page| page.len()), Some(1000));
         late.next().await?;
         assert!(db.delete("k/1099").await?);
-        let revision = db.put("k/1", "new").await?;
+        let revision = db.with_ack(Ack::All).put("k/1", "new").await?;
         assert_eq!(pages.next().await?.expect("a page")[99].key, "k/1099");
         assert_eq!(pages.next().await?, None);
         let mut watch = db.watch_after("k/", pages.revision()).await?;
@@ -90,8 +90,26 @@ fn a_lease_is_renewed_and_a_former_holder_cannot_write() {
         assert!(first.is_lost());
         first.release().await?;
         second.put("plan", "").await?;
+        second.proclaim("changed").await?;
+        assert_eq!(db.leader("lock").await?, Some("changed".into()));
         second.release().await?;
         assert_eq!(db.leader("lock").await?, None);
+
+        let third = db.lock_with("lock", "", ttl).await?;
+        db.delete(third.key()).await?;
+        assert_eq!(kind(third.proclaim("again").await), Some(ErrorKind::FenceLost));
+        tokio::time::timeout(TIMEOUT, third.lost()).await.expect("the holder notices the deletion");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_settled_commit_does_not_count_as_confirmed_by_all_members() {
+    check(async |cluster, db| {
+        write(&db.with_ack(Ack::All), "confirmed", "").await?;
+        let relayed = connect(&[lossy_relay(&cluster.endpoints()[0], "settled", Loss::Response).await]).await;
+        let error = write(&relayed.with_ack(Ack::All), "settled", "").await.expect_err("no confirmation");
+        assert_eq!((error.code(), error.outcome()), (Some(ErrorCode::Unconfirmed), Outcome::Applied), "{error}");
         Ok(())
     });
 }
@@ -117,7 +135,9 @@ fn each_task_commits_once_with_its_writes_and_fails_alone() {
         job.resume().await?;
         let (tally, progress) = tokio::try_join!(job.work(2, handle), job.wait())?;
         assert_eq!((tally.failed, progress.committed, Counter::new("done/").get(&db).await?), (4, 5, 5));
-        let attempts: Vec<_> = job.results().await?.into_iter().map(|task| task.result).collect();
+        let error = job.results().await.expect_err("two tasks have failed");
+        assert!(error.kind() == ErrorKind::JobFailed && error.to_string().contains("permanent"), "{error}");
+        let attempts: Vec<_> = job.committed().await?.into_iter().map(|task| task.result).collect();
         assert_eq!(attempts, ["2", "2", "1", "1", "1"]);
         let failures = job.failures().await?;
         assert!(failures[0].error.contains("permanent") && failures[1].error.contains("exceed"), "{failures:?}");
@@ -141,6 +161,19 @@ fn each_task_commits_once_with_its_writes_and_fails_alone() {
             job.cancel("enough").await
         })?;
         assert_eq!(started.recv().await, None, "both runs were dropped");
+        assert_eq!(kind(job.results().await), Some(ErrorKind::JobFailed));
+
+        job.retry_all().await?;
+        let own = job.clone();
+        let cancelling = move |task: Task| {
+            let own = own.clone();
+            async move {
+                own.cancel_gracefully("enough").await?;
+                Ok(task.done("finished"))
+            }
+        };
+        job.work(1, cancelling).await?;
+        assert_eq!(job.wait().await?.committed, 1);
         Ok(())
     });
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tonic::metadata::MetadataValue;
 
 use crate::error::Error;
-use crate::options::{CommitProtocol, Consistency, Options};
+use crate::options::{Ack, CommitProtocol, Consistency, Options};
 use crate::raw::records::{ID_TTL, Records};
 use crate::raw::requests::{joined, owned, revision};
 use crate::raw::txn::Isolation;
@@ -51,6 +51,12 @@ impl Client {
     #[must_use]
     pub fn with_consistency(&self, level: Consistency) -> Self {
         self.with(|options| options.consistency = level)
+    }
+
+    /// A handle whose puts, deletes and transactions wait for these members.
+    #[must_use]
+    pub fn with_ack(&self, ack: Ack) -> Self {
+        self.with(|options| options.ack = ack)
     }
 
     /// A handle whose cross-partition writes use this protocol instead of the member's default.
@@ -121,7 +127,7 @@ impl Client {
         Call::persistent(kind, Some(self.timeout()))
     }
 
-    /// A call with this handle's fences and commit protocol.
+    /// A call with this handle's options for writes.
     pub(crate) fn write_call(&self) -> Call {
         let mut call = self.plain_call(Kind::Write);
         for (key, token) in &self.options.fences {
@@ -132,6 +138,10 @@ impl Client {
         if let Some(protocol) = self.options.commit_protocol {
             call.metadata.insert(Feature::CommitProtocol.key(), MetadataValue::from_static(protocol.value()));
             call.features.push(Feature::CommitProtocol);
+        }
+        if self.options.ack == Ack::All {
+            call.metadata.insert(Feature::Ack.key(), MetadataValue::from_static("all"));
+            call.features.push(Feature::Ack);
         }
         call
     }

@@ -5,6 +5,7 @@
 use std::fmt;
 
 use api::ErrorCode;
+use api::sinew::v1::ProgressResponse;
 use tonic::{Code, Status};
 
 use crate::raw::server_error::{ServerError, is_transient};
@@ -64,6 +65,8 @@ pub enum ErrorKind {
     TooLarge,
     /// The lease or the job does not exist.
     NotFound,
+    /// The job has ended with failed or cancelled tasks.
+    JobFailed,
     /// The cluster has refused the request for another reason; see [`Error::code`].
     Rejected,
 }
@@ -92,6 +95,18 @@ impl Error {
     pub(crate) fn already_committed(id: &str, revision: i64) -> Self {
         let message = format!("the ID {id} was already committed at revision {revision}");
         Self { outcome: Outcome::Applied, ..Self::new(ErrorKind::AlreadyCommitted { revision }, message) }
+    }
+
+    pub(crate) fn unconfirmed(revision: i64) -> Self {
+        let message = format!("not all members have confirmed the commit at revision {revision}");
+        Self { kind: ErrorKind::Unavailable, outcome: Outcome::Applied, code: Some(ErrorCode::Unconfirmed), message }
+    }
+
+    pub(crate) fn job_failed(end: &ProgressResponse, cause: &str) -> Self {
+        let message =
+            format!("the job {} has {} failed and {} cancelled tasks: {cause}", end.job, end.failed, end.cancelled);
+        let outcome = if end.committed > 0 { Outcome::Applied } else { Outcome::NotApplied };
+        Self { outcome, ..Self::new(ErrorKind::JobFailed, message) }
     }
 
     pub(crate) fn of_read(error: CallError) -> Self {
@@ -124,6 +139,7 @@ impl fmt::Display for Error {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&self.message)?;
         out.write_str(match self.outcome {
+            Outcome::Applied if self.kind == ErrorKind::JobFailed => "; its other tasks are committed",
             Outcome::Applied => "; the write was applied",
             Outcome::NotApplied => "",
             Outcome::Unknown => "; it is unknown whether the write was applied",

@@ -76,8 +76,18 @@ impl Job {
         }
     }
 
-    /// The results of the tasks that are committed so far, in task order.
+    /// Waits for the results of all tasks, in task order. Fails with [`ErrorKind::JobFailed`] unless all are committed.
     pub async fn results(&self) -> Result<Vec<TaskResult>, Error> {
+        let end = self.wait().await?;
+        if end.failed + end.cancelled == 0 && end.reason.is_empty() {
+            return self.committed().await;
+        }
+        let failures = if end.reason.is_empty() { self.failures().await? } else { Vec::new() };
+        Err(Error::job_failed(&end, failures.first().map_or(&end.reason, |task| &task.error)))
+    }
+
+    /// The results of the tasks that are committed so far, in task order.
+    pub async fn committed(&self) -> Result<Vec<TaskResult>, Error> {
         self.request_results(false).await
     }
 
@@ -88,27 +98,37 @@ impl Job {
 
     /// Stops assigning tasks. Running ones continue.
     pub async fn pause(&self) -> Result<(), Error> {
-        self.change(Action::Pause, "").await
+        self.change(self.request(Action::Pause)).await
     }
 
     /// Resumes a paused job.
     pub async fn resume(&self) -> Result<(), Error> {
-        self.change(Action::Resume, "").await
+        self.change(self.request(Action::Resume)).await
     }
 
     /// Ends the job, and stops its running tasks.
     pub async fn cancel(&self, reason: &str) -> Result<(), Error> {
-        self.change(Action::Cancel, reason).await
+        self.change(ChangeRequest { reason: reason.to_owned(), ..self.request(Action::Cancel) }).await
+    }
+
+    /// Like [`Job::cancel`], but lets the running tasks finish.
+    pub async fn cancel_gracefully(&self, reason: &str) -> Result<(), Error> {
+        self.change(ChangeRequest { reason: reason.to_owned(), let_finish: true, ..self.request(Action::Cancel) }).await
     }
 
     /// Makes the failed tasks ready again.
     pub async fn retry(&self) -> Result<(), Error> {
-        self.change(Action::Retry, "").await
+        self.change(self.request(Action::Retry)).await
+    }
+
+    /// Makes the failed and the cancelled tasks ready again.
+    pub async fn retry_all(&self) -> Result<(), Error> {
+        self.change(ChangeRequest { cancelled: true, ..self.request(Action::Retry) }).await
     }
 
     /// Deletes a job that has ended, with its results.
     pub async fn remove(&self) -> Result<(), Error> {
-        self.change(Action::Remove, "").await
+        self.change(self.request(Action::Remove)).await
     }
 
     async fn request_progress(&self, wait: bool) -> Result<Progress, Error> {
@@ -127,9 +147,11 @@ impl Job {
         self.client.plain_call(Kind::Read)
     }
 
-    async fn change(&self, action: Action, reason: &str) -> Result<(), Error> {
-        let (job, action, reason) = (self.name.clone(), action.into(), reason.to_owned());
-        let request = ChangeRequest { job, action, reason, ..ChangeRequest::default() };
+    fn request(&self, action: Action) -> ChangeRequest {
+        ChangeRequest { job: self.name.clone(), action: action.into(), ..ChangeRequest::default() }
+    }
+
+    async fn change(&self, request: ChangeRequest) -> Result<(), Error> {
         self.client
             .connection()
             .call(&self.client.plain_call(Kind::Write), request)

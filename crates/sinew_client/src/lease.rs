@@ -12,7 +12,7 @@ use crate::raw::lease::{self, KeptLease};
 #[must_use = "dropping a lease revokes it"]
 pub struct Lease {
     client: Client,
-    kept: KeptLease,
+    pub(crate) kept: KeptLease,
 }
 
 impl Client {

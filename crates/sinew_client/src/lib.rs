@@ -48,7 +48,7 @@ pub use job::{Job, JobDefinition, NewTask, Progress, TaskResult};
 pub use keys::Pages;
 pub use lease::Lease;
 pub use lock::Lock;
-pub use options::{CommitProtocol, Consistency};
+pub use options::{Ack, CommitProtocol, Consistency};
 pub use raw::txn::Isolation;
 pub use raw::work_stream::Tally;
 pub use transaction::Transaction;

@@ -57,6 +57,7 @@ impl Client {
             return Err(Error::new(ErrorKind::FenceLost, message));
         };
         self.advance_session(revision);
+        lease.kept.depend_on(pair.key.clone(), pair.create_revision);
         Ok(Lock { fenced: self.with_fence(&pair.key, pair.create_revision), lease, pair })
     }
 
@@ -77,7 +78,12 @@ impl Lock {
         self.pair.create_revision
     }
 
-    /// Whether the lease of the lock may have ended. Only the fence detects that another client has deleted the key.
+    /// Replaces the value that [`Client::leader`] returns.
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        self.put_leased(self.key(), value, &self.lease).await.map(drop)
+    }
+
+    /// Whether the lease of the lock may have ended, or its last renewal has found the key deleted.
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost()
     }

@@ -24,6 +24,17 @@ pub enum Consistency {
     Eventual,
 }
 
+/// Which members have a write when it is acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Ack {
+    /// A majority has stored it.
+    #[default]
+    Majority,
+    /// Every member has applied it. If one does not confirm that, the error has the outcome `Applied`.
+    All,
+}
+
 /// How a write to several partitions is committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -39,6 +50,7 @@ pub enum CommitProtocol {
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
     pub(crate) consistency: Consistency,
+    pub(crate) ack: Ack,
     pub(crate) commit_protocol: Option<CommitProtocol>,
     pub(crate) isolation: Isolation,
     /// The key and the token of each lock.
@@ -74,6 +86,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             consistency: Consistency::Strong,
+            ack: Ack::Majority,
             commit_protocol: None,
             isolation: Isolation::Serializable,
             fences: Vec::new(),

@@ -3,6 +3,7 @@
 //! Invariant: the body runs again only if it is certain that the previous attempt will never be applied.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
@@ -14,7 +15,7 @@ use tonic::metadata::MetadataValue;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::lease::Lease;
-use crate::options::Consistency;
+use crate::options::{Ack, Consistency};
 use crate::raw::records::{CommitError, Purpose, Store};
 use crate::raw::requests::{is_created_at, joined, owned, prefix_range, random, random_id, read_key};
 use crate::raw::txn::{Txn, back_off};
@@ -78,7 +79,7 @@ impl Client {
     /// The revision at which the transaction with this [ID](Transaction::set_id) was committed. `None` means that none
     /// was in the last ten minutes, and that none can be in the next ten.
     pub async fn outcome(&self, id: &str) -> Result<Option<i64>, Error> {
-        let outcome = self.shared.id_records.outcome(&Calls(self.clone()), self.record(id)).await;
+        let outcome = self.shared.id_records.outcome(&Calls::new(self), self.record(id)).await;
         outcome.map_err(|error| self.commit_error(error, id))
     }
 
@@ -112,7 +113,7 @@ impl Transaction {
         // Taken before the snapshot, which therefore includes the last commit with this ID.
         let id = client.shared.idle_writers.lock().pop().unwrap_or_else(random);
         let (txn, writer) =
-            (Txn::new(Calls(client.clone()), client.options.isolation), Writer { id, client: client.clone() });
+            (Txn::new(Calls::new(client), client.options.isolation), Writer { id, client: client.clone() });
         Self { txn, id: None, interruption: None, writer: Arc::new(writer), is_of_task: false }
     }
 
@@ -193,12 +194,15 @@ impl Transaction {
             let keys: Vec<_> = attempt.iter().chain(&self.id).map(|id| client.record(id)).collect();
             let records = if self.id.is_some() { &client.shared.id_records } else { &client.shared.records };
             let committed = self.txn.commit(records, &keys).await;
-            committed.map(drop).map_err(|error| client.commit_error(error, &self.id.or(attempt).unwrap_or_default()))
+            let revision =
+                committed.map_err(|error| client.commit_error(error, &self.id.or(attempt).unwrap_or_default()))?;
+            let is_unconfirmed = client.options.ack == Ack::All && self.txn.store.has_settled.into_inner();
+            if is_unconfirmed { Err(Error::unconfirmed(revision)) } else { Ok(()) }
         })
     }
 
     fn client(&self) -> &Client {
-        &self.txn.store.0
+        &self.txn.store.client
     }
 
     fn on_read_error(&mut self, error: CallError) -> Error {
@@ -222,26 +226,42 @@ fn is_retried(error: &Error) -> bool {
 }
 
 #[derive(Debug)]
-struct Calls(Client);
+struct Calls {
+    client: Client,
+    /// Whether the outcome of the commit had to be looked up, which does not show that all members have applied it.
+    has_settled: AtomicBool,
+}
+
+impl Calls {
+    fn new(client: &Client) -> Self {
+        Self { client: client.clone(), has_settled: AtomicBool::new(false) }
+    }
+}
 
 impl Store for Calls {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
-        self.0.read(Consistency::Strong, request).await
+        self.client.read(Consistency::Strong, request).await
     }
 
     async fn txn(&self, purpose: Purpose, request: TxnRequest) -> Result<TxnResponse, CallError> {
+        self.has_settled.fetch_or(matches!(purpose, Purpose::Settle), Ordering::Relaxed);
         let mut call = match purpose {
-            Purpose::Commit => self.0.write_call(),
-            Purpose::Read | Purpose::Settle => self.0.plain_call(Kind::Read),
+            Purpose::Commit => self.client.write_call(),
+            Purpose::Read | Purpose::Settle => self.client.plain_call(Kind::Read),
         };
         // It needs no probe: a server that ignores it rejects a large transaction.
         call.metadata.insert(api::LARGE_TXN_METADATA, MetadataValue::from_static("true"));
-        let response = self.0.connection().call(&call, request).await?;
-        self.0.observe(response.header);
+        let response = self.client.connection().call(&call, request).await?;
+        self.client.observe(response.header);
         Ok(response)
     }
 
     async fn grant(&self, ttl: i64) -> Result<i64, CallError> {
-        Ok(self.0.connection().call(&self.0.plain_call(Kind::Read), LeaseGrantRequest { id: 0, ttl }).await?.id)
+        Ok(self
+            .client
+            .connection()
+            .call(&self.client.plain_call(Kind::Read), LeaseGrantRequest { id: 0, ttl })
+            .await?
+            .id)
     }
 }

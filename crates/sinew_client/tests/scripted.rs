@@ -8,7 +8,7 @@ use api::etcdserverpb::{LeaseGrantResponse, RangeResponse, ResponseOp, TxnRespon
 use fake_server::Reply;
 use parking_lot::Mutex;
 use prost::Message as _;
-use sinew_client::{Client, CommitProtocol, Consistency, Counter, Error, ErrorKind, KeyValue, Outcome, Tls};
+use sinew_client::{Ack, Client, CommitProtocol, Consistency, Counter, Error, ErrorKind, KeyValue, Outcome, Tls};
 
 const EMPTY: Reply = Reply::Message(Vec::new());
 
@@ -44,13 +44,14 @@ async fn a_server_that_ignores_metadata_receives_only_the_probes() {
         (db.with_fence("name/1", 5).put("key", "value").await.map(drop), "fences"),
         (db.with_consistency(Consistency::Session).get("key").await.map(drop), "consistency levels"),
         (db.with_commit_protocol(CommitProtocol::TwoPhase).delete("key").await.map(drop), "commit protocols"),
+        (db.with_ack(Ack::All).delete("key").await.map(drop), "all members"),
     ] {
         let error = result.expect_err(feature);
         assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unsupported, Outcome::NotApplied));
         assert!(error.to_string().contains(feature), "{error}");
     }
     db.put("key", "value").await.expect("a plain write");
-    assert_eq!(*methods.lock(), ["Txn", "Txn", "Txn", "Txn", "Put"]);
+    assert_eq!(*methods.lock(), ["Txn", "Txn", "Txn", "Txn", "Txn", "Put"]);
 }
 
 #[tokio::test]

@@ -71,7 +71,7 @@ class Cache(Follower, Mapping[Data, bytes]):
             return self._connection.call("KV/Range", request, after(self._timeout))
 
         started, revision, values = monotonic(), 0, dict[bytes, bytes]()
-        for page in pages(read, self._prefix):
+        for page in pages(read, span(self._prefix)):
             revision = revision or page.header.revision
             values.update((kv.key, kv.value) for kv in page.kvs)
         with self._changed:

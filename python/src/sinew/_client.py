@@ -15,7 +15,7 @@ from ._jobs import Job, JobSettings, NewTask
 from ._keys import Data, KeyValue, encode, key_value, pages, span
 from ._lease import Lease
 from ._lock import Contender, first
-from ._options import Ack, CommitProtocol, Options
+from ._options import Ack, CommitProtocol, Isolation, Options
 from ._proto import Message, pb
 from ._transaction import Transaction, Transactions
 from ._watch import Watch
@@ -40,12 +40,15 @@ class Client:
         consistency: str | None = None,
         commit: CommitProtocol | None = None,
         ack: Ack | None = None,
+        isolation: Isolation | None = None,
         records: Data | None = None,
         settle: bool | None = None,
         fence: tuple[Data, int] | None = None,
     ) -> "Client":
         """A client with other options, on the same connection. A fence is added to the existing ones."""
-        given: dict[str, Any] = dict(timeout=timeout, consistency=consistency, commit=commit, ack=ack, settle=settle)
+        given: dict[str, Any] = dict(
+            timeout=timeout, consistency=consistency, commit=commit, ack=ack, isolation=isolation, settle=settle
+        )
         if records is not None:
             given["records"] = encode(records)
         if fence:
@@ -69,7 +72,7 @@ class Client:
 
     def list(self, prefix: Data, *, revision: int = 0) -> Iterator[KeyValue]:
         """The keys with a prefix, in order and at one revision. Pages are read as the iterator advances."""
-        return (key_value(kv) for page in pages(self._range, prefix, revision) for kv in page.kvs)
+        return (key_value(kv) for page in pages(self._range, span(prefix), revision) for kv in page.kvs)
 
     def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> int:
         """Writes a key, and returns the revision."""

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Sequence
 from pathlib import Path
+from urllib.parse import quote
 
 import grpc
 
@@ -60,10 +61,13 @@ def _variable(name: str) -> str | None:
 
 def _parse(url: str, has_certificates: bool) -> tuple[str, bool]:
     """The address of an endpoint, and whether it uses TLS."""
+    scheme, _, path = url.partition(":")
+    if scheme in ("unix", "unixs") and (path := path.removeprefix("//")):
+        return f"unix:{quote(path)}", scheme == "unixs"
     scheme, _, address = url.removesuffix("/").rpartition("://")
     host, _, port = address.rpartition(":")
     if scheme not in ("", "http", "https") or not host or not port.isdecimal():
-        raise ValueError(f"invalid endpoint {url!r}: expected HOST:PORT, optionally after http:// or https://")
+        raise ValueError(f"invalid endpoint {url!r}: expected [http[s]://]HOST:PORT or unix[s]://PATH")
     return address, scheme == "https" or (has_certificates and not scheme)
 
 

@@ -21,7 +21,7 @@ FEATURES = {FENCE: "fences", CONSISTENCY: "consistency levels", COMMIT: "commit 
 class Endpoint:
     def __init__(self, address: str, credentials: grpc.ChannelCredentials | None, failover_seconds: float) -> None:
         third_ms = max(int(failover_seconds * 1000 / 3), 100)
-        options = [
+        options: list[tuple[str, int | str]] = [
             # Pings detect a frozen member. By default they stop after two, and wait a minute for their response.
             ("grpc.keepalive_time_ms", third_ms),
             ("grpc.keepalive_timeout_ms", 2 * third_ms),
@@ -38,6 +38,9 @@ class Endpoint:
             ("grpc.enable_http_proxy", 0),
             ("grpc.max_receive_message_length", -1),
         ]
+        if address.startswith("unix:"):
+            # gRPC would send the escaped path, which is not a valid host. The certificate must have this name too.
+            options.append(("grpc.default_authority", "localhost"))
         self.address = address
         self.channel = (
             grpc.secure_channel(address, credentials, options)

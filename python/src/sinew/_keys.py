@@ -57,9 +57,9 @@ def create(key: bytes, value: bytes, lease: int) -> Message:
     )
 
 
-def pages(read: Callable[[Message], Message], prefix: Data, revision: int = 0) -> Iterator[Message]:
-    """The responses that list a prefix, all at the revision of the first."""
-    request = pb.RangeRequest(**span(prefix), revision=revision, limit=PAGE_KEYS_MAX)
+def pages(read: Callable[[Message], Message], keys: dict[str, bytes], revision: int = 0) -> Iterator[Message]:
+    """The responses that list a `span`, all at the revision of the first."""
+    request = pb.RangeRequest(**keys, revision=revision, limit=PAGE_KEYS_MAX)
     while True:
         try:
             page = read(request)

@@ -32,6 +32,10 @@ class Lease:
         with suppress(LeaseLost):
             self._connection.call("Lease/LeaseRevoke", request, after(self._timeout), kind=Kind.IDEMPOTENT_WRITE)
 
+    def detach(self) -> None:
+        """Stops renewing the lease, so that it expires after its TTL."""
+        self.lost.set()
+
     def __int__(self) -> int:
         return self.id
 

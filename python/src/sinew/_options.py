@@ -3,13 +3,14 @@
 import math
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, get_args
 
 from ._connection import REQUIRE_LEADER
 from ._endpoint import ACK, COMMIT, CONSISTENCY, FENCE, Metadata
 
 CommitProtocol: TypeAlias = Literal["parallel", "two-phase", "three-phase"]
 Ack: TypeAlias = Literal["majority", "all"]
+Isolation: TypeAlias = Literal["serializable", "snapshot"]
 
 
 @dataclass(frozen=True)
@@ -18,6 +19,7 @@ class Options:
     consistency: str = "strong"
     commit: CommitProtocol | None = None
     ack: Ack = "majority"
+    isolation: Isolation = "serializable"
     records: bytes = b"sinew-txn/"
     settle: bool = True
     fences: tuple[tuple[bytes, int], ...] = ()
@@ -25,6 +27,8 @@ class Options:
     def __post_init__(self) -> None:
         if not 0 < self.timeout < math.inf:
             raise ValueError(f"the timeout must be a positive number of seconds, not {self.timeout}")
+        if self.isolation not in get_args(Isolation):
+            raise ValueError(f"the isolation level must be serializable or snapshot, not {self.isolation!r}")
 
     def for_read(self, session_revision: int) -> Metadata:
         if self.consistency == "strong":

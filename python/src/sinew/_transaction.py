@@ -1,4 +1,4 @@
-"""Serializable transactions: reads at one revision, buffered writes, and a commit that guards all reads."""
+"""Transactions: reads at one revision, buffered writes, and a commit that guards the reads or the written keys."""
 
 import secrets
 import threading
@@ -26,17 +26,13 @@ class Transaction:
         self._revision = 0
         self._is_open, self._is_compacted = True, False
         self._reads: dict[bytes, KeyValue | None] = {}
-        self._prefixes: set[bytes] = set()
+        self._ranges: set[tuple[bytes, bytes]] = set()
         self._writes: dict[bytes, KeyValue | None] = {}
 
     def entry(self, key: Data) -> KeyValue | None:
         """A key with its lease and revisions. The revisions of an uncommitted write are 0."""
         key = encode(key)
-        if key in self._writes:
-            return self._writes[key]
-        if key not in self._reads:
-            self._reads[key] = next(map(key_value, self._range(pb.RangeRequest(key=key)).kvs), None)
-        return self._reads[key]
+        return self._writes[key] if key in self._writes else self._read(key)
 
     def get(self, key: Data) -> bytes | None:
         """The value of a key, or None."""
@@ -44,12 +40,21 @@ class Transaction:
 
     def list(self, prefix: Data) -> Sequence[KeyValue]:
         """The keys with a prefix, in order. Adding one conflicts, like changing or deleting one."""
-        prefix = encode(prefix)
-        stored = {kv.key: key_value(kv) for page in pages(self._range, prefix) for kv in page.kvs}
+        return self.range(*span(prefix).values())
+
+    def range(self, start: Data, end: Data) -> Sequence[KeyValue]:
+        """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
+        start, end = encode(start) or b"\0", encode(end)
+        # To the server, an empty end would mean the single key.
+        if not end:
+            return []
+        stored = {
+            kv.key: key_value(kv) for page in pages(self._range, {"key": start, "range_end": end}) for kv in page.kvs
+        }
         self._reads.update(stored)
-        self._prefixes.add(prefix)
-        merged = stored | {key: entry for key, entry in self._writes.items() if key.startswith(prefix)}
-        return sorted(entry for entry in merged.values() if entry)
+        self._ranges.add((start, end))
+        own = {key: entry for key, entry in self._writes.items() if start <= key and (key < end or end == b"\0")}
+        return sorted(entry for entry in (stored | own).values() if entry)
 
     def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> None:
         """Writes a key at the commit. To keep its lease, pass the one from `entry`."""
@@ -87,6 +92,11 @@ class Transaction:
     def __contains__(self, key: Data) -> bool:
         return self.entry(key) is not None
 
+    def _read(self, key: bytes) -> KeyValue | None:
+        if key not in self._reads:
+            self._reads[key] = next(map(key_value, self._range(pb.RangeRequest(key=key)).kvs), None)
+        return self._reads[key]
+
     def _write(self, key: bytes, entry: KeyValue | None) -> None:
         if not self._is_open:
             raise Closed("the transaction has ended: write only inside its function")
@@ -105,6 +115,8 @@ class Transaction:
 
     def _finish(self) -> Message:
         """Returns the request that commits the transaction."""
+        if self._options.isolation == "snapshot":
+            self._reads, self._ranges = {key: self._read(key) for key in self._writes}, set()
         self._is_open = False
         if self._is_compacted:
             raise Compacted("the snapshot of the transaction was compacted")
@@ -112,8 +124,8 @@ class Transaction:
         # The guard of a range does not detect deletes, so each key has its own.
         for key, entry in self._reads.items():
             request.compare.add(key=key, target="MOD", result="EQUAL", mod_revision=entry.mod_revision if entry else 0)
-        for prefix in self._prefixes:
-            request.compare.add(**span(prefix), target="MOD", result="LESS", mod_revision=self._revision + 1)
+        for key, end in self._ranges:
+            request.compare.add(key=key, range_end=end, target="MOD", result="LESS", mod_revision=self._revision + 1)
         for key, entry in self._writes.items():
             if entry:
                 request.success.add(request_put={"key": key, "value": entry.value, "lease": entry.lease})

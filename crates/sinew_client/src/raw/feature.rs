@@ -21,6 +21,8 @@ pub enum Feature {
     Consistency,
     /// The choice of a commit protocol.
     CommitProtocol,
+    /// Writes that wait for all members.
+    Ack,
 }
 
 impl Feature {
@@ -30,6 +32,7 @@ impl Feature {
             Self::Fences => "sinew-fence-bin",
             Self::Consistency => "sinew-consistency",
             Self::CommitProtocol => "sinew-commit",
+            Self::Ack => "sinew-ack",
         }
     }
 
@@ -38,6 +41,7 @@ impl Feature {
             Self::Fences => "fences",
             Self::Consistency => "consistency levels",
             Self::CommitProtocol => "commit protocols",
+            Self::Ack => "acknowledgement by all members",
         }
     }
 
@@ -46,7 +50,7 @@ impl Feature {
         match self {
             Self::Fences => metadata.append_bin(self.key(), MetadataValue::from_bytes(b"probe")),
             Self::Consistency => metadata.append(self.key(), MetadataValue::from_static("probe")),
-            Self::CommitProtocol => {
+            Self::CommitProtocol | Self::Ack => {
                 // With a fence, a transaction takes the options of a write although it writes nothing.
                 metadata.append_bin(Self::Fences.key(), MetadataValue::from_bytes(b"probe=1"));
                 metadata.append(self.key(), MetadataValue::from_static("probe"))

@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::Status;
 
+use super::requests::read_key;
 use super::server_error::ServerError;
 use super::{Boxed, Call, CallError, Connection, Kind, encoded};
 
@@ -65,6 +66,22 @@ impl KeptLease {
     pub async fn lost(&self) {
         let mut expiry = self.expiry.clone();
         while expiry.changed().await.is_ok() {}
+    }
+
+    /// Reads a key after each renewal, and lets the lease count as lost once that key has been deleted.
+    pub(crate) fn depend_on(&self, key: Bytes, create_revision: i64) {
+        let Some(connection) = self.connection.clone() else { return };
+        let (mut expiry, renewer) = (self.expiry.clone(), self.renewer.abort_handle());
+        let call = Call::persistent(Kind::Read, Some(connection.connector.config.request_timeout));
+        tokio::spawn(async move {
+            while expiry.changed().await.is_ok() {
+                match connection.call(&call, read_key(key.clone())).await {
+                    Ok(found) if found.kvs.iter().any(|pair| pair.create_revision == create_revision) => {}
+                    Ok(_) => renewer.abort(),
+                    Err(error) => tracing::debug!(cause = %error.cause, "cannot check the key of a lock"),
+                }
+            }
+        });
     }
 
     /// Stops renewing the lease without revoking it, and returns its ID.
