@@ -1,6 +1,8 @@
 //! etcd-style configuration: a configuration file, quoted environment variables, port 0, and external log rotation.
 
-use std::net::SocketAddr;
+use std::fs::Permissions;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
@@ -10,9 +12,12 @@ use crate::support::background::Background;
 use crate::support::certificates::Certificates;
 use crate::support::cli::Cli;
 use crate::support::client::Client;
-use crate::support::cluster::serve;
+use crate::support::cluster::{Cluster, serve, set_flag};
+use crate::support::commands::{done, done_at, restore_words};
+use crate::support::edge::Edge;
 use crate::support::http::get;
-use crate::support::scenario::{eventually, run};
+use crate::support::ports::free_port;
+use crate::support::scenario::{eventually, run, skip};
 
 /// A member that logs to a file in JSON; it is killed when the test ends.
 struct Member {
@@ -155,5 +160,58 @@ fn variables_may_have_quotes_and_the_log_stays_on_its_own_disk() {
         std::fs::rename(path("fast"), path("unmounted")).expect("the disk is gone");
         let ended = start("third", &[]).run();
         assert!(!ended.status.success() && ended.output.contains("mount the disk"), "{}", ended.output);
+    });
+}
+
+#[test]
+fn either_wildcard_accepts_ipv4_and_ipv6_unless_another_listener_has_the_port() {
+    run(async {
+        if TcpListener::bind("[::1]:0").is_err() {
+            return skip("this machine has no IPv6");
+        }
+        let (both, shared) = (free_port(), free_port());
+        let metrics = format!("--listen-metrics-urls=http://0.0.0.0:{both},http://[::]:{both},http://0.0.0.0:{shared}");
+        let mut cluster = Cluster::prepare(1, &[&metrics, &format!("--listen-client-http-urls=http://[::1]:{shared}")]);
+        let (client, peer) = (cluster.nodes[0].client_port, cluster.nodes[0].peer_port);
+        set_flag(&mut cluster.nodes[0].flags, "--listen-client-urls", &format!("http://0.0.0.0:{client}"));
+        set_flag(&mut cluster.nodes[0].flags, "--listen-peer-urls", &format!("http://[::]:{peer}"));
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        let of_edge = free_port();
+        let _edge =
+            Edge::start(&cluster.endpoints()[0], &[&format!("--listen-metrics-urls=http://[::]:{of_edge}")]).await;
+        for port in [client, peer, both, shared, of_edge] {
+            for host in ["127.0.0.1", "::1"] {
+                TcpStream::connect((host, port)).unwrap_or_else(|error| panic!("{host}, port {port}: {error}"));
+            }
+        }
+    });
+}
+
+#[test]
+fn the_files_of_an_installer_stay_unchanged_in_a_new_data_directory() {
+    run(async {
+        let (mut cluster, mut restored) = (Cluster::prepare(1, &[]), Cluster::prepare(1, &[]));
+        let mut edge = Edge::prepare(&cluster.endpoints()[0], &[]);
+        let directories = [cluster.nodes[0].data_dir.clone(), restored.nodes[0].data_dir.clone(), edge.data_dir()];
+        let files = Vec::from_iter(directories.iter().flat_map(|it| [it.join("config"), it.join("name")]));
+        for file in &files {
+            std::fs::create_dir_all(file.parent().expect("a parent")).expect("a directory");
+            std::fs::write(file, "text").expect("a file");
+            std::fs::set_permissions(file, Permissions::from_mode(0o644)).expect("permissions");
+        }
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        edge.restart();
+        edge.wait_status("/readyz", 200).await;
+        let snapshot = directories[0].with_extension("snap").display().to_string();
+        done_at(&cluster, &["snapshot", "save", &snapshot]);
+        done(&restore_words(&snapshot, &restored.nodes[0]));
+        restored.restart(0);
+        restored.wait_ready().await;
+        for file in &files {
+            assert_eq!(std::fs::read_to_string(file).expect("the file"), "text");
+            assert_eq!(file.metadata().expect("the file").permissions().mode() & 0o777, 0o644);
+        }
     });
 }

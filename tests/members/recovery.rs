@@ -137,6 +137,29 @@ fn the_only_member_that_is_left_keeps_what_it_had_under_paxos_raft() {
 }
 
 #[test]
+fn force_new_cluster_recovers_a_grown_cluster_each_time_that_the_flag_is_added() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        let restart = async |cluster: &mut Cluster| {
+            cluster.kill(0);
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            cluster.client(0).members().await.expect("members").members.len()
+        };
+        let mut other = cluster.join(&[]).await;
+        for _ in 0..2 {
+            cluster.kill(other);
+            cluster.nodes[0].flags.push("--force-new-cluster".to_owned());
+            assert_eq!(restart(&mut cluster).await, 1);
+            other = cluster.join(&[]).await;
+            assert_eq!(restart(&mut cluster).await, 2, "the flag has stayed");
+            cluster.nodes[0].flags.pop();
+            assert_eq!(restart(&mut cluster).await, 2);
+        }
+    });
+}
+
+#[test]
 fn a_directory_without_data_is_not_recovered() {
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");

@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use base::{Fault, HistoryId};
 use serde::{Deserialize, Serialize};
 use storage::disk::{SyncMode, create_directories, io_fault, read_file, replace_file};
-use storage::{DataDir, Disk as _, OsDisk};
+use storage::{DataDir, Disk as _, OsDisk, is_unrelated};
 
 const FILE: &str = "EDGE";
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 const FORMAT: u32 = 1;
 /// What precedes the number in the name of a copy's directory.
 const COPY: &str = "copy-";
-/// What a new directory may contain besides hidden files.
-const BEFORE_CREATION: [&str; 4] = ["LOCK", "EDGE.tmp", "lost+found", "fixtures"];
+/// What a new directory may contain besides unrelated files.
+const BEFORE_CREATION: [&str; 3] = ["LOCK", "EDGE.tmp", "fixtures"];
 
 /// The contents of `EDGE`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,7 +143,7 @@ fn is_copy(name: &str) -> bool {
 }
 
 fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
-    let is_foreign = |name: &String| !name.starts_with('.') && !BEFORE_CREATION.contains(&name.as_str());
+    let is_foreign = |name: &String| !is_unrelated(&path.join(name)) && !BEFORE_CREATION.contains(&name.as_str());
     let Some(name) = disk.list("")?.into_iter().find(is_foreign) else { return Ok(()) };
     let problem = match disk.exists("IDENTITY")? {
         true => "belongs to a cluster member".to_owned(),

@@ -11,6 +11,7 @@ use member::background::certificates::keep_current;
 use member::config::Address;
 use member::shared::certificates::Certificates;
 use member::shared::failure::Failure;
+use member::shared::listening::BindOptions;
 use member::shared::readiness::Readiness;
 use member::startup::sockets::{Bound, clone_all, listen, local_addresses, to_async};
 use member::startup::{StartError, client_threads, runtime};
@@ -57,7 +58,9 @@ impl Edge {
         let threads = client_threads(config.client_threads);
         let (directory, status) = open(&config, threads).map_err(|fault| with_advice(fault, &config))?;
         let certificates = Arc::new(Certificates::load(config.client_tls.as_ref(), None).map_err(StartError::Config)?);
-        let listen = |addresses, who| listen(addresses, certificates.client.as_ref(), config.socket_mode, who);
+        let lists = [&config.listen_client[..], &config.listen_client_http, &config.listen_http];
+        let options = BindOptions::new(config.socket_mode, &lists);
+        let listen = |addresses, who| listen(addresses, certificates.client.as_ref(), &options, who);
         let clients = listen(&config.listen_client, "clients")?;
         let gateway = listen(&config.listen_client_http, "HTTP clients")?;
         let mut probes = listen(&config.listen_http, "health and metrics")?;

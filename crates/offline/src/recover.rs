@@ -5,6 +5,7 @@
 //! the original in one step. A recovery that fails or is interrupted loses nothing, and can be repeated. No partition
 //! is left out unless the operator allows it.
 
+pub(crate) mod at_start;
 mod selection;
 mod survivors;
 
@@ -14,14 +15,11 @@ use std::path::{Path, PathBuf};
 use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision};
 use kernel::Membership;
 use member::clock::random;
-use member::config::{Config, INITIAL_CLUSTER_TOKEN};
-use member::startup::StartError;
+use member::config::INITIAL_CLUSTER_TOKEN;
 use mvcc::MemberRecord;
 use node::backup::{BUMP_REVISION, Backup};
 use placement::PartitionCount;
-use storage::disk::SyncMode;
-use storage::{DataDir, FirstMembers, Identity, OsDisk, recovery_swap};
-use tracing::warn;
+use storage::{DataDir, FirstMembers, Identity, recovery_swap};
 
 use self::survivors::{Replayed, Survivor, describe, identity};
 use crate::output::write_snapshot;
@@ -127,61 +125,6 @@ pub fn recover(options: &RecoverOptions<'_>) -> Result<Recovered, Fault> {
     });
     stagings.iter().try_for_each(|staging| recovery_swap::clear(staging))?;
     recovered
-}
-
-/// Runs before the data directory is opened: finishes an interrupted recovery, and performs the one that
-/// `--force-new-cluster` requests.
-pub fn before_start(config: &Config) -> Result<(), StartError> {
-    let data_dir = &config.data_dir;
-    if recovery_swap::is_interrupted(data_dir)? {
-        let _lock = DataDir::lock(data_dir)?;
-        recovery_swap::resume(data_dir)?;
-    }
-    if !config.force_new_cluster {
-        return Ok(());
-    }
-    if DataDir::identity_of(data_dir)?.is_none() {
-        warn!("--force-new-cluster: there is no data yet, so there is nothing to recover");
-        return Ok(());
-    }
-    if let Some(reason) = reason_to_skip(data_dir)? {
-        warn!("--force-new-cluster is ignored, because {reason}; remove the flag");
-        return Ok(());
-    }
-    if let Ok(log_dir) = std::fs::read_link(data_dir.join("wal")) {
-        return Err(StartError::Config(format!(
-            "--force-new-cluster: the log is in {}, where a new log cannot be created beside it: run `sinew recover \
-             {}`, which explains the next steps",
-            log_dir.display(),
-            data_dir.display()
-        )));
-    }
-    let Recovered { revision, continues_at, before, .. } = recover(&RecoverOptions::of(data_dir))?;
-    warn!(
-        %revision, %continues_at, before = %before.unwrap_or_default().display(),
-        "this member has formed a new single-member cluster; writes of the lost members after this revision are \
-         missing. Remove --force-new-cluster before the next start"
-    );
-    Ok(())
-}
-
-/// The reason to ignore `--force-new-cluster`, if any: the flag may have stayed in a file since an earlier start, and
-/// the cluster may have grown again.
-fn reason_to_skip(data_dir: &Path) -> Result<Option<String>, Fault> {
-    let first = FirstMembers::read(&OsDisk::new(data_dir, SyncMode::Durable))?;
-    if first.is_some_and(|first| first.token.is_some() && first.members.len() <= 1) {
-        return Ok(Some(format!(
-            "this cluster was created with only this member, perhaps by an earlier start with this flag. If it has \
-             grown since and the other members are lost, run: sinew recover {}",
-            data_dir.display()
-        )));
-    }
-    let _lock = DataDir::lock(data_dir)?;
-    let staging = recovery_swap::staging_dir(data_dir)?;
-    let survivor = Survivor::open(data_dir, &staging);
-    let is_last = survivor.map(|survivor| survivor.is_only_member());
-    recovery_swap::clear(&staging)?;
-    Ok(is_last?.then(|| "this member is the only one of its cluster".to_owned()))
 }
 
 /// Completes an interrupted recovery of a locked directory.

@@ -189,8 +189,8 @@ fn clear(target: &Path) -> Result<(), StartError> {
     let entries = std::fs::read_dir(target).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     for entry in entries.map_err(|error| io("list", target, &error))? {
         let name = entry.file_name();
-        // Hidden names belong to the file system or its tools; the working directory of a restore is one, too.
-        if name == "lost+found" || name.as_encoded_bytes().starts_with(b".") {
+        // The working directory of a restore is hidden, so it counts as unrelated.
+        if storage::is_unrelated(&entry.path()) {
             continue;
         }
         if !is_left_over || !PARTS.iter().any(|part| name == *part) {

@@ -33,6 +33,7 @@ use member::shared::disk_space::DiskSpace;
 use member::shared::failure::Failure;
 use member::shared::feed::SharedFeed;
 use member::shared::key_waits::KeyWaits;
+use member::shared::listening::BindOptions;
 use member::shared::locator::SharedLocator;
 use member::shared::mailbox::{CompletionBatch, Mailbox};
 use member::shared::node_status::NodeStatus;
@@ -89,12 +90,13 @@ impl Server {
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
         let config = Arc::new(bootstrap::resolve(config, &certificates)?);
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
-        let listen = |addresses, tls, who| listen(addresses, tls, config.socket_mode, who);
+        let options = BindOptions::of(&config);
+        let listen = |addresses, tls, who| listen(addresses, tls, &options, who);
         // Bound first, so that a node with a busy port is not admitted to a cluster.
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
         // Other starting nodes may try this port meanwhile. They must be refused at once, not wait for a response.
         drop(listen(&config.listen_peer, peer_tls, "peers")?);
-        let listen_http = |addresses, who| sockets::listen_if_possible(addresses, client_tls, config.socket_mode, who);
+        let listen_http = |addresses, who| sockets::listen_if_possible(addresses, client_tls, &options, who);
         let mut http_listeners = listen_http(&config.listen_http, "health and metrics")?;
         let gateway_listeners = listen_http(&config.listen_client_http, "HTTP clients")?;
         let member = identify(&config, &certificates)?;
@@ -104,6 +106,7 @@ impl Server {
         member_list.record_handshake(member_list.me().id, config.name.clone(), client_urls);
         let http_addresses = [local_addresses(&http_listeners), local_addresses(&gateway_listeners)].concat();
         let opened = open_data::open(&config, &certificates, &member)?;
+        offline::record_start(&config)?;
         conflicts::refuse_clone(&config, &certificates, &member_list, &opened.data)?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         if config.initial_cluster_state.is_auto() {

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
+use crate::unrelated_files::is_unrelated;
+
 /// The permission bits of group and others.
 const FOREIGN_BITS: u32 = 0o077;
 
@@ -27,7 +29,10 @@ pub(crate) fn tighten(root: &Path, directories: &[&str]) {
     note(root, close(root));
     let mut waiting: Vec<PathBuf> = directories.iter().map(|directory| root.join(directory)).collect();
     // The small files beside the directories.
-    note(root, each(root, |path, is_directory| if is_directory { Ok(()) } else { close(&path) }));
+    note(
+        root,
+        each(root, |path, is_directory| if is_directory || is_unrelated(&path) { Ok(()) } else { close(&path) }),
+    );
     while let Some(directory) = waiting.pop() {
         let closed = close(&directory).and_then(|()| {
             each(&directory, |path, is_directory| {

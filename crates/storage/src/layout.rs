@@ -34,11 +34,10 @@ use rustix::fs::FlockOperation;
 
 use crate::disk::{Disk, OsDisk, SyncMode, create_directories, io_fault, read_file, replace_file};
 use crate::file_permissions;
+use crate::unrelated_files::{LOST_AND_FOUND, is_unrelated};
 use crate::wal::WalIdentity;
 
 const LOCK: &str = "LOCK";
-/// The only entry of a new file system.
-const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) const IDENTITY: &str = "IDENTITY";
 pub(crate) const JOIN: &str = "JOIN";
 /// Named as in etcd. It may exist first, because joining a running cluster already requires a certificate.
@@ -336,8 +335,7 @@ fn empty(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Only an empty directory is taken over; what an interrupted creation leaves behind counts as empty, and so do
-/// certificates, and hidden names, which belong to the file system or its tools (`.snapshot`, `.nfs…`).
+/// Only a directory without data is taken over. What an interrupted creation leaves behind is not data.
 pub(crate) fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
     if ["member/snap/db", "snap/db"].iter().any(|database| path.join(database).exists()) {
         return Err(Fault::Refused(format!(
@@ -349,11 +347,9 @@ pub(crate) fn refuse_foreign(path: &Path, disk: &OsDisk) -> Result<(), Fault> {
     }
     // A disk for the log may be mounted here already.
     let is_place = |name: &str| DIRECTORIES.contains(&name) && is_bare(&path.join(name)).unwrap_or(false);
-    let is_tool = |name: &str| {
-        [LOCK, "IDENTITY.tmp", JOIN, "JOIN.tmp", LOST_AND_FOUND, CERTIFICATES].contains(&name) || name.starts_with('.')
-    };
-    let ours = |name: &str| is_tool(name) || is_place(name);
-    match disk.list("")?.into_iter().find(|name| !ours(name)) {
+    let is_left_over = |name: &str| [LOCK, "IDENTITY.tmp", JOIN, "JOIN.tmp", CERTIFICATES].contains(&name);
+    let is_accepted = |name: &str| is_left_over(name) || is_place(name) || is_unrelated(&path.join(name));
+    match disk.list("")?.into_iter().find(|name| !is_accepted(name)) {
         None => Ok(()),
         Some(name) => Err(Fault::Refused(format!(
             "{} is not empty (it contains {name}) and is not a data directory: {IDENTITY} is missing. Choose an empty \

@@ -30,6 +30,7 @@ pub mod recovery_swap;
 pub mod snapshot;
 pub mod snapshot_file;
 pub mod starts;
+mod unrelated_files;
 pub mod wal;
 pub mod wal_dir;
 
@@ -44,4 +45,5 @@ pub use peers::KnownPeers;
 pub use snapshot::{Chunk, ChunkBuilder, SnapshotReader, SnapshotWriter};
 pub use snapshot_file::{SnapshotFile, SnapshotFrames};
 pub use starts::Starts;
+pub use unrelated_files::is_unrelated;
 pub use wal::{RecoveredLog, Wal, WalReader};

@@ -22,7 +22,7 @@ use crate::peer::context::Shared;
 use crate::peer::join::NOT_A_PEER;
 use crate::peer::socket::{self, PEERS, read_one_frame, send_frame};
 use crate::shared::certificates::Certificates;
-use crate::shared::listening::Acceptor;
+use crate::shared::listening::{Acceptor, BindOptions};
 use crate::shared::port::Port;
 use crate::startup::{StartError, sockets};
 
@@ -175,7 +175,8 @@ pub fn spawn_responders(
     certificates: &Certificates,
     response: Response,
 ) -> Result<JoinSet<Infallible>, StartError> {
-    let listeners = sockets::listen(&config.listen_peer, certificates.peer.as_ref(), config.socket_mode, "peers")?;
+    let listeners =
+        sockets::listen(&config.listen_peer, certificates.peer.as_ref(), &BindOptions::of(config), "peers")?;
     let listeners = sockets::to_async(listeners)?.into_iter();
     Ok(listeners.map(|(listener, port)| respond_while_waiting(listener, port, response)).collect())
 }

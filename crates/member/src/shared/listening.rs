@@ -5,7 +5,7 @@
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,9 +15,9 @@ use base::limits;
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 use tls::Stream;
 use tokio::net::{TcpListener, UnixListener};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
-use crate::config::Address;
+use crate::config::{Address, Config, Listen};
 
 /// The address under which the clients of Unix sockets, which have none, appear in logs and statistics.
 const UNIX_CLIENT: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
@@ -25,6 +25,13 @@ const UNIX_CLIENT: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::UNSPE
 const BACKLOG: i32 = limits::CONNECTIONS_MAX as i32;
 /// How long a TCP connection is idle before the first keepalive probe, and the interval between probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The settings that all listeners of a process share.
+pub struct BindOptions {
+    /// The permission bits of socket files.
+    socket_mode: u32,
+    addresses: Vec<Address>,
+}
 
 /// A listening socket that belongs to no runtime yet.
 pub struct Listening {
@@ -54,32 +61,60 @@ pub struct SocketFile {
     identity: (u64, u64),
 }
 
+impl BindOptions {
+    /// `lists` are all addresses on which the process listens.
+    #[must_use]
+    pub fn new(socket_mode: u32, lists: &[&[Listen]]) -> Self {
+        Self { socket_mode, addresses: lists.iter().copied().flatten().map(|it| it.address.clone()).collect() }
+    }
+
+    /// The options of a member.
+    #[must_use]
+    pub fn of(config: &Config) -> Self {
+        let lists = [&config.listen_client[..], &config.listen_client_http, &config.listen_http, &config.listen_peer];
+        Self::new(config.socket_mode, &lists)
+    }
+
+    /// As in etcd, either wildcard accepts IPv4 and IPv6, unless another listener needs the port.
+    fn is_dual_stack(&self, address: SocketAddr) -> bool {
+        let needs_port = |other: &Address| matches!(other, Address::Tcp(other) if *other != address && other.port() == address.port());
+        address.ip().is_unspecified() && (address.port() == 0 || !self.addresses.iter().any(needs_port))
+    }
+}
+
 impl Listening {
-    /// Binds an address and listens. A socket file gets the permission bits `socket_mode`.
-    pub(crate) fn bind(address: &Address, socket_mode: u32) -> io::Result<Self> {
+    /// Binds an address and listens.
+    pub(crate) fn bind(address: &Address, options: &BindOptions) -> io::Result<Self> {
         let listening = match address {
-            Address::Tcp(address) => Self::bind_tcp(*address)?,
-            Address::Unix(path) => Self::bind_unix(path, socket_mode)?,
+            Address::Tcp(address) if options.is_dual_stack(*address) => {
+                Self::bind_tcp(*address, true).or_else(|error| {
+                    // The machine may lack IPv6, or another process may have the port in the other family.
+                    debug!(%address, %error, "cannot listen on both IPv4 and IPv6");
+                    Self::bind_tcp(*address, false)
+                })?
+            }
+            Address::Tcp(address) => Self::bind_tcp(*address, false)?,
+            Address::Unix(path) => Self::bind_unix(path, options.socket_mode)?,
         };
         listening.socket.set_nonblocking(true)?;
         Ok(listening)
     }
 
     /// Does not set SO_REUSEPORT, so that a second server on the same port fails to start.
-    fn bind_tcp(address: SocketAddr) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    fn bind_tcp(mut address: SocketAddr, is_dual_stack: bool) -> io::Result<Self> {
+        let bound = if is_dual_stack { (Ipv6Addr::UNSPECIFIED, address.port()).into() } else { address };
+        let socket = Socket::new(Domain::for_address(bound), Type::STREAM, None)?;
         socket.set_reuse_address(true)?;
-        if address.is_ipv6() {
-            // "::" must not take the IPv4 address away from another listener.
-            socket.set_only_v6(true)?;
+        if bound.is_ipv6() {
+            socket.set_only_v6(!is_dual_stack)?;
         }
         // Accepted sockets inherit this. HTTP/1 has no pings that would detect a dead client.
         socket
             .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL))?;
-        socket.bind(&address.into())?;
+        socket.bind(&bound.into())?;
         socket.listen(BACKLOG)?;
-        let address = Address::Tcp(socket.local_addr()?.as_socket().unwrap_or(address));
-        Ok(Self { file: None, socket, address })
+        address.set_port(socket.local_addr()?.as_socket().unwrap_or(address).port());
+        Ok(Self { file: None, socket, address: Address::Tcp(address) })
     }
 
     fn bind_unix(path: &Path, mode: u32) -> io::Result<Self> {
@@ -119,7 +154,12 @@ impl Acceptor {
     /// Waits for a connection, and returns it with the client's address.
     pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
         match self {
-            Self::Tcp(listener) => listener.accept().await.map(|(stream, address)| (stream.into(), address)),
+            Self::Tcp(listener) => {
+                let (stream, mut address) = listener.accept().await?;
+                // A dual-stack socket maps IPv4 clients to IPv6 addresses, which no certificate names.
+                address.set_ip(address.ip().to_canonical());
+                Ok((stream.into(), address))
+            }
             Self::Unix { listener, .. } => listener.accept().await.map(|(stream, _)| (stream.into(), UNIX_CLIENT)),
         }
     }
@@ -165,7 +205,16 @@ mod tests {
     use super::*;
 
     fn bind(path: &Path) -> io::Result<Listening> {
-        Listening::bind(&Address::Unix(path.to_owned()), 0o770)
+        Listening::bind(&Address::Unix(path.to_owned()), &BindOptions::new(0o770, &[]))
+    }
+
+    #[tokio::test]
+    async fn an_ipv4_client_of_a_wildcard_keeps_its_address() {
+        let wildcard = Address::Tcp((Ipv4Addr::UNSPECIFIED, 0).into());
+        let listening = Listening::bind(&wildcard, &BindOptions::new(0, &[])).unwrap();
+        let Address::Tcp(SocketAddr::V4(bound)) = listening.address else { panic!("{}", listening.address) };
+        let client = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, bound.port())).unwrap();
+        assert_eq!(listening.register().unwrap().accept().await.unwrap().1, client.local_addr().unwrap());
     }
 
     #[test]

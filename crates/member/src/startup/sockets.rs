@@ -8,7 +8,7 @@ use tracing::warn;
 
 use super::error::StartError;
 use crate::config::{Address, Listen, TlsMode};
-use crate::shared::listening::{Acceptor, Listening};
+use crate::shared::listening::{Acceptor, BindOptions, Listening};
 use crate::shared::port::Port;
 
 /// A listening socket and its TLS settings.
@@ -18,7 +18,7 @@ pub type Bound<L = Listening> = (L, Arc<Port>);
 pub fn listen(
     addresses: &[Listen],
     tls: Option<&Arc<Tls>>,
-    socket_mode: u32,
+    options: &BindOptions,
     who: &'static str,
 ) -> Result<Vec<Bound>, StartError> {
     let listen = |Listen { address, tls_mode }: &Listen| {
@@ -27,7 +27,7 @@ pub fn listen(
                 "{address} is configured to use TLS for {who}, but no certificate is configured"
             )));
         }
-        let listener = Listening::bind(address, socket_mode).map_err(|cause| StartError::Listen {
+        let listener = Listening::bind(address, options).map_err(|cause| StartError::Listen {
             address: address.clone(),
             who,
             cause,
@@ -41,12 +41,12 @@ pub fn listen(
 pub fn listen_if_possible(
     addresses: &[Listen],
     tls: Option<&Arc<Tls>>,
-    socket_mode: u32,
+    options: &BindOptions,
     who: &'static str,
 ) -> Result<Vec<Bound>, StartError> {
     let mut bound = Vec::new();
     for address in addresses.chunks(1) {
-        match listen(address, tls, socket_mode, who) {
+        match listen(address, tls, options, who) {
             Err(error @ StartError::Listen { address: Address::Unix(_), .. }) => warn!("skipping a URL: {error}"),
             listeners => bound.extend(listeners?),
         }

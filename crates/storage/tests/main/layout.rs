@@ -137,13 +137,14 @@ fn the_format_grows_with_the_cluster_and_never_shrinks() {
 
 #[test]
 fn a_foreign_directory_is_not_modified() {
-    let root = tempfile::tempdir().expect("dir");
-    std::fs::write(root.path().join("thesis.tex"), "years of work").expect("write");
-    let text = refusal(root.path(), &identity());
-    assert!(text.contains("thesis.tex") && text.contains("not empty"), "{text}");
-    let names: Vec<_> =
-        std::fs::read_dir(root.path()).expect("list").map(|entry| entry.expect("e").file_name()).collect();
-    assert_eq!(names, ["thesis.tex"]);
+    for file in ["thesis/main.tex", "MEMBERS", "PEERS.tmp", "EDGE", "db", "backup.snap", "0000000000000001.log", "7"] {
+        let (root, name) = (tempfile::tempdir().expect("dir"), file.split('/').next().expect("a name"));
+        std::fs::create_dir_all(root.path().join(file).parent().expect("a parent")).expect("create");
+        std::fs::write(root.path().join(file), "years of work").expect("write");
+        let text = refusal(root.path(), &identity());
+        assert!(text.contains(&format!("not empty (it contains {name})")), "{text}");
+        assert_eq!(std::fs::read_dir(root.path()).expect("list").count(), 1);
+    }
     let ours = tempfile::tempdir().expect("dir");
     drop(open(ours.path(), &identity()).expect("create"));
     std::fs::write(ours.path().join("wal/1.log"), "promises").expect("write");
