@@ -69,13 +69,18 @@ impl Process {
             status => Ok(status.is_some()),
         }
     }
+
+    /// Kills it, and waits until it has exited.
+    pub fn kill(&mut self) {
+        // An error means that the process has already exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // An error means that the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.kill();
     }
 }
 

@@ -40,13 +40,18 @@ pub(super) fn pauses(run: &Run) -> Result<(), String> {
     })
 }
 
+/// The position of the leader of group 0.
+pub(super) fn leader(deployment: &Deployment) -> Result<usize, String> {
+    let status = deployment.status()?;
+    let leader = status.iter().position(|it| it["Status"]["leader"] == it["Status"]["header"]["member_id"]);
+    leader.ok_or_else(|| "no member is the leader".to_owned())
+}
+
 /// Kills the leader of group 0, and returns the longest pause of the writers at the other nodes.
 fn kill_leader(mut deployment: Deployment) -> Result<Duration, String> {
     // Leaders move to their preferred nodes within a few election timeouts.
     thread::sleep(OBSERVED);
-    let status = deployment.status()?;
-    let leader = status.iter().position(|it| it["Status"]["leader"] == it["Status"]["header"]["member_id"]);
-    let (leader, mut ports) = (leader.ok_or("no member is the leader")?, deployment.cluster.http_ports());
+    let (leader, mut ports) = (leader(&deployment)?, deployment.cluster.http_ports());
     ports.remove(leader);
     let (ports, is_done) = (&ports, &AtomicBool::new(false));
     thread::scope(|scope| {

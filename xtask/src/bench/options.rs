@@ -19,14 +19,16 @@ Without a scenario, it compares pairs of clusters:
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
   --data PERCENT       moves, growth, large-store, kubernetes: write only this share of the data (default: 100)
   --gb N               size: the gigabytes of keys and values, from 0.01 to 1000 (required)
+                       kubernetes: the gigabytes of ConfigMaps (default: 8.7)
   --only NAME,...      size: measure only these operations
+                       kubernetes: run only these of the parts calls, nodes, nodes-etcd and configmaps
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
   --etcd FILE          counts, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
-/// The flags that only the comparisons take. The scenario `size` also takes the first.
+/// The flags that only the comparisons take. The scenarios `size` and `kubernetes` also take the first.
 const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
 const SCENARIO_FLAGS: [&str; 5] = ["--data", "--gb", "--apiserver", "--nodes", "--serve"];
@@ -52,7 +54,9 @@ impl Options {
     pub(super) fn parse(target: &Path, arguments: &[&str]) -> Result<Self, String> {
         let scenario = SCENARIOS.iter().find(|scenario| arguments.first() == Some(&scenario.name));
         let (name, flags, foreign_flags) = match scenario {
-            Some(Scenario { name: "size", .. }) => ("size", &arguments[1..], &COMPARISON_FLAGS[1..]),
+            Some(Scenario { name: name @ ("size" | "kubernetes"), .. }) => {
+                (*name, &arguments[1..], &COMPARISON_FLAGS[1..])
+            }
             Some(scenario) => (scenario.name, &arguments[1..], &COMPARISON_FLAGS[..]),
             None => ("comparison", arguments, &SCENARIO_FLAGS[..]),
         };
@@ -131,6 +135,7 @@ mod tests {
         assert_eq!((options.round_seconds, options.rounds), (Some(1.5), Some(5)));
         assert_eq!(parse("scale-out --rounds 1").unwrap().output, Path::new("target/bench/scale-out.json"));
         assert_eq!(parse("size --gb 0.25 --only page").unwrap().size_bytes, Some(250_000_000));
+        assert_eq!(parse("kubernetes --only nodes,calls").unwrap().only, ["nodes", "calls"]);
         for line in ["--gb 1", "size --gb 0", "size --gb NaN", "size --against old", "moves --only page"] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -32,7 +32,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("work-per-node", "the busiest node's work per put", scale_out::work_per_node),
     Scenario::new("ranges", "requests to ordered and to hashed partitions", ranges::costs),
     Scenario::new("auto", "puts per second in one directory that splits", ranges::throughput),
-    Scenario::new("kubernetes", "CPU time per call of an API server", kubernetes::costs).with_etcd(),
+    Scenario::new("kubernetes", "the store of a Kubernetes API server", kubernetes::measure).with_etcd(),
     Scenario::new("counts", "CPU time of a count over large values", ranges::large_counts).with_etcd(),
     Scenario::new("failover", "the pause of writes after the leader is killed", failover::pauses).with_etcd(),
     Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),

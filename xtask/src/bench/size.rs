@@ -22,6 +22,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use super::scenario::{Run, report};
 use crate::cluster::clear;
 use data::Data;
+pub(super) use meter::{MEMBERS, list_files};
 pub(super) use operations::OPERATIONS;
 use operations::{Operation, Store};
 
@@ -37,17 +38,22 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     let bytes = run.options.size_bytes.ok_or("the scenario `size` needs --gb, such as `--gb 0.4`")?;
     let selected = select(&run.options.only)?;
     run.check_free_space(disk_bytes(&selected, bytes))?;
+    with_cleanup(run, |folder| measure_all(run, &selected, bytes, folder))
+}
+
+/// Gives `work` a directory, of which only the logs in [`MEMBERS`] remain afterwards. A signal makes [`sleep`] fail.
+pub(super) fn with_cleanup<T>(run: &Run, work: impl FnOnce(&Path) -> Result<T, String>) -> Result<T, String> {
     for signal in [SIGINT, SIGTERM] {
         let registered = signal_hook::flag::register(signal, IS_INTERRUPTED.clone());
         registered.map_err(|cause| format!("handling signal {signal}: {cause}"))?;
     }
     let folder = run.data.join("data");
     // Ctrl-C also stops the members, so the first error may be that of a request.
-    let measured = measure_all(run, &selected, bytes, &folder).map_err(|cause| check_signal().err().unwrap_or(cause));
+    let measured = work(&folder).map_err(|cause| check_signal().err().unwrap_or(cause));
     let removed = remove_data(&folder, &run.data).map_err(|cause| format!("removing {}: {cause}", folder.display()));
     match (measured, removed) {
         (Err(first), Err(second)) => Err(format!("{first}\n{second}")),
-        (measured, removed) => measured.and(removed),
+        (measured, removed) => removed.and(measured),
     }
 }
 
@@ -81,7 +87,7 @@ fn disk_bytes(selected: &[&Operation], data_bytes: u64) -> u64 {
 
 /// Removes `folder`, but moves the members' logs to `logs`.
 fn remove_data(folder: &Path, logs: &Path) -> io::Result<()> {
-    let members = folder.join(meter::MEMBERS);
+    let members = folder.join(MEMBERS);
     if members.exists() {
         for entry in fs::read_dir(members)? {
             let entry = entry?;
@@ -98,7 +104,7 @@ fn check_signal() -> Result<(), String> {
 }
 
 /// Fails soon after a signal, even if `duration` is zero.
-fn sleep(duration: Duration) -> Result<(), String> {
+pub(super) fn sleep(duration: Duration) -> Result<(), String> {
     let deadline = Instant::now() + duration;
     loop {
         check_signal()?;

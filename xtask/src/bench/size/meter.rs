@@ -20,7 +20,7 @@ use super::client::{Client, Service};
 use crate::bench::format_number;
 
 /// The subdirectory with the members' data directories and logs.
-pub(super) const MEMBERS: &str = "members";
+pub(in crate::bench) const MEMBERS: &str = "members";
 const COLUMNS: [&str; 14] = [
     "operation",
     "seconds",
@@ -202,7 +202,7 @@ fn sample_peaks(folder: &Path, is_done: &AtomicBool) -> Result<(Disk, u64), Stri
 }
 
 /// Skips files and directories that are removed meanwhile.
-fn list_files(path: &Path, files: &mut Vec<(PathBuf, u64)>) -> io::Result<()> {
+pub(in crate::bench) fn list_files(path: &Path, files: &mut Vec<(PathBuf, u64)>) -> io::Result<()> {
     let listed = fs::symlink_metadata(path).and_then(|metadata| {
         if metadata.is_dir() {
             return fs::read_dir(path)?.try_for_each(|entry| list_files(&entry?.path(), files));
