@@ -77,7 +77,10 @@ impl BindOptions {
 
     /// As in etcd, either wildcard accepts IPv4 and IPv6, unless another listener needs the port.
     fn is_dual_stack(&self, address: SocketAddr) -> bool {
-        let needs_port = |other: &Address| matches!(other, Address::Tcp(other) if *other != address && other.port() == address.port());
+        let needs_port = |other: &Address| match other {
+            Address::Tcp(other) => *other != address && other.port() == address.port(),
+            Address::Unix(_) => false,
+        };
         address.ip().is_unspecified() && (address.port() == 0 || !self.addresses.iter().any(needs_port))
     }
 }
