@@ -96,3 +96,26 @@ fn a_write_skips_an_endpoint_that_closes_the_connection_before_it_is_sent() {
         commands::check(0, &line, "OK").await;
     });
 }
+
+#[test]
+fn the_flags_of_a_subcommand_may_precede_its_name() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let directory = tempfile::tempdir().expect("a directory");
+        let sinew = |line: &str| Cli::new(line.split(' ')).endpoints(&cluster.endpoints()).current_dir(&directory);
+        sinew("put get kept").succeeds();
+        sinew("snapshot save file").succeeds();
+        for (line, restored) in [
+            ("--data-dir one snapshot restore file", "one"),
+            ("-w simple snapshot --data-dir=two --skip-hash-check restore file", "two"),
+            ("ctl --data-dir snapshot snapshot restore file", "snapshot"),
+        ] {
+            sinew(line).succeeds();
+            assert!(directory.path().join(restored).join("IDENTITY").exists(), "{line}");
+        }
+        sinew("--data-dir one get get").fails(2, "--data-dir");
+        // This must not become `del --prefix get`.
+        sinew("--prefix get del").fails(2, "--prefix");
+        assert_eq!(sinew("--print-value-only get get").succeeds().trim(), "kept");
+    });
+}

@@ -3,6 +3,7 @@
 //! Invariant: a flag on the command line takes precedence over `SINEW_<FLAG>`, which takes precedence over etcd's
 //! variable. All three go through the same parser and the same validation.
 
+mod flag_order;
 mod groups;
 
 use std::ffi::{OsStr, OsString};
@@ -164,8 +165,7 @@ pub(crate) enum Invocation {
 /// Returns usage errors, and also the output of `--help` and `--version`.
 pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsString>) -> Result<Invocation, clap::Error> {
     let (args, mut sources) = expand(args, lookup)?;
-    let matches =
-        groups::grouped(command()).try_get_matches_from(args).map_err(|error| with_sources(error, &sources))?;
+    let matches = match_arguments(&args).map_err(|error| with_sources(error, &sources))?;
     let cli = Cli::from_arg_matches(&matches)?;
     let globals = || Globals::from_arg_matches(innermost(&matches)).map(Box::new);
     Ok(match cli.action {
@@ -212,6 +212,17 @@ pub(crate) fn documented() -> Command {
         .mut_subcommand("serve", go_style)
         .mut_subcommand("edge", crate::serve::edge_command)
         .mut_subcommand("bench", go_style)
+}
+
+/// Reorders only arguments that are invalid as they stand, so that the meaning of valid ones cannot change.
+fn match_arguments(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let attempt = |args: &[OsString]| groups::grouped(command()).try_get_matches_from(args);
+    match attempt(args) {
+        Err(error) if error.kind() == ErrorKind::UnknownArgument => {
+            attempt(&flag_order::subcommands_first(command(), args).ok_or(error)?)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Adds the global client flags, preserving the subcommand's description.
