@@ -13,6 +13,10 @@ x-node: &node
     SINEW_INITIAL_CLUSTER_STATE: auto
     SINEW_JOIN_TOKEN: sinew-compose
     SINEW_REPLICATION_FACTOR: "3"
+    # Set these in deploy/.env, for example to 1h and 8GiB. Without them, all history is kept, and writes are refused
+    # once it fills 2 GiB.
+    SINEW_AUTO_COMPACTION_RETENTION: ${SINEW_COMPOSE_RETENTION:-}
+    SINEW_QUOTA_BACKEND_BYTES: ${SINEW_COMPOSE_QUOTA:-}
   # With authentication, this needs SINEW_USER in the environment.
   healthcheck:
     test: [CMD, sinew, endpoint, health, --endpoints=127.0.0.1:2379]
