@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [clusters, kernel, searches, defects, releases, install]
+        part: [clusters, kernel, searches, defects, releases, install, containers]
     uses: ./.github/workflows/debian.yml
     with:
       command: cargo xtask soak --only ${{ matrix.part }}

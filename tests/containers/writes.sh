@@ -53,13 +53,13 @@ verified() { "$@" && within 60 write_once && sleep 1 && stop_writes && nothing_l
 # step COMMAND...: fails if the command does, if the store then accepts no write, or if a write is lost. The printed
 # pause includes the writer's interval and the start of its client.
 step() {
-  local result
+  local result started=$EPOCHREALTIME
   : >writes
   start_writes
   check "$*" verified "$@"
   result=$?
   stop_writes
-  awk '$2 {failed++; next} {if (ok++ && $1 - last > gap) gap = $1 - last; last = $1}
+  awk -v last="$started" '$1 - last > gap {gap = $1 - last} $2 {failed++; next} {ok++; last = $1}
     END {printf "       %d writes, %d failed, longest pause %.1f s\n", ok, failed, gap}' writes
   return $result
 }

@@ -1,7 +1,7 @@
 //! Developer tasks. The black-box suite also calls the cheap ones, so that plain `cargo test` covers them.
 //!
 //! Most tasks need only Rust. `conformance` installs third-party clients in `target/`, `dist` needs `llvm-profdata`,
-//! and `bench` needs etcd and `protoc`.
+//! `bench` needs etcd and `protoc`, and `containers` needs root.
 
 #[cfg(feature = "bench")]
 pub mod bench;
@@ -11,6 +11,7 @@ pub mod cluster;
 #[cfg(feature = "codegen")]
 pub mod codegen;
 pub mod conformance;
+pub mod containers;
 #[cfg(any(feature = "bench", feature = "dist"))]
 mod deployment;
 #[cfg(feature = "dist")]

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use xtask::{bench, charts, codegen, conformance, dist, release, root, say, soak, tidy, verify};
+use xtask::{bench, charts, codegen, conformance, containers, dist, release, root, say, soak, tidy, verify};
 
 const USAGE: &str = "usage: cargo xtask TASK
   verify              check formatting, lints, rustdoc, tidy and generated code, then run the tests; changes no files
@@ -14,6 +14,9 @@ const USAGE: &str = "usage: cargo xtask TASK
                       etcd's (installs the clients and etcd in target/)
   conformance --only lint|guide|jobs|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console
                       run one of its other checks
+  containers [--only compose|external|stacked|conversion|chart|shell] [--binary FILE]
+                      run the image, the Compose file, kubeadm and the chart in real containers, or open a shell
+                      in an empty Kubernetes cluster (needs root, and installs Debian packages)
   release [NUMBER]    build the binary of the previous release, of another such as 0.2, or of a commit
   upgrade [--all]     test the upgrade from the previous release, or from all releases
   dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]
@@ -23,7 +26,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
-  soak [--only clusters|kernel|searches|defects|releases|install]
+  soak [--only clusters|kernel|searches|defects|releases|install|containers]
                       run the checks that take too long for CI, or one part of them
   soak --minutes N    simulate clusters with new seeds for N minutes, then test every planted defect";
 
@@ -41,6 +44,7 @@ fn main() -> ExitCode {
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
         ["conformance"] => conformance::run(&root, None),
+        ["containers", arguments @ ..] => containers::run(&root, arguments),
         ["release"] => release::build(&root, release::PREVIOUS).map(|program| say(&program.display().to_string())),
         ["release", number] => release::build(&root, number).map(|program| say(&program.display().to_string())),
         ["upgrade"] => release::test_upgrades(&root, false),

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::{cargo, release, say, target};
+use crate::{cargo, containers, release, say, target};
 
 /// The number of fixed seeds for clusters, of up to 60 simulated seconds each.
 const CLUSTER_SEEDS: &str = "400";
@@ -22,6 +22,7 @@ const PARTS: &[(&str, Part)] = &[
     ("defects", |root| simulate(root, &["--seeds", "0", "--planted", "all", "--once"])),
     ("releases", |root| release::test_upgrades(root, true)),
     ("install", install_from_git),
+    ("containers", containers::run_or_skip),
 ];
 
 /// Runs all parts or one, or simulates clusters with new seeds for a number of minutes.
