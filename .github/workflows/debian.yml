@@ -7,6 +7,10 @@ on:
       command:
         type: string
         required: true
+      artifact:
+        description: A directory to attach to the run
+        type: string
+        default: ""
       timeout-minutes:
         type: number
         required: true
@@ -56,3 +60,9 @@ jobs:
           init-shell: none
       - name: Run the command
         run: ${{ inputs.command }}
+      - if: inputs.artifact != ''
+        uses: actions/upload-artifact@v6
+        with:
+          name: sinew-${{ github.ref_name }}
+          path: ${{ inputs.artifact }}
+          if-no-files-found: error

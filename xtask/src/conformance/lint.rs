@@ -17,7 +17,8 @@ use crate::{output_of, say};
 pub(super) const NAME: &str = "lint";
 
 const SHELLCHECK: &str = "shellcheck";
-const SHELL_SCRIPTS: [&str; 2] = [".ci/run", "tests/conformance/etcdctl.sh"];
+/// Patterns for `git ls-files`.
+const SHELL_SCRIPTS: [&str; 4] = [".ci/run", "packaging/*.sh", "tests/conformance/etcdctl.sh", "tests/containers/*.sh"];
 
 /// Runs the checks. Their settings are in `tests/conformance/pyproject.toml`.
 pub(super) fn run(root: &Path, work: &Path) -> Result<(), String> {
@@ -35,7 +36,9 @@ pub(super) fn run(root: &Path, work: &Path) -> Result<(), String> {
     let cache = work.join(PYTHON).join("mypy");
     run_command(tool("mypy").arg("--cache-dir").arg(cache).args(["--no-error-summary", "."]))?;
     let shellcheck = work.join(SHELLCHECK).join("usr/bin/shellcheck");
-    run_command(Command::new(&shellcheck).args(SHELL_SCRIPTS).current_dir(root))?;
+    let mut git = Command::new("git");
+    let scripts = output_of(git.args(["ls-files", "--error-unmatch"]).args(SHELL_SCRIPTS).current_dir(root))?;
+    run_command(Command::new(&shellcheck).args(scripts.lines()).current_dir(root))?;
     repository::run(root, work, &shellcheck)?;
     lint_go(root, work)?;
     lint_rust(root, work)

@@ -1,0 +1,50 @@
+#!/usr/bin/env bash
+# release.sh TAG [FLAG...]: builds all files of a release in target/release-files, and publishes nothing. The flags go
+# to `cargo xtask dist`. Needs Podman, Helm, and Python with venv.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+tag=${1:?usage: packaging/release.sh vVERSION [FLAG...]}
+version=${tag#v}
+target=${CARGO_TARGET_DIR:-target}
+output=$target/release-files
+
+# require_line FILE LINE
+require_line() {
+  grep -qFx "$2" "$1" && return
+  echo "the tag is $tag, but $1 has no line '$2': correct the tag or the file" >&2
+  exit 1
+}
+
+# image NAME FILE [FLAG...]
+image() {
+  podman build -f deploy/Dockerfile --build-context "binary=$scratch/$stem" -t "$1:$version" "${@:3}" .
+  podman save "$1:$version" | gzip >"$output/$2"
+}
+
+# These come first, so that they cannot fail after a long build.
+require_line Cargo.toml "version = \"$version\""
+require_line python/pyproject.toml "version = \"$version\""
+require_line deploy/helm/sinew/Chart.yaml "version: $version"
+require_line deploy/helm/sinew/Chart.yaml "appVersion: $version"
+architecture=$(podman info --format '{{.Host.Arch}}')
+stem=sinew-$version-linux-$architecture
+
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+rm -rf "$output"
+mkdir -p "$output"
+
+helm package deploy/helm/sinew --destination "$output"
+python3 -m venv "$scratch/python"
+"$scratch/python/bin/pip" wheel --quiet --no-deps --wheel-dir "$output" ./python
+
+cargo xtask dist "${@:2}"
+cp "$target/dist/sinew_${version}_$architecture.deb" "$target/dist/$stem"{,-symbols}.tar.gz "$output"
+
+tar -xf "$output/$stem.tar.gz" -C "$scratch"
+image localhost/sinew "$stem-image.tar.gz"
+image localhost/sinew/etcd "$stem-image-kubeadm.tar.gz" --target kubeadm
+
+cd "$output"
+sha256sum sinew* | tee SHA256SUMS
