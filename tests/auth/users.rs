@@ -234,3 +234,21 @@ fn password_guessing_is_throttled_without_delaying_other_clients() {
         assert!(!guesses.is_empty(), "others had to wait until the last guess was answered");
     });
 }
+
+#[test]
+fn auth_init_sets_the_password_of_root_only_while_authentication_is_disabled() {
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+        let endpoint = &cluster.endpoints()[0];
+        for user in ["alice:secret", "root:"] {
+            says(ctl(endpoint, user, &["auth", "init"]), false, "needs --user root:PASSWORD");
+        }
+        for (user, other) in [("root:first", "root:second"), ("root:second", "root:first")] {
+            says(ctl(endpoint, user, &["auth", "init"]), true, "Authentication Enabled");
+            says(ctl(endpoint, user, &["auth", "init"]), true, "Authentication Enabled");
+            says(ctl(endpoint, other, &["auth", "init"]), true, "root has another password");
+            says(ctl(endpoint, "", &["get", "key"]), false, "user name is empty");
+            says(ctl(endpoint, user, &["auth", "disable"]), true, "Authentication Disabled");
+        }
+    });
+}

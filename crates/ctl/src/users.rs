@@ -7,6 +7,7 @@ use api::etcdserverpb as pb;
 use clap::{Args, Subcommand};
 use connect::client::Kind;
 use connect::flags::go_bool;
+use connect::identity::Identity;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, prompt};
 
@@ -28,6 +29,8 @@ pub struct AuthArgs {
 enum AuthCommand {
     /// Enable authentication
     Enable,
+    /// Unless authentication is enabled, give root the password of --user root:PASSWORD, and enable it
+    Init,
     /// Disable authentication
     Disable,
     /// Show whether authentication is enabled
@@ -113,6 +116,10 @@ pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mu
             enable(&client).await?;
             writeln!(streams.out, "Authentication Enabled")?;
         }
+        AuthCommand::Init => {
+            init(&client, settings, streams).await?;
+            writeln!(streams.out, "Authentication Enabled")?;
+        }
         AuthCommand::Disable => {
             client.call(Kind::Write, pb::AuthDisableRequest {}).await?;
             writeln!(streams.out, "Authentication Disabled")?;
@@ -123,6 +130,27 @@ pub(crate) async fn auth(arguments: &AuthArgs, settings: &Settings, streams: &mu
         }
     }
     Ok(())
+}
+
+/// Succeeds only if authentication is enabled afterwards. It can be repeated after any failure.
+async fn init(client: &Client, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let (name, password) = match settings.identity.clone() {
+        Identity::Password { name, password } if name == "root" && !password.is_empty() => (name, password),
+        _ => return Err(Failure::Usage("auth init needs --user root:PASSWORD, with a password".to_owned())),
+    };
+    match client.call(Kind::Read, pb::AuthStatusRequest {}).await {
+        Ok(status) if status.enabled => return Ok(()),
+        Err(failure) if failure.server_error() == Some(ServerError::AuthFailed) => {
+            return Ok(writeln!(streams.err, "Warning: root has another password, and keeps it")?);
+        }
+        other => drop(other?),
+    }
+    if client.call(Kind::Read, pb::AuthUserListRequest {}).await?.users.contains(&name) {
+        client.call(Kind::Write, pb::AuthUserChangePasswordRequest { name, password, ..Default::default() }).await?;
+    } else {
+        client.call(Kind::Write, pb::AuthUserAddRequest { name, password, ..Default::default() }).await?;
+    }
+    enable(client).await
 }
 
 /// Enables authentication. Like etcdctl, first grants the root role to the root user if necessary.
