@@ -13,5 +13,6 @@ mod restored_layout;
 mod revert;
 mod revert_history;
 mod saving;
+mod seeding;
 mod snapshot;
 mod snapshot_counts;

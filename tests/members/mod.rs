@@ -1,5 +1,6 @@
 //! Members that join, leave, restart and are recovered.
 
+mod bootstrap;
 mod changes;
 mod changes_with_crashes;
 mod elastic;

@@ -34,6 +34,7 @@ pub(crate) mod netns;
 pub(crate) mod partitions;
 pub(crate) mod peers;
 pub(crate) mod placement;
+pub(crate) mod pods;
 pub(crate) mod ports;
 pub(crate) mod proxy;
 pub(crate) mod raw_grpc;

@@ -50,7 +50,9 @@ pub use migrate::MigrateArgs;
 pub use nodes::Listing;
 pub use partition_flags::PartitionFlags;
 pub use print::SnapshotSummary;
-pub use snapshot::{InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys};
+pub use snapshot::{
+    InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, Seed, SeedSource, SnapshotFiles, SnapshotKeys,
+};
 pub use status::command::StatusArgs;
 pub use streams::Streams;
 pub use top::TopArgs;

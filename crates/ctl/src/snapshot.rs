@@ -1,5 +1,6 @@
 //! `snapshot`: its arguments, and the interface through which all subcommands access snapshot files.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::Duration;
@@ -221,6 +222,9 @@ pub trait SnapshotFiles: Sync {
     /// Creates the data directory of a member of a new cluster.
     fn restore<'a>(&self, restore: Restore<'a>, streams: &'a mut Streams<'_>) -> Operation<'a>;
 
+    /// Sends snapshots of `source` to founding members, at the peer port that these flags of `sinew serve` describe.
+    fn serve<'a>(&self, serve_flags: &'a [String], source: &'a dyn SeedSource) -> Operation<'a>;
+
     /// Converts the snapshot `file` into the new file `output`, in etcd's format.
     fn export_to_etcd<'a>(&self, file: &'a Path, output: &'a Path, streams: &'a mut Streams<'_>) -> Operation<'a>;
 }
@@ -235,6 +239,22 @@ pub trait SnapshotKeys {
 
     /// The events from revision `from` on, in order.
     fn events(&self, from: i64) -> Result<Vec<Event>, Status>;
+}
+
+/// What [`SnapshotFiles::serve`] sends.
+pub trait SeedSource {
+    /// Reads the source as it is now.
+    fn prepare(&self) -> Operation<'_, Seed>;
+}
+
+/// A verified snapshot for the founding members of a cluster.
+pub struct Seed {
+    /// An extracted file has no name, so dropping this frees its disk space.
+    pub file: File,
+    /// Its size.
+    pub bytes: u64,
+    /// Records that the cluster with this ID is created from it.
+    pub write_receipt: Box<dyn Fn(u64) -> Result<(), String>>,
 }
 
 /// The parameters of [`SnapshotFiles::replay`].

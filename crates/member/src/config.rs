@@ -240,6 +240,8 @@ pub enum ClusterState {
     Auto {
         /// Identifies this deployment of the node. A removed node joins again only if this has changed.
         instance: Option<String>,
+        /// The URL of `sinew backup serve`, if a new cluster is to be restored from its snapshot.
+        restore_from: Option<String>,
     },
 }
 

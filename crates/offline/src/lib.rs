@@ -24,6 +24,6 @@ pub use progress::Progress;
 pub use recover::at_start::{before_start, record_start};
 pub use recover::{RecoverOptions, Recovered, RecoverySource, recover};
 pub use replay::Replay;
-pub use restore::{RestoreOptions, Restored, restore};
+pub use restore::{RestoreOptions, Restored, remove_interrupted_restore, restore, restore_founder};
 pub use saved_keys::SavedKeys;
 pub use saved_users::saved_users;

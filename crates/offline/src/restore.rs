@@ -8,18 +8,19 @@ use std::path::{Path, PathBuf};
 use base::{Fault, NodeId, Revision, limits};
 use etcd_files::Source;
 use kernel::Protocol;
+use member::clock::random;
 use member::config::Config;
 use member::shared::member_list::MemberList;
 use member::startup::StartError;
 use member::startup::initial_membership;
 use mvcc::{LimitSet, State};
 use node::backup::{BUMP_REVISION, Layout};
-use storage::FirstMembers;
 use storage::disk::{publish, sync_name};
+use storage::{DataDir, FirstMembers};
 
 use crate::from_etcd::{self, Replay};
-use crate::input::{Format, Input, io, read};
-use crate::progress::Progress;
+use crate::input::{Format, Input, InputOptions, io, read};
+use crate::progress::{Progress, Unobserved};
 use crate::seed_data::{Continuation, InitialMember, NewStores};
 
 /// How the new cluster differs from the saved one.
@@ -69,6 +70,44 @@ pub fn restore(
     options: &RestoreOptions,
     progress: &dyn Progress,
 ) -> Result<Restored, StartError> {
+    restore_as(None, config, input, options, progress)
+}
+
+/// Restores a snapshot with its own partitions into the directory that has reserved `incarnation`. The member keeps
+/// that, because the other founding members derive the cluster ID from it. The caller holds the directory's lock.
+///
+/// # Errors
+/// As for [`restore`].
+pub fn restore_founder(config: &Config, file: &Path, incarnation: u64) -> Result<Restored, StartError> {
+    let input = Input::open(file, &InputOptions::default(), &Unobserved)?;
+    let options =
+        RestoreOptions { layout: input.origin().layout, bump: None, marks_compacted: false, is_standby: false };
+    restore_as(Some(incarnation), config, &input, &options, &Unobserved)
+}
+
+/// Removes what an interrupted restore has left in a directory. A complete member is kept.
+///
+/// # Errors
+/// Another process uses the directory, or a file cannot be removed.
+pub fn remove_interrupted_restore(target: &Path) -> Result<(), Fault> {
+    let staging = target.join(STAGING_NAME);
+    if !staging.exists() {
+        return Ok(());
+    }
+    let _lock = DataDir::lock(target)?;
+    if staging.join("IDENTITY").exists() && DataDir::identity_of(target)?.is_none() {
+        PARTS.iter().try_for_each(|part| remove(&target.join(part)))?;
+    }
+    remove(&staging)
+}
+
+fn restore_as(
+    reserved_incarnation: Option<u64>,
+    config: &Config,
+    input: &Input,
+    options: &RestoreOptions,
+    progress: &dyn Progress,
+) -> Result<Restored, StartError> {
     let start = start(input, options)?;
     let target = &config.data_dir;
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;
@@ -80,13 +119,15 @@ pub fn restore(
         PathBuf::from(staging)
     };
     refuse_input_in(&staging, &input.path)?;
-    if target.exists() {
+    // The reservation has checked the directory, and has left its own files there.
+    if target.exists() && (reserved_incarnation.is_none() || target.join("IDENTITY").exists()) {
         clear(target)?;
     }
     remove(&staging)?;
     let member = initial_member(config, &member_list, options.layout.clone());
     let restore = Restore { path: &input.path, options, start, progress };
-    let written = member.write_data_dir(&staging, start, |stores| match &input.format {
+    let incarnation = reserved_incarnation.unwrap_or_else(random);
+    let written = member.write_data_dir_as(incarnation, &staging, start, |stores| match &input.format {
         Format::Sinew(summary) => {
             restore.copy(stores, Revision(summary.revision)).map(|()| limit_warnings(&summary.limits))
         }

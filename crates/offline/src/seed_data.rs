@@ -52,6 +52,17 @@ impl InitialMember {
         start: Revision,
         fill: impl FnOnce(&NewStores) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
+        self.write_data_dir_as(random(), staging, start, fill)
+    }
+
+    /// The same for a directory whose incarnation is given.
+    pub(crate) fn write_data_dir_as<T>(
+        self,
+        incarnation: u64,
+        staging: &Path,
+        start: Revision,
+        fill: impl FnOnce(&NewStores) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
         // Any ballot below that of the first leader; the same on all members.
         let position = Position { index: Index(1), stamp: Ballot::new(1, NodeId(0)) };
         let marks = self.marks(position);
@@ -60,7 +71,7 @@ impl InitialMember {
             cluster: self.cluster,
             node: self.node,
             name: self.name,
-            incarnation: random(),
+            incarnation,
             partitioning: self.layout.partitioning(start).agreement(),
             replicas: groups.iter().map(|group| (*group, self.protocol, ReplicaId(self.node.0))).collect(),
             topology: self.topology.as_ref().map(Topology::encode),

@@ -3,7 +3,8 @@
 //! `process` runs the parts of `backup run`: `recorder` writes the segments that `pending` collects, `polls` reads
 //! times, leases, users and settings, `snapshots` takes snapshots, `prune` applies the retention, and `monitor` reports
 //! the progress and the failing duties. `observation` and `clock` read what `archive::Writer` decides by.
-//! `inspect` lists and verifies an archive, and `extract` writes a snapshot of an earlier state.
+//! `inspect` lists and verifies an archive, and `extract` writes a snapshot of an earlier state. `seed` prepares
+//! one for the nodes of a new cluster, and `receipt` decides whether that cluster adopts the archive.
 //!
 //! Invariant: the archive is the only state, so every subcommand can be killed, repeated, or run twice at once.
 
@@ -16,7 +17,9 @@ mod pending;
 mod polls;
 mod process;
 mod prune;
+mod receipt;
 mod recorder;
+mod seed;
 mod snapshots;
 
 use std::io::Write;
@@ -94,6 +97,9 @@ enum BackupCommand {
         #[arg(long, value_name = "REV", value_parser = clap::value_parser!(i64).range(1..), conflicts_with = "to_time")]
         to_revision: Option<i64>,
     },
+    /// Send a state to the nodes of a new cluster, which request it with `sinew serve --restore-from`
+    #[command(after_help = seed::HELP)]
+    Serve(seed::ServeArgs),
     /// Delete the objects that are older than the retention
     #[command(after_help = PRUNE_HELP)]
     Prune(PruneArgs),
@@ -127,6 +133,10 @@ struct RunArgs {
     #[arg(long, value_name = "HISTORY_ID", value_parser = parse_adopt, num_args = 0..=1, require_equals = true)]
     #[arg(default_value = "false", default_missing_value = "true", hide_default_value = true)]
     adopt: Adopt,
+    /// Adopt the archive if this file of `sinew backup serve` shows that the cluster was restored from it, unless
+    /// another cluster still writes there
+    #[arg(long, value_name = "FILE")]
+    receipt: Option<PathBuf>,
     /// Serve /metrics and /readyz at these http:// URLs
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     listen_metrics_urls: Vec<String>,
@@ -211,6 +221,7 @@ pub(crate) async fn run(
             }
             Ok(())
         }
+        BackupCommand::Serve(arguments) => seed::run(arguments, snapshots).await,
         BackupCommand::Prune(arguments) => prune::command(arguments, snapshots, is_json, out).await,
         BackupCommand::Forget(it) => {
             let archive = Location::parse(&it.archive).map_err(Failure::Usage)?.to_string();

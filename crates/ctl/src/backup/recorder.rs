@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use api::mvccpb::KeyValue;
 use archive::{
-    Admission, Adopt, Difference, Encoded, End, Gap, Mark, Observation, Policy, Segment, Stored, is_implausible, time,
+    Admission, Adopt, Difference, Encoded, End, Gap, Mark, Observation, Policy, Segment, Stored, Writer,
+    is_implausible, time,
 };
 use base::HistoryId;
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use tracing::{error, info, warn};
 use super::observation::{observe, read_witness};
 use super::pending::{Pending, follows};
 use super::process::{Backoff, POLL_INTERVAL, Process, Tail};
+use super::receipt::{Receipt, Verdict};
 use super::{IDLE_INTERVAL, LAG_MS_MAX, describe_retention, polls};
 use crate::duties::Duty;
 use crate::print::duration;
@@ -28,6 +30,8 @@ use crate::store::{Error, Feed};
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// How long a segment waits for the TTLs of its leases, and for a witness.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the archive is read while an adoption waits for its silence.
+const ADOPTION_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Appends segments.
 pub(super) struct Recorder<'a> {
@@ -92,8 +96,7 @@ impl<'a> Recorder<'a> {
     async fn record(&mut self) -> Result<Outcome, Error> {
         let process = self.process;
         let observation = observe(process, &self.end).await?;
-        let admitted = process.writer.borrow().admit(&self.end, &observation);
-        let admission = admitted.map_err(|difference| self.refusal(difference, &observation))?;
+        let Some(admission) = self.admit(&observation).await? else { return Ok(Outcome::Outdated) };
         if !self.has_started || self.end.policy().is_some_and(|stored| *stored != admission.policy) {
             self.log_policy(&admission, observation.clocks.own_ms);
         }
@@ -125,7 +128,43 @@ impl<'a> Recorder<'a> {
         self.follow(feed, Pending::after(after, latest)).await
     }
 
-    fn refusal(&self, difference: Difference, cluster: &Observation) -> Error {
+    /// Returns `None` if the decision must be repeated. A segment of another cluster that `self.end` lacks takes the
+    /// number of the adopting one, so the decision is then repeated too.
+    async fn admit(&mut self, cluster: &Observation) -> Result<Option<Admission>, Error> {
+        let Process { arguments, archive, writer, .. } = self.process;
+        let difference = match writer.borrow().admit(&self.end, cluster) {
+            Ok(admission) => return Ok(Some(admission)),
+            Err(difference) => difference,
+        };
+        let note = match self.verdict(cluster)? {
+            Verdict::Adopt(restore_id) => {
+                let adopter = Writer::new(Adopt::Any, arguments.retention, arguments.snapshot_every);
+                let mut admission = adopter.admit(&self.end, cluster).expect("any cluster is admitted");
+                admission.policy.former_history_ids.push(restore_id);
+                return Ok(Some(admission));
+            }
+            Verdict::Wait(remaining) => {
+                info!("adopting the archive in {}, unless another cluster writes to it", duration(remaining));
+                sleep(remaining.min(ADOPTION_POLL_INTERVAL)).await;
+                self.end = archive.end().await?;
+                return Ok(None);
+            }
+            Verdict::Unrelated => "",
+            Verdict::Used => ". This cluster was restored from it, but the same restore has adopted it before",
+            Verdict::InUse => ". This cluster was restored from it, but the other one has written to it since",
+        };
+        Err(self.refusal(difference, note, cluster))
+    }
+
+    fn verdict(&self, cluster: &Observation) -> Result<Verdict, Error> {
+        let Some(path) = &self.process.arguments.receipt else { return Ok(Verdict::Unrelated) };
+        let unreadable = |error| Error::fatal(format!("--receipt: cannot read {}: {error}", path.display()));
+        let Some(receipt) = Receipt::read(path).map_err(unreadable)? else { return Ok(Verdict::Unrelated) };
+        let archive = self.process.archive.location().to_string();
+        Ok(receipt.verdict(&archive, &self.end, cluster.cluster_id, cluster.clocks.own_ms))
+    }
+
+    fn refusal(&self, difference: Difference, note: &str, cluster: &Observation) -> Error {
         let former = self.end.policy().map_or(&[][..], |policy| &policy.former_history_ids);
         let current = self.end.next.as_ref().and_then(Segment::history_id);
         let adopt = match cluster.history_id.filter(|id| Some(*id) != current && !former.contains(&id.get())) {
@@ -139,9 +178,10 @@ impl<'a> Recorder<'a> {
             Adopt::History(_) | Adopt::Any | Adopt::No => String::new(),
         };
         Error::Fatal(Failure::Usage(format!(
-            "{} is the backup of another cluster: {difference}{mismatch}. If this cluster has lost its data, restore \
-             it first, with `sinew backup extract` and `sinew snapshot restore`. If it has the right data, after a \
-             restore or a switch, {adopt}. Otherwise use another archive, and run `sinew backup forget` for this one",
+            "{} is the backup of another cluster: {difference}{mismatch}{note}. If this cluster has lost its data, \
+             restore it first, with `sinew backup extract` and `sinew snapshot restore`. If it has the right data, \
+             after a restore or a switch, {adopt}. Otherwise use another archive, and run `sinew backup forget` for \
+             this one",
             self.process.archive.location()
         )))
     }

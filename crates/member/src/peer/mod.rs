@@ -20,6 +20,7 @@ pub mod preflight;
 mod referral;
 pub mod remote;
 mod renewal;
+pub mod seed;
 pub mod socket;
 mod support_window;
 pub mod survey;

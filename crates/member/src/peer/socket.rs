@@ -77,6 +77,11 @@ impl From<DialError> for String {
 
 /// Connects to the member at this URL, with TLS if the URL says so.
 pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, DialError> {
+    dial_as(certificates, url, None).await
+}
+
+/// The same, but the certificate must be valid for `host`, if that is given, instead of the host of the URL.
+pub(crate) async fn dial_as(certificates: &Certificates, url: &str, host: Option<&str>) -> Result<Socket, DialError> {
     let place = PeerUrl::of(url).ok_or_else(|| String::from("invalid peer URL"))?;
     let stream: Stream = match &place {
         PeerUrl::Tcp(url) => TcpStream::connect(url.authority()).await?.into(),
@@ -87,7 +92,7 @@ pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socke
         return Ok(Socket::Plain(stream));
     }
     let tls = certificates.peer.as_ref().ok_or_else(|| String::from(NO_CERTIFICATES))?;
-    Ok(tls.connect(stream, place.host(), PEERS.protocols).await?)
+    Ok(tls.connect(stream, host.unwrap_or(place.host()), PEERS.protocols).await?)
 }
 
 /// Connects, sends one frame, and reads one frame in return.

@@ -33,7 +33,7 @@ pub(super) fn record_instance(data_dir: &Path, instance: Option<&str>) -> Result
 /// Records the instance once the leader has confirmed its membership. Before that, it may be a new instance on the
 /// volume of a removed member, whose survey reached nobody, and it must be able to join after its next start.
 pub(crate) async fn record_instance_when_ready(config: Arc<Config>, mut readiness: watch::Receiver<Readiness>) {
-    let ClusterState::Auto { instance } = config.initial_cluster_state.clone() else { return };
+    let ClusterState::Auto { instance, .. } = config.initial_cluster_state.clone() else { return };
     if readiness.wait_for(|readiness| readiness.is_reached()).await.is_ok() {
         tokio::task::spawn_blocking(move || {
             if let Err(fault) = record_instance(&config.data_dir, instance.as_deref()) {

@@ -2,13 +2,14 @@
 //! one at a time, so they can be stale. Nodes restart at any time, and up to two volumes are lost.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use base::{ClusterId, NodeId};
 use member::config::InitialMember;
 use member::peer::survey::{Response, Standing};
 use member::shared::member_list::{Founding, founders};
 
-use super::decision::{Decision, Plan};
+use super::decision::{Decision, Plan, Seed};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const LOSSES_MAX: u64 = 2;
@@ -77,7 +78,7 @@ impl State {
     /// The identity that the node takes if its survey ends now.
     fn decide(&self, me: usize, defect: Option<Defect>) -> Option<(ClusterId, NodeId)> {
         let members = NAMES.map(|name| InitialMember { name: name.into(), peer_urls: vec![name.into()] });
-        let plan = Plan::new(&members, "t", Founding::default()).unwrap();
+        let plan = Plan::new(&members, "t", Founding::default(), Seed::Unwanted).unwrap();
         let respond = |volume: Volume| {
             let incarnation = if defect == Some(Defect::ConstantIncarnations) { 0 } else { volume.incarnation };
             match volume.cluster.filter(|_| defect != Some(Defect::MembersRespondAsEmpty)) {
@@ -88,7 +89,9 @@ impl State {
         let mut seen = self.nodes[me].seen;
         seen[me] = Some(self.nodes[me].volume);
         let responses = seen.map(|volume| volume.map(respond).ok_or_else(String::new));
-        let Decision::Create(token) = plan.decide(NAMES[me], &NAMES.into_iter().zip(responses).collect()) else {
+        let Decision::Create(token) =
+            plan.decide(NAMES[me], &NAMES.into_iter().zip(responses).collect(), Duration::ZERO)
+        else {
             return None;
         };
         let (cluster, members) = founders(&members, &token, Founding::default()).unwrap();

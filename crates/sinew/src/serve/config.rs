@@ -315,8 +315,11 @@ pub(super) fn progress_interval(requested: Option<Duration>) -> Duration {
 
 fn cluster_state(flags: &ServeFlags) -> Result<ClusterState, String> {
     let instance = flags.instance_id.clone().filter(|id| !id.is_empty());
+    let restore_from = flags.restore_from.as_deref().filter(|url| !url.is_empty());
+    let restore_from = restore_from.map(|url| urls::parse("restore-from", url)).transpose()?.map(|url| url.to_string());
     match flags.initial_cluster_state.as_str() {
-        AUTO => check_auto(flags, instance.as_deref()).map(|()| ClusterState::Auto { instance }),
+        AUTO => check_auto(flags, instance.as_deref()).map(|()| ClusterState::Auto { instance, restore_from }),
+        _ if restore_from.is_some() => Err(String::from("--restore-from needs --initial-cluster-state auto")),
         _ if instance.is_some() => Err(String::from("--instance-id needs --initial-cluster-state auto")),
         "new" => Ok(ClusterState::New),
         "existing" => Ok(ClusterState::Existing),
@@ -494,7 +497,10 @@ mod tests {
     fn the_state_auto_needs_a_list_and_a_token_but_no_own_entry() {
         let (auto, list, token) = ("--initial-cluster-state=auto", "--initial-cluster=a=http://a:1", "--join-token=t");
         let config = convert(&[auto, list, token, "--initial-advertise-peer-urls=http://b:1", "--instance-id=i"]);
-        assert_eq!(config.expect("fine").initial_cluster_state, ClusterState::Auto { instance: Some("i".into()) });
+        assert_eq!(
+            config.expect("fine").initial_cluster_state,
+            ClusterState::Auto { instance: Some("i".into()), restore_from: None }
+        );
         refused(&[auto, list, token], "set --initial-advertise-peer-urls");
         refused(&[auto, token], "list the nodes");
         refused(&[auto, list, token, "--join=a:1"], "omit --join");

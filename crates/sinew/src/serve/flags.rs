@@ -129,6 +129,10 @@ pub(crate) struct ServeFlags {
     /// node that starts with a new ID renames its data directory and joins as a new member
     #[arg(long, value_name = "TEXT", help_heading = "Scaling")]
     pub(crate) instance_id: Option<String>,
+    /// URL of `sinew backup serve`. Where --initial-cluster-state auto would create an empty cluster, the nodes restore
+    /// its snapshot instead. It has no effect while any node has data
+    #[arg(long, value_name = "URL", help_heading = "Scaling")]
+    pub(crate) restore_from: Option<String>,
     /// Number of replicas of each partition in a new cluster: 1, 3, 5 or all. Must be the same on all initial members;
     /// change it later with `sinew node set` [default: all, until the first --join sets 3, or 5 with five or more
     /// voters]

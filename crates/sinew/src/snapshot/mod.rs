@@ -3,6 +3,7 @@
 
 mod download;
 mod periodic;
+mod seeding;
 mod task;
 
 use std::fs::File;
@@ -16,8 +17,8 @@ use base::{Fault, Revision};
 use bytes::Bytes;
 use connect::{Failure, Settings, private_files, step_bar};
 use ctl::{
-    InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SnapshotFiles, SnapshotKeys, SnapshotSummary,
-    Streams,
+    InputArgs, Operation, Replay, ReplayStep, Restore, SaveSchedule, SeedSource, SnapshotFiles, SnapshotKeys,
+    SnapshotSummary, Streams,
 };
 use indicatif::ProgressBar;
 use node::backup::Layout;
@@ -102,6 +103,10 @@ impl SnapshotFiles for LocalSnapshots {
 
     fn restore<'a>(&self, arguments: Restore<'a>, streams: &'a mut Streams<'_>) -> Operation<'a> {
         Box::pin(restore(arguments, streams))
+    }
+
+    fn serve<'a>(&self, serve_flags: &'a [String], source: &'a dyn SeedSource) -> Operation<'a> {
+        Box::pin(seeding::run(serve_flags, source))
     }
 
     fn export_to_etcd<'a>(&self, file: &'a Path, output: &'a Path, streams: &'a mut Streams<'_>) -> Operation<'a> {
