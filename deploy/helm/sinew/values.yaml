@@ -1,5 +1,10 @@
 # The guide is docs/kubernetes.md. Values marked "fixed" cannot be changed after the installation.
 
+# Objects are named RELEASE-sinew. The first value replaces `sinew`, also in the labels, and the second the whole name
+# (both fixed).
+nameOverride: ""
+fullnameOverride: ""
+
 image:
   # No image is published. Build deploy/Dockerfile, and push it to your registry. The default cannot be pulled.
   repository: localhost/sinew
@@ -9,14 +14,21 @@ image:
   # For example [{name: registry}].
   pullSecrets: []
 
-# The number of nodes, at least 3. Before you lower it, run `sinew node remove` for the highest pods.
+# The number of nodes: at least 3, or 1 for development. Before you lower it, run `sinew node remove` for the highest
+# pods.
 replicas: 3
 # These two apply to a new cluster. Later, use `sinew partition auto` and `sinew node set`.
 # With `partitions: auto`, data and load spread over the nodes that you add. A power of two up to 256 hashes the keys.
 partitions: 1
 replicationFactor: 3
 
-# More flags of `sinew serve`, such as --auto-compaction-retention=1h, and what they need.
+# How much history is kept, such as 1h. If it is empty, history grows until a client compacts it or it fills the quota.
+autoCompactionRetention: ""
+# The limit for the keys, values and history of a node, such as 4Gi. The default is half of storage.size after
+# subtracting 1 GB, and at least 2Gi.
+quota: ""
+
+# More flags of `sinew serve`, such as --max-txn-ops=512, and what they need.
 extraArgs: []
 extraEnv: []
 extraVolumes: []
@@ -32,13 +44,49 @@ resources:
     cpu: 500m
     memory: 1Gi
 
+# Whether TLS is enabled, with `generate` or with `secretName`, is fixed.
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt. It enables TLS for clients and peers. Whether it is set is fixed.
+  # Create certificates, with one CA for clients and another for peers. Not for `helm template`, which cannot keep them.
+  generate: false
+  # Further names for the certificate of `generate` or `issuerRef`, such as that of a load balancer.
+  extraDnsNames: []
+  # A Secret with tls.crt, tls.key and ca.crt, for clients and peers.
   secretName: ""
   # Require a certificate from clients. Peers always need one.
   clientCertAuth: false
   # Let cert-manager create and renew that Secret, for example {kind: ClusterIssuer, name: internal-ca}.
   issuerRef: {}
+
+auth:
+  # A Secret with the password of root, and its key there. It enables authentication. If that is enabled already, root
+  # keeps its password, and the Secret must have the same one.
+  rootPasswordSecret: ""
+  rootPasswordKey: password
+
+# The Service for clients.
+service:
+  # ClusterIP (the default), NodePort or LoadBalancer.
+  type: ""
+  annotations: {}
+
+# The account of all pods. They need no permissions in Kubernetes, but the backup may need a cloud's role.
+serviceAccount:
+  create: false
+  # The default is the name of the StatefulSet with `create`, and otherwise the namespace's default account.
+  name: ""
+  annotations: {}
+
+# Objects for the Prometheus Operator. `labels` are those by which your Prometheus selects them.
+podMonitor:
+  enabled: false
+  # The default is that of Prometheus.
+  interval: ""
+  labels: {}
+prometheusRule:
+  enabled: false
+  # The job that scrapes the nodes. The default is that of the PodMonitor, NAMESPACE/NAME.
+  job: ""
+  labels: {}
 
 # A Secret whose key `token` admits new nodes. The default token is NAMESPACE/NAME, which is not secret.
 joinTokenSecret: ""
@@ -55,9 +103,14 @@ zones:
   whenUnsatisfiable: DoNotSchedule
 # Whether two pods may share a Kubernetes node if there is no other: preferred allows it, and required does not.
 antiAffinity: preferred
+# The affinity of the nodes' pods. A podAntiAffinity here replaces that of `antiAffinity`.
+affinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
+# Labels for all objects and pods, and for the pods only.
+commonLabels: {}
+podLabels: {}
 podAnnotations: {}
 podSecurityContext:
   runAsNonRoot: true
@@ -80,7 +133,7 @@ backup:
   # Without a URL: the interval between snapshots, and how many are kept.
   intervalMinutes: 60
   keep: 24
-  # With authentication: a Secret with the `username` and `password` of a user with the role root.
+  # A Secret with the `username` and `password` of a user with the role root. The default is auth.rootPasswordSecret.
   credentialsSecret: ""
   # Use this PersistentVolumeClaim instead of creating one.
   existingClaim: ""
@@ -92,6 +145,17 @@ backup:
     requests:
       cpu: 100m
       memory: 256Mi
+
+# Starts from a backup if the volumes of all nodes are empty, and has no effect otherwise. It uses the envSecret, the
+# volume and the resources of `backup`, even if that is not enabled.
+restore:
+  # An archive, s3://BUCKET/PREFIX or /backups, or a snapshot file in the backup pod, /backups/FILE or /tmp/FILE.
+  from: ""
+  # A moment in the archive: a time such as 2027-01-31T09:58:00Z, or a revision. The default is the latest state.
+  toTime: ""
+  toRevision: 0
+  # A restore adopts its archive only once. Raise this number for another restore with the same values.
+  id: 0
 
 # Runs `sinew migrate` in a release that was restored with --standby. Remove it after the switch.
 standby:

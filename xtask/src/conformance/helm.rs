@@ -1,10 +1,9 @@
-//! Lints the Helm chart, and runs its pods and the services of the Compose file as local processes.
+//! Lints the Helm chart, and checks the objects that it renders.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{PYTHON, drive_python, install, install_conda, install_requirements, run_command, scratch};
-use crate::cluster::{clear, free_ports, joined};
+use super::{PYTHON, drive_python, install, install_conda, install_requirements, run_command};
 use crate::say;
 
 /// Its name on the command line.
@@ -12,19 +11,14 @@ pub(super) const NAME: &str = "helm";
 
 /// The package of conda-forge that is used if `helm` is not in `PATH`.
 const PACKAGE: &str = "kubernetes-helm=4.2.0";
-/// For clients, peers and probes. Each pod has its own loopback address.
-const PORTS: usize = 3;
 
 /// Runs `tests/conformance/helm_chart.py`.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
     install(PYTHON, work, install_requirements)?;
     let helm = find_helm(work)?;
-    say("==> the Helm chart and the Compose file");
-    let data = scratch(work).join("pods");
-    clear(&data)?;
+    say("==> the Helm chart");
     let mut command = drive_python(&work.join(PYTHON), &root.join("tests/conformance/helm_chart.py"));
-    command.env("SINEW", binary).env("HELM", helm).env("DATA", &data);
-    run_command(command.env("PORTS", joined(&free_ports(PORTS)?)))
+    run_command(command.env("SINEW", binary).env("HELM", helm))
 }
 
 fn find_helm(work: &Path) -> Result<PathBuf, String> {

@@ -1,6 +1,10 @@
+{{/* `helm upgrade --reuse-values` omits the values that an older chart lacked, so all of those are optional. */}}
+
 {{/* The name of the StatefulSet, and the prefix of all other names. */}}
 {{- define "sinew.name" -}}
-{{ .Release.Name }}{{ if not (contains "sinew" .Release.Name) }}-sinew{{ end }}
+{{- $suffix := .Values.nameOverride | default "sinew" }}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name $suffix) (contains $suffix .Release.Name) }}
+{{- .Values.fullnameOverride | default $name }}
 {{- end }}
 
 {{/* The host name of a pod is POD.DOMAIN. */}}
@@ -8,8 +12,14 @@
 {{ include "sinew.name" . }}-peers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The Secret with the certificate of the client port; empty without TLS. */}}
+{{- define "sinew.tlsSecret" -}}
+{{ if .Values.tls.generate }}{{ include "sinew.name" . }}-server-tls
+{{- else }}{{ .Values.tls.secretName | default "" }}{{ end }}
+{{- end }}
+
 {{- define "sinew.scheme" -}}
-{{ if .Values.tls.secretName }}https{{ else }}http{{ end }}
+{{ if include "sinew.tlsSecret" . }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{/* The URL of a pod, without a port. Takes the root context and the pod's name. */}}
@@ -18,7 +28,7 @@
 {{- end }}
 
 {{- define "sinew.releaseSelector" -}}
-app.kubernetes.io/name: sinew
+app.kubernetes.io/name: {{ .Values.nameOverride | default "sinew" | quote }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
@@ -30,17 +40,37 @@ app.kubernetes.io/component: node
 
 {{/* The metadata that all objects share. */}}
 {{- define "sinew.metadata" -}}
-namespace: {{ .Release.Namespace | quote }}
-labels:
-  {{- include "sinew.releaseSelector" . | nindent 2 }}
-  app.kubernetes.io/managed-by: {{ .Release.Service }}
-  helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{ include "sinew.metadataWith" (list . dict) }}
+{{- end }}
+
+{{/* The same with further labels. Takes the root context and those labels. */}}
+{{- define "sinew.metadataWith" -}}
+namespace: {{ (first .).Release.Namespace | quote }}
+labels: {{- include "sinew.labels" . | nindent 2 }}
+{{- end }}
+
+{{- define "sinew.labels" -}}
+{{- $root := first . }}
+{{- $own := include "sinew.releaseSelector" $root | fromYaml }}
+{{- $_ := set $own "app.kubernetes.io/managed-by" $root.Release.Service }}
+{{- $_ := set $own "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version) }}
+{{- merge $own (last . | default dict) ($root.Values.commonLabels | default dict) | toYaml }}
+{{- end }}
+
+{{/* The labels of a pod. Takes the root context and the component. No value replaces a label of a selector. */}}
+{{- define "sinew.podLabels" -}}
+{{- $root := first . }}
+{{- $own := set (include "sinew.releaseSelector" $root | fromYaml) "app.kubernetes.io/component" (last .) }}
+{{- merge $own ($root.Values.podLabels | default dict) ($root.Values.commonLabels | default dict) | toYaml }}
 {{- end }}
 
 {{/* The settings that all pods share. Service links would add variables such as SINEW_PORT, which look like flags. */}}
 {{- define "sinew.pod" -}}
 enableServiceLinks: false
 automountServiceAccountToken: false
+{{- if or (.Values.serviceAccount).create (.Values.serviceAccount).name }}
+serviceAccountName: {{ .Values.serviceAccount.name | default (include "sinew.name" .) | quote }}
+{{- end }}
 securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
@@ -61,10 +91,10 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
-{{/* The endpoints for the client commands of other pods. These three pods exist at every size. */}}
+{{/* The endpoints for the client commands of other pods. They are the same for three or more nodes. */}}
 {{- define "sinew.endpoints" -}}
 {{- $endpoints := list }}
-{{- range until 3 }}
+{{- range until (min 3 .Values.replicas | int) }}
   {{- $pod := printf "%s-%d" (include "sinew.name" $) . }}
   {{- $endpoints = append $endpoints (printf "%s:2379" (include "sinew.url" (list $ $pod))) }}
 {{- end }}
@@ -75,7 +105,7 @@ securityContext:
 {{- define "sinew.clientEnv" -}}
 - name: SINEW_ENDPOINTS
   value: {{ last . | quote }}
-{{- if (first .).Values.tls.secretName }}
+{{- if include "sinew.tlsSecret" (first .) }}
 - {name: SINEW_CACERT, value: /etc/sinew/tls/ca.crt}
 - {name: SINEW_CERT, value: /etc/sinew/tls/tls.crt}
 - {name: SINEW_KEY, value: /etc/sinew/tls/tls.key}
@@ -84,14 +114,14 @@ securityContext:
 
 {{- define "sinew.volumeMounts" -}}
 - {name: tmp, mountPath: /tmp}
-{{- if .Values.tls.secretName }}
+{{- if include "sinew.tlsSecret" . }}
 - {name: tls, mountPath: /etc/sinew/tls, readOnly: true}
 {{- end }}
 {{- end }}
 
 {{- define "sinew.volumes" -}}
 - {name: tmp, emptyDir: {}}
-{{- with .Values.tls.secretName }}
+{{- with include "sinew.tlsSecret" . }}
 - name: tls
   secret: {secretName: {{ quote . }}, defaultMode: 0440}
 {{- end }}
@@ -105,5 +135,80 @@ resources:
     storage: {{ .size }}
 {{- with .className }}
 storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The names in the nodes' certificate, beginning with the wildcard of the pods. */}}
+{{- define "sinew.hosts" -}}
+{{- $name := include "sinew.name" . -}}
+- "*.{{ include "sinew.domain" . }}"
+- {{ $name }}
+- {{ $name }}.{{ .Release.Namespace }}.svc
+- {{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+- localhost
+{{- range .Values.tls.extraDnsNames }}
+- {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The flags of a peer port. Its container needs sinew.peerVolumeMount, and its pod sinew.peerVolume. */}}
+{{- define "sinew.peerArgs" -}}
+- --listen-peer-urls={{ include "sinew.scheme" . }}://{{ .Values.listenAddress }}:2380
+{{- if include "sinew.tlsSecret" . }}
+{{- $directory := ternary "/etc/sinew/tls" "/etc/sinew/peer-tls" (not .Values.tls.generate) }}
+- --peer-cert-file={{ $directory }}/tls.crt
+- --peer-key-file={{ $directory }}/tls.key
+- --peer-trusted-ca-file={{ $directory }}/ca.crt
+# The wildcard matches this name. Clients' certificates from the same CA do not.
+- --peer-cert-allowed-hostname={{ include "sinew.name" . }}-0.{{ include "sinew.domain" . }}
+{{- end }}
+{{- end }}
+
+{{- define "sinew.peerVolumeMount" -}}
+{{ if .Values.tls.generate }}- {name: peer-tls, mountPath: /etc/sinew/peer-tls, readOnly: true}{{ end }}
+{{- end }}
+
+{{- define "sinew.peerVolume" -}}
+{{- if .Values.tls.generate -}}
+- name: peer-tls
+  secret: {secretName: {{ include "sinew.name" . }}-peer-tls, defaultMode: 0440}
+{{- end }}
+{{- end }}
+
+{{/* The source of a variable with root's password. */}}
+{{- define "sinew.rootPassword" -}}
+secretKeyRef:
+  name: {{ quote .Values.auth.rootPasswordSecret }}
+  key: {{ .Values.auth.rootPasswordKey | default "password" | quote }}
+{{- end }}
+
+{{/* The credentials of the backup and the standby. */}}
+{{- define "sinew.rootEnv" -}}
+{{- if (.Values.auth).rootPasswordSecret -}}
+- {name: SINEW_USER, value: root}
+- name: SINEW_PASSWORD
+  valueFrom: {{- include "sinew.rootPassword" . | nindent 4 }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if extraArgs or extraEnv has a flag. Takes the root context and the flag's name. */}}
+{{- define "sinew.hasFlag" -}}
+{{- $values := (first .).Values }}
+{{- regexFind (printf "(?i)%s" (replace "-" "[-_]" (last .))) (toJson (list $values.extraArgs $values.extraEnv)) }}
+{{- end }}
+
+{{/* A size such as 16Gi, in bytes. */}}
+{{- define "sinew.bytes" -}}
+{{- $units := dict "M" 1e6 "G" 1e9 "T" 1e12 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
+{{- mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[MGT]i?$" .)) | int64 }}
+{{- end }}
+
+{{/* The quota in bytes, if the chart sets one. A disk needs twice the quota plus 1 GB. The derived value is never
+below Sinew's default, which a release may already have filled. */}}
+{{- define "sinew.quota" -}}
+{{- if .Values.quota }}
+  {{- include "sinew.bytes" .Values.quota }}
+{{- else if not (include "sinew.hasFlag" (list . "quota-backend-bytes")) }}
+  {{- max 2147483648 (div (sub (include "sinew.bytes" .Values.storage.size) 1000000000) 2) }}
 {{- end }}
 {{- end }}

@@ -1,7 +1,9 @@
-{{- if .Values.backup.enabled }}
+{{- $restore := .Values.restore | default dict }}
+{{- if or .Values.backup.enabled $restore.from }}
 {{- $name := include "sinew.name" . }}
 {{- $backup := .Values.backup }}
-{{- $hasVolume := not (hasPrefix "s3://" ($backup.url | default "")) -}}
+{{- $writesVolume := and $backup.enabled (not (hasPrefix "s3://" ($backup.url | default ""))) }}
+{{- $hasVolume := or $writesVolume (hasPrefix "/backups" ($restore.from | default "")) -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -17,18 +19,30 @@ spec:
       app.kubernetes.io/component: backup
   template:
     metadata:
-      labels:
-        {{- include "sinew.releaseSelector" . | nindent 8 }}
-        app.kubernetes.io/component: backup
+      labels: {{- include "sinew.podLabels" (list . "backup") | nindent 8 }}
     spec:
       {{- include "sinew.pod" . | nindent 6 }}
       containers:
+        {{- if $backup.enabled }}
         - name: backup
           {{- include "sinew.container" . | nindent 10 }}
-          {{- if $backup.url }}
+          {{- if .Values.maintenance }}
+          command: [tini, --, sleep, infinity]
+          {{- else if $backup.url }}
+          # The command exits if the cluster is down at its start, or is another one. The container must keep running
+          # then, because it may be the only way to reach the archive. The probe shows the failure.
+          command: [tini, -g, --, sh, -c, 'trap exit TERM; until sinew "$@"; do sleep 10; done', sh]
           args:
-            {{- $args := list "backup" "run" $backup.url (printf "--listen-metrics-urls=http://%s:2381" .Values.listenAddress) }}
-            {{- toYaml (concat $args ($backup.extraArgs | default list)) | nindent 12 }}
+            - backup
+            - run
+            - {{ quote $backup.url }}
+            - --listen-metrics-urls=http://{{ .Values.listenAddress }}:2381
+            {{- if $restore.from }}
+            - --receipt=/tmp/receipt
+            {{- end }}
+            {{- range $backup.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
           ports:
             - {name: metrics, containerPort: 2381}
           readinessProbe:
@@ -58,6 +72,8 @@ spec:
             - name: SINEW_PASSWORD
               valueFrom:
                 secretKeyRef: {name: {{ quote . }}, key: password}
+            {{- else }}
+            {{- include "sinew.rootEnv" . | nindent 12 }}
             {{- end }}
           resources: {{- toYaml $backup.resources | nindent 12 }}
           volumeMounts:
@@ -65,7 +81,42 @@ spec:
             - {name: backups, mountPath: /backups}
             {{- end }}
             {{- include "sinew.volumeMounts" . | nindent 12 }}
+        {{- end }}
+        {{- if $restore.from }}
+        - name: restore
+          {{- include "sinew.container" . | nindent 10 }}
+          {{- $time := $restore.toTime | default "" }}
+          {{- $revision := int64 $restore.toRevision }}
+          args:
+            - backup
+            - serve
+            - {{ quote $restore.from }}
+            {{- with $time }}
+            - {{ printf "--to-time=%s" . | quote }}
+            {{- end }}
+            {{- with $revision }}
+            - --to-revision={{ . }}
+            {{- end }}
+            - --receipt=/tmp/receipt
+            # Archives remember this ID, so the same values must always yield the same one.
+            - --restore-id={{ printf "%s/%d/%d" $time $revision (int64 $restore.id) | sha256sum | trunc 16 }}
+            {{- include "sinew.peerArgs" . | nindent 12 }}
+          ports:
+            - {name: peer, containerPort: 2380}
+          {{- with $backup.envSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          resources: {{- toYaml $backup.resources | nindent 12 }}
+          volumeMounts:
+            {{- if $hasVolume }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
+            {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- include "sinew.peerVolumeMount" . | nindent 12 }}
+        {{- end }}
       volumes:
+        {{- if $restore.from }}{{ include "sinew.peerVolume" . | nindent 8 }}{{ end }}
         {{- if $hasVolume }}
         - name: backups
           persistentVolumeClaim:

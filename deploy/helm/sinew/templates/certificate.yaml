@@ -10,10 +10,5 @@ spec:
   issuerRef: {{- toYaml .Values.tls.issuerRef | nindent 4 }}
   commonName: {{ $name }}
   usages: [digital signature, key encipherment, server auth, client auth]
-  dnsNames:
-    - "*.{{ include "sinew.domain" . }}"
-    - {{ $name }}
-    - {{ $name }}.{{ .Release.Namespace }}.svc
-    - {{ $name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
-    - localhost
+  dnsNames: {{- include "sinew.hosts" . | nindent 4 }}
 {{- end }}

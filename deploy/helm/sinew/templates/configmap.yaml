@@ -10,5 +10,9 @@ kind: ConfigMap
 metadata:
   name: {{ $name }}
   {{- include "sinew.metadata" . | nindent 2 }}
+  # It describes the volumes, so it outlives the release as they do.
+  annotations:
+    helm.sh/resource-policy: keep
+    sinew/pod-url: {{ (include "sinew.existingVolumes" . | fromJson).url | quote }}
 data:
   nodes: {{ join "," $nodes | quote }}

@@ -6,7 +6,11 @@ metadata:
   {{- include "sinew.metadata" . | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{- include "sinew.selector" . | nindent 6 }}
+    matchLabels: {{- include "sinew.releaseSelector" . | nindent 6 }}
+    matchExpressions:
+      - key: app.kubernetes.io/component
+        operator: In
+        values: [node{{ if (.Values.restore).from }}, backup{{ end }}]
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 2379}, {port: 2381}]

@@ -13,9 +13,7 @@ spec:
       app.kubernetes.io/component: migrate
   template:
     metadata:
-      labels:
-        {{- include "sinew.releaseSelector" . | nindent 8 }}
-        app.kubernetes.io/component: migrate
+      labels: {{- include "sinew.podLabels" (list . "migrate") | nindent 8 }}
     spec:
       {{- include "sinew.pod" . | nindent 6 }}
       containers:
@@ -28,6 +26,7 @@ spec:
           {{- end }}
           env:
             {{- include "sinew.clientEnv" (list . (include "sinew.endpoints" .)) | nindent 12 }}
+            {{- include "sinew.rootEnv" . | nindent 12 }}
             {{- if $standby.tlsSecret }}
             - {name: SINEW_FROM_CACERT, value: /etc/sinew/source/ca.crt}
             - {name: SINEW_FROM_CERT, value: /etc/sinew/source/tls.crt}

@@ -1,6 +1,7 @@
 {{- include "sinew.check" . }}
 {{- $name := include "sinew.name" . }}
 {{- $url := include "sinew.url" (list . "$(POD_NAME)") }}
+{{- $hasPassword := (.Values.auth).rootPasswordSecret }}
 {{- $listen := printf "%s://%s" (include "sinew.scheme" .) .Values.listenAddress -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -26,14 +27,16 @@ spec:
       spec: {{- include "sinew.claim" .Values.storage | nindent 8 }}
   template:
     metadata:
-      labels: {{- include "sinew.selector" . | nindent 8 }}
+      labels: {{- include "sinew.podLabels" (list . "node") | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "sinew.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 60
+      {{- $selector := dict "matchLabels" (include "sinew.selector" . | fromYaml) }}
       affinity:
+        {{- with .Values.affinity }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- if not (hasKey (.Values.affinity | default dict) "podAntiAffinity") }}
         podAntiAffinity:
-          {{- $selector := dict "matchLabels" (include "sinew.selector" . | fromYaml) }}
           {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
           {{- if eq .Values.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list $term) | nindent 12 }}
@@ -42,6 +45,7 @@ spec:
             - weight: 100
               podAffinityTerm: {{- toYaml $term | nindent 16 }}
           {{- end }}
+        {{- end }}
       {{- if .Values.zones.enabled }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -66,33 +70,48 @@ spec:
             - --partitions={{ .Values.partitions }}
             - --replication-factor={{ .Values.replicationFactor }}
             - --listen-client-urls={{ $listen }}:2379
-            - --listen-peer-urls={{ $listen }}:2380
+            {{- include "sinew.peerArgs" . | nindent 12 }}
             # Probes cannot present a certificate. This port serves no keys.
             - --listen-metrics-urls=http://{{ .Values.listenAddress }}:2381
             - --advertise-client-urls={{ $url }}:2379
             - --initial-advertise-peer-urls={{ $url }}:2380
-            {{- if .Values.tls.secretName }}
+            {{- if include "sinew.tlsSecret" . }}
             - --cert-file=/etc/sinew/tls/tls.crt
             - --key-file=/etc/sinew/tls/tls.key
-            - --peer-cert-file=/etc/sinew/tls/tls.crt
-            - --peer-key-file=/etc/sinew/tls/tls.key
-            - --peer-trusted-ca-file=/etc/sinew/tls/ca.crt
-            # The wildcard matches this name. Clients' certificates from the same CA do not.
-            - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "sinew.domain" . }}
             {{- end }}
             {{- if .Values.tls.clientCertAuth }}
             - --client-cert-auth
             - --trusted-ca-file=/etc/sinew/tls/ca.crt
             {{- end }}
+            {{- with include "sinew.quota" . }}
+            - --quota-backend-bytes={{ . }}
+            {{- end }}
+            {{- with .Values.autoCompactionRetention }}
+            - --auto-compaction-retention={{ . }}
+            {{- end }}
+            {{- if (.Values.restore).from }}
+            - --restore-from={{ include "sinew.scheme" . }}://{{ $name }}-restore:2380
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
-          # A node without data opens this port only once it has a cluster.
+          # The Service sends new connections to a terminating pod until every machine has updated its rules.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           startupProbe:
+            {{- if $hasPassword }}
+            # A pod is not ready before this succeeds, so the Service never leads to a node without authentication.
+            exec: {command: [sinew, auth, init]}
+            timeoutSeconds: 30
+            {{- else }}
+            # A node without data opens this port only once it has a cluster.
             httpGet: {path: /livez, port: metrics}
-            periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 450
+            {{- end }}
+            periodSeconds: 2
+            # 15 minutes, or a day if the start includes a restore or needs a majority.
+            failureThreshold: {{ if or (.Values.restore).from $hasPassword }}43200{{ else }}450{{ end }}
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -132,6 +151,11 @@ spec:
                 --replication-factor={{ .Values.replicationFactor }}
             {{- end }}
             {{- include "sinew.clientEnv" (list . (printf "%s:2379" $url)) | nindent 12 }}
+            {{- if $hasPassword }}
+            - name: ROOT_PASSWORD
+              valueFrom: {{- include "sinew.rootPassword" . | nindent 16 }}
+            - {name: SINEW_USER, value: "root:$(ROOT_PASSWORD)"}
+            {{- end }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - {name: client, containerPort: 2379}
@@ -141,7 +165,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/sinew}
             {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- include "sinew.peerVolumeMount" . | nindent 12 }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         {{- include "sinew.volumes" . | nindent 8 }}
+        {{- include "sinew.peerVolume" . | nindent 8 }}
         {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}

@@ -6,7 +6,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: {{ $name }}
-  labels: {{- include "sinew.releaseSelector" . | nindent 4 }}
+  labels: {{- include "sinew.labels" (list . dict) | nindent 4 }}
 spec:
   failurePolicy: Ignore
   paramKind: {apiVersion: v1, kind: Pod}
@@ -35,7 +35,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: {{ $name }}
-  labels: {{- include "sinew.releaseSelector" . | nindent 4 }}
+  labels: {{- include "sinew.labels" (list . dict) | nindent 4 }}
 spec:
   policyName: {{ $name }}
   validationActions: [Deny]
