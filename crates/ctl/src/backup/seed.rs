@@ -1,5 +1,5 @@
 //! `backup serve`: prepares the seed, which is the snapshot that all founding members of a cluster restore. The binary
-//! sends it to them. See decision 0055.
+//! sends it to them. See decision 0054.
 //!
 //! Invariant: the source is only read. An earlier moment is not served again once the archive has continued from it.
 

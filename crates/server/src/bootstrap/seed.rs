@@ -1,4 +1,4 @@
-//! `--restore-from`: downloads the seed of a new cluster into the data directory, and restores it (decision 0055).
+//! `--restore-from`: downloads the seed of a new cluster into the data directory, and restores it (decision 0054).
 //!
 //! Invariant: a file with a seed's name is complete, verified and durable. A node that crashes can therefore follow
 //! the other founding members, whatever its source has by then.
