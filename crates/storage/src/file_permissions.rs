@@ -6,6 +6,7 @@
 
 use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -28,11 +29,9 @@ pub(crate) fn tighten(root: &Path, directories: &[&str]) {
     };
     note(root, close(root));
     let mut waiting: Vec<PathBuf> = directories.iter().map(|directory| root.join(directory)).collect();
-    // The small files beside the directories.
-    note(
-        root,
-        each(root, |path, is_directory| if is_directory || is_unrelated(&path) { Ok(()) } else { close(&path) }),
-    );
+    // The small files beside the directories. Some of the member's own are hidden.
+    let is_own = |path: &Path| !is_unrelated(path) || path.file_name().is_some_and(|name| name.as_bytes()[0] == b'.');
+    note(root, each(root, |path, is_directory| if is_directory || !is_own(&path) { Ok(()) } else { close(&path) }));
     while let Some(directory) = waiting.pop() {
         let closed = close(&directory).and_then(|()| {
             each(&directory, |path, is_directory| {

@@ -12,7 +12,7 @@ const DATA_NAMES: [&str; 12] =
 /// Snapshots, and the log of etcd.
 const DATA_EXTENSIONS: [&str; 3] = ["snap", "db", "wal"];
 
-/// Whether an entry of a data directory is to be ignored and left unchanged. Hidden names belong to the file system or
+/// Whether an entry of a data directory is neither data nor a sign of data. Hidden names belong to the file system or
 /// its tools (`.snapshot`, `.nfs…`). Other subdirectories may hold data, and usually mean that the path is wrong.
 #[must_use]
 pub fn is_unrelated(entry: &Path) -> bool {
