@@ -73,11 +73,12 @@ change_image() {
 
 # restore [FLAG...]: the flags go to etcdutl.
 restore() {
+  local old=/var/lib/etcd.old-$EPOCHSECONDS
   pod_ready etcd-node && save_snapshot in_pod etcdctl "${TLS[@]}" snapshot save /var/lib/etcd/snapshot.db &&
     in_pod etcdutl --write-out=table snapshot status /var/lib/etcd/snapshot.db &&
     in_pod etcdutl --data-dir /var/lib/etcd/restored snapshot restore /var/lib/etcd/snapshot.db "$@" &&
     stop_pod kube-apiserver && stop_pod etcd && start_writes &&
-    mv /var/lib/etcd /var/lib/etcd.old && mv /var/lib/etcd.old/restored /var/lib/etcd && rm -r /var/lib/etcd.old &&
+    test -d /var/lib/etcd/restored && mv -T /var/lib/etcd "$old" && mv -T "$old/restored" /var/lib/etcd &&
     start_pod etcd && start_pod kube-apiserver && is_restored
 }
 
