@@ -137,7 +137,7 @@ fn the_format_grows_with_the_cluster_and_never_shrinks() {
 
 #[test]
 fn a_foreign_directory_is_not_modified() {
-    for file in ["thesis/main.tex", "MEMBERS", "PEERS.tmp", "EDGE", "db", "backup.snap", "0000000000000001.log", "7"] {
+    for file in ["thesis/main.tex", "MEMBERS", "PEERS.tmp", "EDGE", "db", "a.snap", "a.snap.gz", "0001.log", "7"] {
         let (root, name) = (tempfile::tempdir().expect("dir"), file.split('/').next().expect("a name"));
         std::fs::create_dir_all(root.path().join(file).parent().expect("a parent")).expect("create");
         std::fs::write(root.path().join(file), "years of work").expect("write");
