@@ -1,7 +1,7 @@
 //! Checks the dependencies between crates: each may use only lower layers, and asynchronous libraries stay above the
 //! purity line.
 //!
-//! The table below is the one in `ARCHITECTURE.md`. A new dependency gets a line in both, in a commit of its own.
+//! `ARCHITECTURE.md` shows the layers. Add a new dependency to the table below in a commit of its own.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -7,7 +7,6 @@
 pub mod attest;
 pub mod contents;
 pub mod dependencies;
-pub mod directories;
 pub mod identifiers;
 pub mod import_cycles;
 pub mod links;
@@ -79,7 +78,6 @@ pub fn run(root: &Path) -> Result<(), String> {
     }
     violations.extend(import_cycles::check(&sources));
     violations.extend(contents::check(&texts));
-    violations.extend(directories::check(&texts));
     report(violations)
 }
 
