@@ -2,6 +2,12 @@
 //!
 //! Invariant: no IO, no clock, no OS randomness, and no dependency on another crate of the
 //! project.
+//!
+//! `limits` has the sizes and counts that bound a node, its requests and its peers. `threshold` has the sizes at which
+//! an algorithm changes its method, so that tests can cover both sides.
+//!
+//! `planted` lists the deliberate defects that tests must find. A new one needs an entry there, and one condition or
+//! call in the production code. Any longer body goes into the `planted.rs` next to that code.
 
 pub mod cluster_version;
 pub mod codec;

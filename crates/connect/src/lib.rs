@@ -2,6 +2,9 @@
 //! error type [`Failure`], process-level helpers, and the [`assessment`] of a cluster's availability.
 //!
 //! Invariant: it depends on neither `node` nor `member`, so the tools compile in parallel with those.
+//!
+//! The flags are in `settings` (endpoints, timeouts), `security` (TLS) and `identity` (authentication). `client` makes
+//! the calls, and `top` sums the statistics of members.
 
 pub mod assessment;
 pub mod client;

@@ -4,6 +4,10 @@
 //! prints the response with `print`. Nothing here retries a write whose outcome is unknown.
 //!
 //! The entry points block, so that the futures are compiled here and not in the binary.
+//!
+//! `command` lists the subcommands, and each has a file or directory with its flags and its logic. One that etcdctl has
+//! also needs a variant of `Output` in `print`; the others print their own tables. `duties` decides which failures of
+//! backups and migrations are reported to the cluster. Snapshot files are accessed through the trait `SnapshotFiles`.
 
 mod admin;
 mod backup;

@@ -10,6 +10,7 @@
 //! - `membership`, `membership_change`, `quorum`: members, how they change, and quorums.
 //! - `read`: linearizable reads. `quiescence`: an idle group stops its timers.
 //! - `remains`: reads the log of a group's last surviving replica, to start a new cluster from it.
+//! - `repair`: a replica that has lost its state machine, but not its log.
 //! - `wire`: encoding. `check`: invariants.
 //! - `timeless`: sets the timers of a replica as if a given time had passed, for the model checker. `image`: its log.
 //!

@@ -16,7 +16,7 @@
 //! | [`metrics`] | counters and histograms, in the Prometheus text format |
 //! | [`convert`] | conversions between wire types and those of the state machine |
 //! | [`config`] | the validated configuration of a member |
-//! | [`access`] | authentication and authorization: tokens, passwords, a rule for each call, the audit log |
+//! | [`access`] | authentication and authorization: tokens, passwords, the audit log |
 //! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
 //! | [`store`] | the stores of the replicas, how recent they are, and the routing of keys |
 //! | [`clock`] | clocks and random seeds |

@@ -29,6 +29,15 @@
 //! calls the members that hold them, [`consistency`] decides how recent the state of a read must be, [`recipe`] is the
 //! queue behind locks and elections, [`backup`] carries the partition layout and the revisions over to a restored
 //! cluster, and [`split`] copies a partition into those that replace it. They reach their host through [`member`].
+//!
+//! `budget` sets the rate of background work, and `failover` starts elections when a peer's process has stopped. The
+//! hosts call `measure` to sample data and load for the planner, and `refound` to recover a lost partition.
+//!
+//! Invariant: a node never blocks, and each request gets exactly one response: applied, not applied or unknown. No
+//! effect but `Persist` is the only copy of something that must not be lost.
+//!
+//! A new capability is a variant of `Event`, `Request` or `Effect` in `protocol`, which `node` dispatches. The server
+//! makes its typed calls in `member::request::node_client`.
 
 pub mod backup;
 pub mod budget;

@@ -3,6 +3,10 @@
 //! `input` opens a snapshot of Sinew or etcd, and `saved_keys` and `saved_users` read it. `restore` and `recover` write
 //! a new data directory through `seed_data`, `export` writes a snapshot for etcd, and `replay` one with the changes of
 //! an archive.
+//!
+//! `from_etcd` converts etcd's data, and `bounds` chooses ranges for the keys of a snapshot.
+//!
+//! Invariant: the snapshot that a tool is given is only read.
 
 mod bounds;
 mod export;

@@ -2,6 +2,10 @@
 //!
 //! This crate determines the member's identity (`bootstrap`, `identity`, `conflicts`), opens its data (`open_data`),
 //! and connects the threads of the crates `member` and `api_server`. ARCHITECTURE.md describes those threads.
+//!
+//! `repair` sets a damaged engine aside. `shutdown` transfers leadership, and stops the threads.
+//!
+//! Invariant: every error that prevents a start is returned before a client is accepted.
 
 mod bootstrap;
 mod conflicts;

@@ -1,7 +1,7 @@
 //! The wire protocol: messages, clients and servers of the etcd v3 gRPC API, and of Sinew's own services.
 //!
 //! Everything below `gen/` is generated from `proto/` by `cargo xtask codegen` and committed. Byte fields are
-//! `bytes::Bytes`, so a decoded request borrows from the buffer it arrived in. Wire types stop in `server`:
+//! `bytes::Bytes`, so a decoded request borrows from the buffer it arrived in. Wire types stop in `member`:
 //! nothing below the purity line may use this crate. Only [`ErrorCode`], [`methods`] and `client_load` are handwritten.
 
 #![expect(

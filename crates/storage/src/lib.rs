@@ -14,6 +14,8 @@
 //! - [`snapshot`]: the state machine's rows as a stream of chunks; [`snapshot_file`]: as a file.
 //!
 //! The crate stores the kernel's records and the state machine's rows; it decides nothing about either.
+//!
+//! Invariant: durability is attested only after a successful fsync, and the log accepts no write after an error.
 
 mod advice;
 mod damaged_engines;

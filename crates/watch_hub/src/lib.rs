@@ -20,6 +20,11 @@
 //! are several partitions the hub also queries the cluster; see `partitions`. A host that fetches changes from
 //! other members learns which keys to fetch from [`Hub::take_interests`]. When a partition is split, its watches
 //! continue on the targets; see `splits`.
+//!
+//! - `hub`: creates and cancels watches, limits them per stream, and decides which have fallen behind.
+//! - `watcher`: the keys, filters and cursor of one watch. `index`: finds the watches of a key.
+//! - `catch_up`: what a stream sends next. `progress`: progress notifications.
+//! - `merge`: the order of events across partitions. `held_steps`: changes that a standby must not show yet.
 
 mod catch_up;
 mod feed;

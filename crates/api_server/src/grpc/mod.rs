@@ -1,4 +1,8 @@
 //! The gRPC services. They convert wire types and delegate to the request path; they implement no rule of the store.
+//!
+//! Each service has a file, and so do large methods such as `watch_stream` and `node_list`. `member_calls` serves the
+//! methods that other members call, and `member::errors` chooses the status of an error. A new service also needs an
+//! entry in `client_port::dispatch`.
 
 pub(crate) mod advice;
 mod auth;

@@ -1,6 +1,9 @@
 //! Derives the availability of a cluster, and its findings, from what its members report.
 //!
 //! Invariant: `sinew status` and the console draw their conclusions here, so they differ only in wording.
+//!
+//! A new finding needs a variant in `findings`, its text in `notices`, a place in `ctl::status::sections`, and an alert
+//! in `deploy/prometheus/sinew.rules.yaml`. `stopping` decides whether nodes can be stopped.
 
 pub mod alarms;
 mod findings;

@@ -1,4 +1,12 @@
 //! A member's background tasks. They run on the first client thread.
+//!
+//! - `auto_compaction`: how long history is retained.
+//! - `quota_alarm`, `quota_advice`: the alarm of the storage quota, and an early warning.
+//! - `quota_usage`: measures the prefixes that have quotas.
+//! - `member_comparison`: corruption checks. `repair`: when a member with a damaged engine restarts.
+//! - `events`, `history_id`, `lease_end_limit`: record events, the history ID and the limit for deletes in the log.
+//! - `certificates`: reloads them, and warns before they expire.
+//! - `readiness`: detects the end of the startup. `copiers`: runs the copies of splits and merges.
 
 use std::sync::Arc;
 

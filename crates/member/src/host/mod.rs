@@ -8,6 +8,28 @@
 //! ```
 //! Invariant: the node thread waits for the disk only if recent flushes were fast, and for at most one flush and one
 //! small command per turn.
+//!
+//! | thread | work |
+//! |---|---|
+//! | `node_thread` | runs the node and the peer sockets, and reads the clock once per turn |
+//! | `log_thread` | on a slow disk, writes all pending batches with one sync; maintains the segments |
+//! | `apply_thread` | applies committed commands. It never syncs, because the log is replayed after a crash |
+//! | `install_thread` | installs snapshots, and creates and deletes replicas, while other groups continue |
+//! | `io_thread` | reads log entries for lagging followers; reads and writes the chunks of snapshots |
+//! | `maintenance` | flushes the engine, and sweeps compacted history |
+//! | `compaction` | compacts the engine and frees disk space, at low priority and without delaying a flush |
+//! | `scrub` | verifies the checksums of the log and the engine |
+//! | `disk_thread` | measures free disk space, and detects a removed data directory |
+//!
+//! The node thread shares `log` with the log thread, and `applier` with the apply thread. `throttle` paces background
+//! work, `filling` makes a new replica readable, and `usage` measures sizes and load for the planner.
+//!
+//! A scan may step over any number of deleted rows. Work on a client thread or the node thread is therefore interrupted
+//! after 1 MiB (`mvcc::ScanLimit`), and starts again on a blocking thread or the apply thread.
+//!
+//! The queues between threads are bounded at their sources: by the requests in flight, and by the kernel's windows of
+//! unacknowledged and unapplied bytes. A panic on any thread stops the node, because a partly working node is more
+//! harmful than a stopped one.
 
 pub(crate) mod applied_events;
 pub(crate) mod applier;

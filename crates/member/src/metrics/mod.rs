@@ -1,5 +1,9 @@
 //! Counters and histograms, exported in the Prometheus text format. They use etcd's names where the meaning is the
 //! same.
+//!
+//! A new metric is a field of `Metrics` or `Gauges`, and is rendered here or in the file of its family, such as
+//! `peers`. Gauges get their values in `api_server::http::metrics`. A metric that appears only at times also needs an
+//! example in `samples`, from which the reference is generated.
 
 pub mod calls;
 pub(crate) mod disks;

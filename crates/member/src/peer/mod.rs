@@ -2,6 +2,12 @@
 //!
 //! Invariant: the node thread never waits for a peer. A message that does not fit in the peer's bounded queue is
 //! dropped, and the protocol retransmits it. Malformed input closes only the connection that it arrived on.
+//!
+//! - `transport`: opens and serves the connections for messages. `outgoing`: the queue for one peer.
+//! - `remote`: the HTTP/2 connection for calls between members.
+//! - `vetting`: who may connect. `referral`: introduces members that were added while a peer was down.
+//! - `preflight`, `enrolment`, `join`, `survey`: the calls of a node that has no data yet.
+//! - `seed`: transfers the snapshot from which a new cluster is restored.
 
 pub mod call;
 mod call_handshake;

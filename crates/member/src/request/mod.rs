@@ -28,6 +28,9 @@
 //! | `LocalMember`, `ServerHost` | the member on which the reads, procedures, splits and calls of [`node`] run |
 //! | [`BlockingReads`] | large reads and large responses, a few at a time |
 //! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
+//!
+//! Several files limit requests: `admission` by the number in flight, `write_limits` by entry size and storage quota,
+//! and `quota_check` by the quota of a prefix. `request_memory` and `delete_check` apply under a memory limit.
 
 mod accesses;
 mod ack;

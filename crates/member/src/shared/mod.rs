@@ -1,5 +1,10 @@
 //! State that several threads read, each piece behind a lock of its own; and helpers that several modules use: [`port`]
 //! (TLS or plain text on a listener), [`peer_url`] and [`mailbox`] (matches responses with requests).
+//!
+//! - `quota`, `disk_space`: whether this member has space for a write.
+//! - `key_waits`: wakes the locks, elections and jobs that wait for a key.
+//! - `fair_queue`, `requester`: let clients take turns.
+//! - `accounts`, `hot_prefixes`: the recent load of each client, and the busiest prefixes.
 
 pub mod accounts;
 pub mod call_timing;

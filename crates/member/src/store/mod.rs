@@ -7,6 +7,10 @@
 //! | [`SharedFreshness`] | how recent each replica is |
 //!
 //! Each has its own lock. That of [`Stores`] is taken first, and is held while a split changes all three.
+//!
+//! When the partitions change, `Stores::follow` installs the new routing, and `Publisher::switch` moves the watches. A
+//! request with a stale routing is safe, because a sealed store rejects it with `Moved`. A replica that is missing or
+//! still being filled cannot be opened, so it is never read as empty.
 
 mod freshness;
 mod holdings;

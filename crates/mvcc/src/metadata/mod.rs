@@ -2,6 +2,9 @@
 //! topology, the groups that splits have retired, and the progress of an import.
 //!
 //! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
+//!
+//! `journal` stores the last events of the cluster, and `replication` the history ID, the progress of backups and the
+//! fence. `quota_reserve` admits small writes beyond the quota.
 
 pub mod alarm;
 pub mod auth;

@@ -1,6 +1,9 @@
 //! The storage layout: the engine interface, the keys and values of rows, and the rows that describe a store itself.
 //!
 //! Invariant: the layout is a stored format, specified in `docs/formats/mvcc.md`.
+//!
+//! `keys` and `rows` define the layout, and `quota` what a row counts for. `sweep` deletes history after a compaction.
+//! `scan_limit` interrupts long scans.
 
 pub(crate) mod by_kind;
 pub mod cluster_version;

@@ -2,6 +2,9 @@
 //! them with the same code.
 //!
 //! Invariant: each function starts from the present assignment, and changes nothing when applied to its own result.
+//!
+//! `targets`, `zones` and `new_partitions` choose the nodes of a partition, and `voters` those that vote in group 0.
+//! With automatic splits, `ranges` chooses the partitions to split or merge, and `measured` balances data and load.
 
 mod balance;
 mod measured;

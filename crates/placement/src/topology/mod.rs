@@ -4,6 +4,9 @@
 //! checked against the state that it changes, and a deposed planner changes nothing.
 //!
 //! Invariant: the topology decides which replicas exist. The log of each partition decides which of them vote.
+//!
+//! `row` has the rules of a move, and `growth` the attempts at splits and merges. `tree` has the map that results from
+//! those, and `auto` the thresholds for automatic ones.
 
 mod auto;
 mod codec;

@@ -3,6 +3,9 @@
 //! ```text
 //! arguments, variables, file -> flags -> member::config::Config -> running member -> signal or fault -> exit code
 //! ```
+//!
+//! `flags` declares the flags, `file` reads them from a configuration file, and `config` validates them.
+//! `compatibility` has the flags of etcd that are ignored.
 
 mod compatibility;
 mod config;

@@ -3,6 +3,12 @@
 //!
 //! A [`Connector`] opens [`Session`]s, each with one endpoint. A [`Connection`] keeps one, replaces it when it fails,
 //! and retries calls. Invariant: nothing here depends on the modules of the application interface.
+//!
+//! - `transport`: HTTP/2 settings and pings. `retry`, `failover`: which calls are repeated, and where.
+//! - `feature`: checks that a server honours an option. `server_error`: the only code that matches error texts.
+//! - `watcher`: resumes watches. `follow`: a watch that knows up to which revision it is complete.
+//! - `lease`: renewals. `queue`: locks and elections. `work_stream`: the workers of jobs.
+//! - `txn`: an open transaction. `records`: finds the outcome of a commit whose response was lost.
 
 mod connector;
 mod encoded;
