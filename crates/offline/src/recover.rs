@@ -230,6 +230,7 @@ fn write_data_dir(
         cluster: ClusterId(random()),
         node,
         name: name.clone(),
+        incarnation: random(),
         protocol: survivor.protocol,
         layout: backup.origin.layout.clone(),
         membership: Membership::initial(&[kernel::Member { replica: ReplicaId(node.0), node }]),

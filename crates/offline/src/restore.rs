@@ -124,10 +124,10 @@ fn restore_as(
         clear(target)?;
     }
     remove(&staging)?;
-    let member = initial_member(config, &member_list, options.layout.clone());
-    let restore = Restore { path: &input.path, options, start, progress };
     let incarnation = reserved_incarnation.unwrap_or_else(random);
-    let written = member.write_data_dir_as(incarnation, &staging, start, |stores| match &input.format {
+    let member = initial_member(config, &member_list, options.layout.clone(), incarnation);
+    let restore = Restore { path: &input.path, options, start, progress };
+    let written = member.write_data_dir(&staging, start, |stores| match &input.format {
         Format::Sinew(summary) => {
             restore.copy(stores, Revision(summary.revision)).map(|()| limit_warnings(&summary.limits))
         }
@@ -269,7 +269,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), Fault> {
     removed.map_err(|error| io("remove", path, &error))
 }
 
-fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> InitialMember {
+fn initial_member(config: &Config, member_list: &MemberList, layout: Layout, incarnation: u64) -> InitialMember {
     let me = member_list.me();
     let token = Some(config.initial_cluster_token.clone());
     let founders = member_list.members().into_iter().map(|member| member.id);
@@ -277,6 +277,7 @@ fn initial_member(config: &Config, member_list: &MemberList, layout: Layout) -> 
         cluster: member_list.cluster(),
         node: me.id,
         name: me.name.clone(),
+        incarnation,
         protocol: config.consensus.unwrap_or(Protocol::Raft),
         topology: layout.topology(founders, config.replication_factor),
         layout,

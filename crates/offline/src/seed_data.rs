@@ -10,7 +10,6 @@ use std::sync::Arc;
 use base::{Ballot, ClusterId, Fault, GroupId, Index, Lsn, NodeId, ReplicaId, Revision};
 use bytes::Bytes;
 use kernel::{Mark, Member, Membership, Position, Protocol, Record};
-use member::clock::random;
 use member::store::groups;
 use mvcc::{Engine, GroupEngine, OfflineImport, Space};
 use node::backup::Layout;
@@ -32,6 +31,8 @@ pub(crate) struct InitialMember {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) name: String,
+    /// The random number that distinguishes this data directory from any other of the same member.
+    pub(crate) incarnation: u64,
     pub(crate) protocol: Protocol,
     pub(crate) layout: Layout,
     /// The members of group 0, and of every partition that has no row in the topology.
@@ -52,17 +53,6 @@ impl InitialMember {
         start: Revision,
         fill: impl FnOnce(&NewStores) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        self.write_data_dir_as(random(), staging, start, fill)
-    }
-
-    /// The same for a directory whose incarnation is given.
-    pub(crate) fn write_data_dir_as<T>(
-        self,
-        incarnation: u64,
-        staging: &Path,
-        start: Revision,
-        fill: impl FnOnce(&NewStores) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
         // Any ballot below that of the first leader; the same on all members.
         let position = Position { index: Index(1), stamp: Ballot::new(1, NodeId(0)) };
         let marks = self.marks(position);
@@ -71,7 +61,7 @@ impl InitialMember {
             cluster: self.cluster,
             node: self.node,
             name: self.name,
-            incarnation,
+            incarnation: self.incarnation,
             partitioning: self.layout.partitioning(start).agreement(),
             replicas: groups.iter().map(|group| (*group, self.protocol, ReplicaId(self.node.0))).collect(),
             topology: self.topology.as_ref().map(Topology::encode),
