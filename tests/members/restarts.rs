@@ -102,6 +102,10 @@ fn a_restore_fills_an_empty_volume_and_a_start_needs_only_listen_addresses() {
             fs::create_dir_all(node.data_dir.join(".restoring/wal")).expect("a directory");
             fs::create_dir_all(node.data_dir.join("engine")).expect("a directory");
             let words = [&restore_words(file, node)[..], &["--initial-cluster-token", "restored"]].concat();
+            // Without an identity in the working directory, the engine cannot have come from there.
+            let refused = sinew(&words);
+            assert!(refused.output.contains("it contains engine"), "{}", refused.output);
+            fs::write(node.data_dir.join(".restoring/IDENTITY"), "").expect("a file");
             let restored = sinew(&words);
             assert!(restored.status.success(), "{}", restored.output);
             let again = sinew(&words);

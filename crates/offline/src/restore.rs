@@ -95,9 +95,7 @@ pub fn remove_interrupted_restore(target: &Path) -> Result<(), Fault> {
         return Ok(());
     }
     let _lock = DataDir::lock(target)?;
-    if staging.join("IDENTITY").exists() && DataDir::identity_of(target)?.is_none() {
-        PARTS.iter().try_for_each(|part| remove(&target.join(part)))?;
-    }
+    remove_moved_parts(target)?;
     remove(&staging)
 }
 
@@ -121,7 +119,8 @@ fn restore_as(
     refuse_input_in(&staging, &input.path)?;
     // The reservation has checked the directory, and has left its own files there.
     if target.exists() && (reserved_incarnation.is_none() || target.join("IDENTITY").exists()) {
-        clear(target)?;
+        remove_moved_parts(target)?;
+        refuse_data_in(target)?;
     }
     remove(&staging)?;
     let incarnation = reserved_incarnation.unwrap_or_else(random);
@@ -223,26 +222,27 @@ impl Restore<'_> {
     }
 }
 
-/// Makes sure that an existing directory contains no data, and removes what an interrupted restore has left there. If
-/// that left its working directory and no identity, the parts beside it are its own.
-fn clear(target: &Path) -> Result<(), StartError> {
-    let is_left_over = target.join(STAGING_NAME).exists() && !target.join("IDENTITY").exists();
+/// Undoes an interrupted [`move_up`]. While the identity is still in the working directory, the parts beside that
+/// directory belong to the restore.
+fn remove_moved_parts(target: &Path) -> Result<(), Fault> {
+    if target.join(STAGING_NAME).join("IDENTITY").exists() && !target.join("IDENTITY").exists() {
+        PARTS.iter().try_for_each(|part| remove(&target.join(part)))?;
+    }
+    Ok(())
+}
+
+fn refuse_data_in(target: &Path) -> Result<(), StartError> {
     let entries = std::fs::read_dir(target).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     for entry in entries.map_err(|error| io("list", target, &error))? {
-        let name = entry.file_name();
         // The working directory of a restore is hidden, so it counts as unrelated.
-        if storage::is_unrelated(&entry.path()) {
-            continue;
-        }
-        if !is_left_over || !PARTS.iter().any(|part| name == *part) {
+        if !storage::is_unrelated(&entry.path()) {
             return Err(StartError::Config(format!(
                 "{} exists and is not empty (it contains {}): specify an empty or nonexistent directory; a restore \
                  never overwrites data",
                 target.display(),
-                name.display()
+                entry.file_name().display()
             )));
         }
-        remove(&entry.path())?;
     }
     Ok(())
 }
