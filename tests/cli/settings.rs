@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::support::archive::{RESTORABLE, TestArchive};
 use crate::support::background::Background;
 use crate::support::certificates::Certificates;
 use crate::support::cli::Cli;
@@ -180,7 +181,11 @@ fn either_wildcard_accepts_ipv4_and_ipv6_unless_another_listener_has_the_port() 
         let of_edge = free_port();
         let _edge =
             Edge::start(&cluster.endpoints()[0], &[&format!("--listen-metrics-urls=http://[::]:{of_edge}")]).await;
-        for port in [client, peer, both, shared, of_edge] {
+        let (archive, one, two) = (TestArchive::in_directory(), free_port(), free_port());
+        let metrics = format!("--listen-metrics-urls=http://0.0.0.0:{one},http://[::]:{two},http://0.0.0.0:{two}");
+        let backup = archive.start(&cluster, &metrics);
+        backup.prints(RESTORABLE).await;
+        for port in [client, peer, both, shared, of_edge, one, two] {
             for host in ["127.0.0.1", "::1"] {
                 TcpStream::connect((host, port)).unwrap_or_else(|error| panic!("{host}, port {port}: {error}"));
             }

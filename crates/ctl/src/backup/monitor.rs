@@ -4,6 +4,8 @@
 //! Invariant: only a state that can be restored counts as progress, so segments without a snapshot do not.
 
 use std::convert::Infallible;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -29,6 +32,7 @@ use crate::store::Error;
 
 /// The bounds of the HTTP server. Each connection serves one request.
 const CONNECTIONS_MAX: usize = 32;
+const BACKLOG: u32 = 128;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default, Clone, Copy)]
@@ -52,7 +56,9 @@ impl Metrics {
             let invalid =
                 || Failure::Usage(format!("--listen-metrics-urls: {url:?} is not like http://127.0.0.1:2382"));
             let address = parsed.and_then(|url| url.into_parts().authority).ok_or_else(invalid)?;
-            let listener = TcpListener::bind(address.as_str()).await;
+            let ports = urls.iter().map(|other| other.parse::<Uri>().ok()?.port_u16());
+            let is_port_shared = ports.filter(|port| *port == address.port_u16()).count() > 1;
+            let listener = bind(address.as_str(), is_port_shared).await;
             let listener = listener.map_err(|error| Failure::Request(format!("cannot listen at {url}: {error}")))?;
             tokio::spawn(metrics.clone().serve(listener));
         }
@@ -92,6 +98,26 @@ impl Metrics {
         };
         Response::builder().status(status).header(header::CONTENT_TYPE, "text/plain; version=0.0.4").body(text.into())
     }
+}
+
+/// As on a member, either wildcard accepts IPv4 and IPv6, unless another URL has the port or the machine lacks IPv6.
+async fn bind(address: &str, is_port_shared: bool) -> io::Result<TcpListener> {
+    if let Ok(parsed) = address.parse::<SocketAddr>()
+        && parsed.ip().is_unspecified()
+        && (parsed.is_ipv6() || !is_port_shared)
+        && let Ok(listener) = bind_ipv6_wildcard(parsed.port(), is_port_shared)
+    {
+        return Ok(listener);
+    }
+    TcpListener::bind(address).await
+}
+
+fn bind_ipv6_wildcard(port: u16, is_ipv6_only: bool) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v6()?;
+    socket.set_reuseaddr(true)?;
+    SockRef::from(&socket).set_only_v6(is_ipv6_only)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    socket.listen(BACKLOG)
 }
 
 fn render(Values { restorable, failures, gaps, failing_duties }: Values) -> String {
