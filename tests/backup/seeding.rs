@@ -125,6 +125,7 @@ fn only_the_restored_cluster_adopts_the_archive_and_only_once() {
         empty.start(&[0]);
         empty.wait_ready().await;
         release.check_refusal(&empty, "is the backup of another cluster").await;
+        release.check_refusal(&empty, "with restore.from in the Helm chart").await;
         release.pods.run(0, "put a2 v").await;
         stop(release.back_up(&release.pods)).await;
 

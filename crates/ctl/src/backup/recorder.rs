@@ -179,9 +179,9 @@ impl<'a> Recorder<'a> {
         };
         Error::Fatal(Failure::Usage(format!(
             "{} is the backup of another cluster: {difference}{mismatch}{note}. If this cluster has lost its data, \
-             restore it first, with `sinew backup extract` and `sinew snapshot restore`. If it has the right data, \
-             after a restore or a switch, {adopt}. Otherwise use another archive, and run `sinew backup forget` for \
-             this one",
+             restore it first, with `sinew backup extract` and `sinew snapshot restore`, or with restore.from in the \
+             Helm chart. If it has the right data, after a restore or a switch, {adopt}. Otherwise use another \
+             archive, and run `sinew backup forget` for this one",
             self.process.archive.location()
         )))
     }

@@ -293,7 +293,8 @@ impl Store {
         let header = read.header.unwrap_or_default();
         match self.cluster.get() {
             Some(first) if first != header.cluster_id => Err(Error::fatal(format!(
-                "{} belongs to cluster {:x}, but {} is cluster {first:x}; specify members of only one cluster",
+                "{} belongs to cluster {:x}, but {} was cluster {first:x}: either it has been replaced, as \
+                 after a restore or the loss of all its data, or the endpoints belong to several clusters",
                 link.session.endpoint, header.cluster_id, self.name
             ))),
             Some(_) | None => {
