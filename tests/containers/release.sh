@@ -52,12 +52,13 @@ start_bucket() {
 }
 
 # while_requesting URL COMMAND...: sends a put without credentials on 20 new connections per second during the
-# command. The file `responses` has the HTTP status of each, or 000, and its duration in seconds.
+# command. The file `responses` has the HTTP status of each, or 000, its duration in seconds, and curl's exit code.
 while_requesting() {
   local result requester
   : >responses
   curl --silent --insecure --http1.1 --max-time 5 --rate 20/s --header 'Connection: close' --data '{"key": "YQ=="}' \
-    --write-out '%{stderr}%{http_code} %{time_total}\n' "$1/v3/kv/put#[1-20000]" >/dev/null 2>responses &
+    --write-out '%{stderr}%{http_code} %{time_total} %{exitcode}\n' "$1/v3/kv/put#[1-20000]" \
+    >/dev/null 2>responses &
   requester=$!
   "${@:2}"
   result=$?
