@@ -82,7 +82,6 @@ back_to_etcd() {
     configure_store "local: {imageTag: $(etcd_version)}"
 }
 
-require containerd start_runtime
-require image import_image "$SCRATCH/archives/store/etcd.tar"
+require containerd start_runtime "$SCRATCH/archives/store/etcd.tar"
 require 'kubeadm init' create_cluster "local: {imageTag: $(etcd_version)}"
 run_steps deploy suspend_compaction install_sinew follow_etcd switch_to_sinew retire_etcd back_to_etcd planted_loss

@@ -49,12 +49,14 @@ EOF
 served_serial() { openssl s_client -connect "$NODE:$1" </dev/null 2>/dev/null | openssl x509 -noout -serial; }
 serves() { within 30 prints "$(openssl x509 -noout -serial -in "$CERTIFICATES/etcd/$2.crt")" served_serial "$1"; }
 
-# The member is not restarted.
+# Neither the member nor the API server is restarted. When the API server first loads its new client certificate, it
+# closes all connections to kubelets, including the one that it is opening. The last command triggers that, so that no
+# `kubectl exec` of a later step does.
 renew_certificates() {
   local before
   before=$(served_serial 2379) && kubeadm certs renew all && on_second kubeadm certs renew all &&
     serves 2379 server && serves 2380 peer && [ "$(served_serial 2379)" != "$before" ] &&
-    client endpoint health --cluster
+    client endpoint health --cluster && within 60 in_pod true
 }
 
 # The member that leaves is the leader. kubeadm only warns if it cannot remove it. Without systemd, it cannot stop the
@@ -90,8 +92,7 @@ restore_as_member() {
     has_voters node
 }
 
-require containerd start_runtime
-require image import_image "$SCRATCH/archives/store/sinew.tar"
+require containerd start_runtime "$SCRATCH/archives/store/sinew.tar"
 # Later it would inherit the mounts of the first node's pods, which `kubeadm reset` would fail to unmount.
 require 'a second node' start_second_node
 require 'kubeadm init' create_cluster "local: {imageRepository: localhost/sinew, imageTag: $VERSION}"
