@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: builds binary packages in `target/dist`.
+//! `cargo xtask dist`: builds binary packages in `target/dist`, or installs their binary.
 //!
 //! It produces a Debian package, a tarball for other Linux distributions, and an archive of the debug symbols for both.
 //! The binary itself generates the manual pages and shell completions. Packaging needs neither `dpkg-deb` nor
@@ -8,6 +8,7 @@ mod archive;
 mod debian;
 mod documentation;
 mod elf;
+mod install;
 mod licences;
 mod optimized;
 pub mod rustc_wrapper;
@@ -46,29 +47,30 @@ struct Release {
     date: String,
 }
 
-/// Builds the packages that the arguments select.
+/// Builds the packages that the arguments select, or with `--install` installs their binary.
 ///
 /// # Errors
 /// The arguments are invalid, the binary is missing or has an unsupported architecture, or a tool or I/O fails.
 pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
-    let program = parse(arguments)?;
+    let (install_flags, others): (Vec<&str>, Vec<&str>) = arguments.iter().partition(|flag| **flag == "--install");
+    let program = parse(&others)?;
+    let folder = target(root).join("dist");
+    let scratch = folder.join("scratch");
+    if !install_flags.is_empty() {
+        let directory = install::prepare_directory()?;
+        return install::run(&build(root, &program)?, &directory, &scratch);
+    }
     // These come first, so that they cannot fail after a long build.
     let (seconds, date) = commit_time(root)?;
     let licences = licences::of_libraries(root)?;
     let documentation = documentation::collect(root)?;
-    let binary = match &program {
-        Program::Release(pgo) => optimized::build(root, pgo)?,
-        Program::Debug => debug_build(root)?,
-        Program::Given(binary) => binary.clone(),
-    };
+    let binary = build(root, &program)?;
     let suffix = if program == Program::Debug { "~debug" } else { "" };
     let bytes = read(&binary)?;
     let version = format!("{}{suffix}", env!("CARGO_PKG_VERSION"));
     let architecture = Architecture::of(&bytes).map_err(|cause| format!("{}: {cause}", binary.display()))?;
     let release = Release { version, architecture, seconds, date };
 
-    let folder = target(root).join("dist");
-    let scratch = folder.join("scratch");
     fs::create_dir_all(&scratch).map_err(|cause| format!("creating {}: {cause}", scratch.display()))?;
     let (stripped, symbols) = elf::split(&binary, &scratch)?;
     let generator = if release.architecture.is_native() { binary } else { debug_build(root)? };
@@ -85,6 +87,14 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     write(&folder.join(format!("{stem}-symbols.tar.gz")), &tar_gz(&symbols, release.seconds)?)
 }
 
+fn build(root: &Path, program: &Program) -> Result<PathBuf, String> {
+    match program {
+        Program::Release(pgo) => optimized::build(root, pgo),
+        Program::Debug => debug_build(root),
+        Program::Given(binary) => Ok(binary.clone()),
+    }
+}
+
 fn parse(arguments: &[&str]) -> Result<Program, String> {
     match arguments {
         [] => Ok(Program::Release(Pgo::Train)),
@@ -92,7 +102,9 @@ fn parse(arguments: &[&str]) -> Result<Program, String> {
         ["--pgo-data", path] => Ok(Program::Release(Pgo::Reuse(path.into()))),
         ["--debug"] => Ok(Program::Debug),
         ["--binary", path] => Ok(Program::Given(path.into())),
-        _ => Err("usage: cargo xtask dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]".to_owned()),
+        _ => {
+            Err("usage: cargo xtask dist [--install] [--no-pgo | --pgo-data FILE | --debug | --binary FILE]".to_owned())
+        }
     }
 }
 
