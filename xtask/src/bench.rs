@@ -24,6 +24,7 @@ mod scenario;
 mod side;
 mod size;
 mod tables;
+mod work;
 
 use std::fs;
 use std::io::{self, Write};
@@ -37,6 +38,7 @@ use serde_json::{Value, json};
 use crate::cluster::clear;
 use crate::deployment::Setup;
 use crate::{cargo, output_of, say, target};
+pub(crate) use cases::DEFAULT_TABLES;
 use cases::{Case, Group, Load, Reference};
 use figures::Figures;
 use options::Options;
@@ -47,6 +49,8 @@ pub(crate) use tables::format_number;
 const WARMUP_SHARE: f64 = 0.2;
 /// The default number of rounds of a comparison.
 const ROUNDS: u32 = 3;
+/// The default length of each.
+const ROUND_SECONDS: f64 = 3.0;
 
 /// The result of one case.
 struct Comparison {
@@ -63,7 +67,7 @@ struct Comparison {
 ///
 /// # Errors
 /// The arguments are invalid, a program is missing, or a case could not be measured. In the last event, the other
-/// results are still reported. A missed target is not an error.
+/// results are still reported.
 pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     if arguments == ["--help"] {
         return print(&options::usage());
@@ -91,7 +95,7 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
         results["comparisons"] = comparisons.iter().map(Comparison::json).collect();
         write(&options.output, &results)?;
     }
-    print(&tables::markdown(&comparisons, options.against.is_none()))?;
+    print(&tables::markdown(&comparisons))?;
     say(&format!("wrote {} after {} s", options.output.display(), started.elapsed().as_secs()));
     clear(&data)?;
     if errors.is_empty() { Ok(()) } else { Err(format!("incomplete, see the errors above: {}", errors.join(","))) }
@@ -104,7 +108,7 @@ fn measure_group(
     data: &Path,
     comparisons: &mut Vec<Comparison>,
 ) -> Result<(), String> {
-    let (reference, server, setup) = match (&options.against, group.reference) {
+    let (reference, server, setup) = match (options.against.first(), group.reference) {
         (Some(other), _) => ("other binary", other, group.setup),
         (None, Reference::Etcd) => {
             ("etcd", &options.etcd, Setup { is_secured: group.setup.is_secured, ..Setup::plain("") })
@@ -117,9 +121,9 @@ fn measure_group(
         (ours, theirs.join().expect("starting a cluster does not panic"))
     });
     let (ours, theirs) = (ours?, theirs?);
-    let round_seconds = options.round_seconds.unwrap_or(group.round_seconds());
+    let round_seconds = options.round_seconds.unwrap_or(ROUND_SECONDS);
     for case in cases {
-        let their_load = if options.against.is_some() { case.load } else { case.load.without_metadata() };
+        let their_load = if options.against.is_empty() { case.load.without_metadata() } else { case.load };
         let round = |seed, seconds| -> Result<_, String> {
             Ok((ours.measure(case.load, seed, seconds)?, theirs.measure(their_load, seed, seconds)?))
         };
@@ -153,13 +157,15 @@ fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String
         Ok(output.lines().next().unwrap_or_default().replace(" Version:", ""))
     };
     let sinew = version(&options.binary, "run `cargo xtask dist`, or pass --binary")?;
-    let reference = match &options.against {
-        Some(other) => Some(version(other, "--against takes a Sinew binary")?),
-        None => has_etcd_cases.then(|| version(&options.etcd, "install etcd, or pass --etcd")).transpose()?,
+    let reference = if options.against.is_empty() {
+        has_etcd_cases.then(|| version(&options.etcd, "install etcd, or pass --etcd")).transpose()?
+    } else {
+        let versions = options.against.iter().map(|other| version(other, "--against takes a Sinew binary"));
+        Some(versions.collect::<Result<Vec<_>, _>>()?.join(" and "))
     };
     let compared = reference.as_ref().map(|reference| format!(", compared with {reference}")).unwrap_or_default();
     print(&format!("{sinew}{compared}\n\n"))?;
-    if let Some(warning) = reference.as_deref().filter(|_| options.against.is_none()).and_then(etcd_version::warning) {
+    if let Some(warning) = reference.as_deref().filter(|_| options.against.is_empty()).and_then(etcd_version::warning) {
         say(&warning);
     }
     let unreadable = |cause| format!("reading /proc: {cause}");

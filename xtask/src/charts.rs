@@ -11,7 +11,7 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 use serde_json::Value;
 
-use crate::bench::format_number;
+use crate::bench::{DEFAULT_TABLES, format_number};
 use crate::say;
 
 type Fallible<T> = Result<T, Box<dyn Error>>;
@@ -21,8 +21,6 @@ type Chart = fn(&Value) -> Fallible<String>;
 
 /// Each chart with the stem of its two files.
 const CHARTS: [(&str, Chart); 2] = [("comparison", comparison), ("scale-out", scale_out)];
-/// The tables whose comparisons with etcd are drawn.
-const TABLES: [&str; 3] = ["targets", "library", "workloads"];
 
 const WIDTH: u32 = 800;
 const HEADING_HEIGHT: u32 = 64;
@@ -53,7 +51,7 @@ pub fn run(folder: &Path) -> Result<(), String> {
 fn comparison(results: &Value) -> Fallible<String> {
     let mut bars = Vec::new();
     for row in results["comparisons"].as_array().into_iter().flatten() {
-        if row["compared_with"] == "etcd" && TABLES.contains(&text(row, "table")?) {
+        if row["compared_with"] == "etcd" && DEFAULT_TABLES.contains(&text(row, "table")?) {
             let rate = number(&row["sinew"], "ops_per_second")?;
             bars.push((text(row, "label")?, rate, rate / number(&row["reference"], "ops_per_second")?));
         }
@@ -62,10 +60,10 @@ fn comparison(results: &Value) -> Fallible<String> {
     let (longest, top) = (bars.last().ok_or("there is no comparison with etcd")?.2, bars.len() as f64);
     let title = format!("Sinew's throughput relative to {}", text(results, "reference")?);
     let cores = number(&results["machine"], "cores")?;
-    let subtitle = format!("Three members and the load generator share {cores} cores. Higher is better.");
+    let subtitle = format!("All servers and the load generator share {cores} cores. Higher is better.");
     render(&title, &subtitle, 70 + 30 * bars.len() as u32, |canvas| {
         let mut builder = ChartBuilder::on(canvas);
-        builder.margin(16).margin_left(220).x_label_area_size(24);
+        builder.margin(16).margin_left(240).x_label_area_size(24);
         let mut chart = builder.build_cartesian_2d(0.0..longest.max(1.0) * 1.3, 0.0..top)?;
         let mut mesh = chart.configure_mesh();
         mesh.disable_mesh().label_style(font(16)).axis_style(INK).x_labels(8);
@@ -157,7 +155,7 @@ mod tests {
     fn only_comparisons_with_etcd_get_a_bar() {
         let row = |label, other| {
             let (ours, theirs) = (json!({"ops_per_second": 9000}), json!({"ops_per_second": 2000}));
-            json!({"table": "targets", "label": label, "compared_with": other, "sinew": ours, "reference": theirs})
+            json!({"table": "six-nodes", "label": label, "compared_with": other, "sinew": ours, "reference": theirs})
         };
         let rows = [row("drawn", "etcd"), row("omitted", "one partition")];
         let svg = comparison(&json!({"reference": "etcd", "machine": {"cores": 2}, "comparisons": rows})).unwrap();

@@ -4,11 +4,12 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::cluster::{Cluster, clear};
-use crate::output_of;
+use crate::{output_of, say};
 
 /// The configuration of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,21 +22,25 @@ pub(crate) struct Setup {
     pub(crate) is_secured: bool,
     /// If not 0, this many keys of `sinew bench` are split into 16 equal ranges.
     pub(crate) ordered_keys: u64,
+    /// If not 0, this many keys of `sinew bench` are written, and `partition auto` splits them.
+    pub(crate) automatic_keys: u64,
 }
 
 pub(crate) const ONE_PARTITION: Setup = Setup::plain("serve");
 pub(crate) const SECURED: Setup = Setup { is_secured: true, ..ONE_PARTITION };
 pub(crate) const BY_DIRECTORY: Setup = Setup::plain("serve --partitions=16");
 pub(crate) const BY_KEY: Setup = Setup::plain("serve --partitions=16 --partition-rule==keys");
-/// Each member lacks two thirds of the partitions.
-pub(crate) const REMOTE: Setup = Setup::plain("serve --partitions=16 --replication-factor=1");
+/// The scaled-out cluster that the manual recommends.
+pub(crate) const SIX_NODES: Setup =
+    Setup { size: 6, automatic_keys: 40_000, ..Setup::plain("serve --replication-factor=3") };
 
 /// The default quota of 2 GiB would end a long run with large values.
 const QUOTA: &str = "--quota-backend-bytes=8589934592";
+const SPLIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Setup {
     pub(crate) const fn plain(arguments: &'static str) -> Self {
-        Self { arguments, size: 3, is_secured: false, ordered_keys: 0 }
+        Self { arguments, size: 3, is_secured: false, ordered_keys: 0, automatic_keys: 0 }
     }
 }
 
@@ -79,6 +84,10 @@ impl Deployment {
         if setup.ordered_keys > 0 {
             deployment.split_evenly(setup.ordered_keys, 16)?;
         }
+        if setup.automatic_keys > 0 {
+            deployment.prefill(&format!("--keys={}", setup.automatic_keys))?;
+            deployment.split_automatically(setup.size)?;
+        }
         Ok(deployment)
     }
 
@@ -87,6 +96,34 @@ impl Deployment {
         let arguments: Vec<&str> = ["serve"].into_iter().chain(flags.split_whitespace()).collect();
         let cluster = Cluster::start(binary, folder, size, &arguments, false)?;
         Ok(Self { cluster, client: binary.to_owned(), client_flags: Vec::new() })
+    }
+
+    /// Writes each of the keys that these flags of `sinew bench` describe.
+    pub(crate) fn prefill(&self, flags: &str) -> Result<(), String> {
+        self.run(&format!("bench {flags} --prefill --workload=get --total=1 --warmup=0 --timeout=1m")).map(drop)
+    }
+
+    /// Turns on `partition auto`, and waits until the data is spread over the nodes.
+    fn split_automatically(&self, size: usize) -> Result<(), String> {
+        self.run("partition auto")?;
+        // With factor 3, each of three nodes holds all data, so they have no reason to split it.
+        let (partitions_min, deadline) = (if size > 3 { size } else { 1 }, Instant::now() + SPLIT_TIMEOUT);
+        while self.count_partitions()? < partitions_min {
+            if Instant::now() > deadline {
+                return Err(format!("fewer than {partitions_min} partitions after {SPLIT_TIMEOUT:?}"));
+            }
+            std::thread::sleep(Duration::from_secs(1));
+        }
+        self.run("node list --wait")?;
+        say(&format!("automatic partitions on {size} nodes: {}", self.count_partitions()?));
+        Ok(())
+    }
+
+    fn count_partitions(&self) -> Result<usize, String> {
+        let output = self.run("partition list -w json")?;
+        let count =
+            serde_json::from_str::<Value>(&output).ok().and_then(|list| list["partitions"].as_array().map(Vec::len));
+        count.ok_or_else(|| format!("unexpected list of partitions: {output}"))
     }
 
     /// Splits the first `keys` of `sinew bench` into equal ranges, and waits until their replicas are in place.

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use super::work::Work;
+
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) struct Figures {
     pub(super) ops_per_second: f64,
@@ -13,11 +15,16 @@ pub(super) struct Figures {
     pub(super) memory_mib: f64,
     /// The number of failed operations.
     pub(super) failed: u64,
+    /// It is not measured for etcd.
+    pub(super) work: Option<Work>,
 }
 
 impl Figures {
-    /// The median of each figure, and the sum of the failures. There must be at least one round.
+    /// The median of each figure, and the sum of the failures. The work is that of the round with the median CPU
+    /// time, so that its parts belong together. There must be at least one round.
     pub(super) fn median(rounds: &[Self]) -> Self {
+        let mut rounds = rounds.to_vec();
+        rounds.sort_by(|a, b| a.cpu_us.total_cmp(&b.cpu_us));
         let median = |figure: fn(&Self) -> f64| median(&mut rounds.iter().map(figure).collect::<Vec<_>>());
         Self {
             ops_per_second: median(|round| round.ops_per_second),
@@ -26,11 +33,11 @@ impl Figures {
             cpu_us: median(|round| round.cpu_us),
             memory_mib: median(|round| round.memory_mib),
             failed: rounds.iter().map(|round| round.failed).sum(),
+            work: rounds[rounds.len() / 2].work,
         }
     }
 
     pub(super) fn json(&self) -> Value {
-        let rounded = |value: f64| (value * 1e3).round() / 1e3;
         json!({
             "ops_per_second": rounded(self.ops_per_second),
             "p50_ms": rounded(self.p50_ms),
@@ -38,8 +45,14 @@ impl Figures {
             "server_cpu_us_per_op": rounded(self.cpu_us),
             "server_memory_mib": rounded(self.memory_mib),
             "failed": self.failed,
+            "work_per_op": self.work.as_ref().map(Work::json),
         })
     }
+}
+
+/// Rounds a figure for the results file.
+pub(super) fn rounded(value: f64) -> f64 {
+    (value * 1e3).round() / 1e3
 }
 
 /// Sorts the values, of which there must be at least one, and returns their median.
@@ -66,6 +79,7 @@ mod tests {
             p50_ms: 1.0,
             p99_ms: 2.0,
             memory_mib: 3.0,
+            work: None,
         };
         let rounds = [round(30.0, 5.0, 2), round(10.0, 4.0, 0), round(14.0, 9.0, 0)];
         assert_eq!(Figures::median(&rounds), round(14.0, 5.0, 2));

@@ -8,12 +8,12 @@ use super::size::OPERATIONS;
 
 const USAGE: &str = "usage: cargo xtask bench [SCENARIO] [FLAGS]
 Without a scenario, it compares pairs of clusters:
-  --only NAME,...      measure only these tables or cases
-  --binary FILE        the Sinew binary, which also generates the load (default: target/dist/sinew)
+  --only NAME,...      the tables or cases to measure, or `all` (default: one-partition,six-nodes)
+  --binary FILE        the Sinew binary, which also runs `sinew bench` (default: target/dist/sinew)
   --etcd FILE          the etcd binary, 3.5.30 or later (default: etcd on the PATH)
   --against FILE       compare each case with the same case on this Sinew binary
   --library-load FILE  a build of the load generator on etcd-client (default: build it, which needs protoc)
-  --duration SECONDS   the length of a round (default: 3 for the table `targets`, 2 for `library`, otherwise 1)
+  --duration SECONDS   the length of a round (default: 3)
   --rounds N           the number of rounds, whose medians are reported (default: 3)
   --output FILE        the results file (default: target/bench/comparison.json)
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
@@ -22,13 +22,15 @@ A scenario takes --binary, --duration and --rounds, whose defaults are its own, 
                        kubernetes: the gigabytes of ConfigMaps (default: 8.7)
   --only NAME,...      size: measure only these operations
                        kubernetes: run only these of the parts calls, nodes, nodes-etcd and configmaps
+                       scale-out: measure only these of the rows hashed, automatic, one-directory and factor-all
+  --against FILE       scale-out: also measure this Sinew binary; the flag may be repeated
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
   --etcd FILE          counts, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
-/// The flags that only the comparisons take. The scenarios `size` and `kubernetes` also take the first.
+/// The flags of the comparisons. The scenarios `size` and `kubernetes` also take the first, and `scale-out` two.
 const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
 const SCENARIO_FLAGS: [&str; 5] = ["--data", "--gb", "--apiserver", "--nodes", "--serve"];
@@ -39,7 +41,7 @@ pub(super) struct Options {
     pub(super) binary: PathBuf,
     pub(super) etcd: PathBuf,
     pub(super) apiserver: PathBuf,
-    pub(super) against: Option<PathBuf>,
+    pub(super) against: Vec<PathBuf>,
     pub(super) library_load: Option<PathBuf>,
     pub(super) round_seconds: Option<f64>,
     pub(super) rounds: Option<u32>,
@@ -57,6 +59,7 @@ impl Options {
             Some(Scenario { name: name @ ("size" | "kubernetes"), .. }) => {
                 (*name, &arguments[1..], &COMPARISON_FLAGS[1..])
             }
+            Some(Scenario { name: name @ "scale-out", .. }) => (*name, &arguments[1..], &COMPARISON_FLAGS[2..]),
             Some(scenario) => (scenario.name, &arguments[1..], &COMPARISON_FLAGS[..]),
             None => ("comparison", arguments, &SCENARIO_FLAGS[..]),
         };
@@ -66,7 +69,7 @@ impl Options {
             binary: target.join("dist/sinew"),
             etcd: "etcd".into(),
             apiserver: "kube-apiserver".into(),
-            against: None,
+            against: Vec::new(),
             library_load: None,
             round_seconds: None,
             rounds: None,
@@ -83,7 +86,7 @@ impl Options {
                 ["--binary", path] => options.binary = path.into(),
                 ["--etcd", path] => options.etcd = path.into(),
                 ["--apiserver", path] => options.apiserver = path.into(),
-                ["--against", path] => options.against = Some(path.into()),
+                ["--against", path] => options.against.push(path.into()),
                 ["--library-load", path] => options.library_load = Some(path.into()),
                 ["--output", path] => options.output = path.into(),
                 ["--duration", text] => {
@@ -102,6 +105,9 @@ impl Options {
                 _ => return Err(format!("unknown scenario or flag, or missing value: {}\n{USAGE}", pair[0])),
             }
         }
+        if scenario.is_none() && options.against.len() > 1 {
+            return Err("only the scenario `scale-out` takes --against more than once".to_owned());
+        }
         Ok(options)
     }
 }
@@ -115,7 +121,7 @@ pub(super) fn usage() -> String {
     let mut text = format!("{USAGE}\ntables and their cases:\n");
     for groups in GROUPS.chunk_by(|a, b| a.table == b.table) {
         let names: Vec<_> = groups.iter().flat_map(|group| group.cases).map(|case| case.name).collect();
-        text.push_str(&format!("  {:<13}{}\n", groups[0].table, names.join(" ")));
+        text.push_str(&format!("  {:<15}{}\n", groups[0].table, names.join(" ")));
     }
     text.push_str("\nscenarios:\n");
     text.extend(SCENARIOS.iter().map(|scenario| format!("  {:<15}{}\n", scenario.name, scenario.about)));
@@ -136,6 +142,8 @@ mod tests {
         assert_eq!(parse("scale-out --rounds 1").unwrap().output, Path::new("target/bench/scale-out.json"));
         assert_eq!(parse("size --gb 0.25 --only page").unwrap().size_bytes, Some(250_000_000));
         assert_eq!(parse("kubernetes --only nodes,calls").unwrap().only, ["nodes", "calls"]);
+        assert_eq!(parse("scale-out --only hashed --against old --against older").unwrap().against.len(), 2);
+        assert!(parse("--against old --against older").is_err());
         for line in ["--gb 1", "size --gb 0", "size --gb NaN", "size --against old", "moves --only page"] {
             assert!(parse(line).is_err(), "{line}");
         }

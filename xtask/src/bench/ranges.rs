@@ -19,7 +19,7 @@ fn start(run: &Run, label: &str, (size, flags): (usize, &str), ranges: u64) -> R
     let deployment = Deployment::start_plain(&run.options.binary, size, flags, &run.data.join(label))?;
     run.wait_settled(&deployment)?;
     deployment.split_evenly(KEYS, ranges)?;
-    deployment.run(&format!("bench --keys={KEYS} --prefill --workload=get --total=1 --warmup=0 --timeout=1m"))?;
+    deployment.prefill(&format!("--keys={KEYS}"))?;
     run.wait_settled(&deployment)?;
     Ok(deployment)
 }
@@ -94,8 +94,7 @@ pub(super) fn large_counts(run: &Run) -> Result<(), String> {
     for (label, server, arguments) in [("etcd", &run.options.etcd, ""), ("Sinew", sinew, "serve")] {
         let store =
             Deployment::start(server, sinew, Setup { size: 1, ..Setup::plain(arguments) }, &run.data.join(label))?;
-        store
-            .run("bench --keys=1000 --value-size=100000 --prefill --workload=get --total=1 --warmup=0 --timeout=1m")?;
+        store.prefill("--keys=1000 --value-size=100000")?;
         for flags in ["--count-only -w fields", "--limit=1 --keys-only"] {
             let read = |_| store.run(&format!("get bench/ --prefix {flags}")).map(drop);
             // The first reads outlast the flushes of the writes.

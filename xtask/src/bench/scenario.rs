@@ -113,10 +113,14 @@ impl Run<'_> {
     /// Starts a cluster, and waits until its replicas and leaders are in place.
     pub(super) fn start_settled(&self, size: usize, flags: &str) -> Result<Deployment, String> {
         let deployment = self.start(size, flags)?;
-        self.wait_settled(&deployment)?;
-        // The leaders move to their preferred nodes within a few election timeouts.
-        self.load(&deployment.cluster.endpoints(), &format!("{SPREAD} --rate=300 {}", self.duration(5.0)))?;
+        self.warm_up(&deployment, SPREAD)?;
         Ok(deployment)
+    }
+
+    /// Waits for the placement, and then writes these keys slowly while the leaders move to their preferred nodes.
+    pub(super) fn warm_up(&self, deployment: &Deployment, keys: &str) -> Result<(), String> {
+        self.wait_settled(deployment)?;
+        self.load(&deployment.cluster.endpoints(), &format!("{keys} --rate=300 {}", self.duration(5.0))).map(drop)
     }
 
     /// Waits until every node has joined, no replica is moving, and every partition is available.
@@ -165,12 +169,15 @@ pub(super) fn items(array: &Value) -> impl Iterator<Item = &Value> {
 pub(super) fn metrics<const N: usize>(port: u16, names: [&str; N]) -> Result<[f64; N], String> {
     let (text, mut sums) = (get(port, "/metrics")?, [0.0; N]);
     for (name, sum) in names.into_iter().zip(&mut sums) {
-        let series =
-            text.lines().filter_map(|line| line.strip_prefix(name).filter(|rest| rest.starts_with([' ', '{'])));
-        let values = series.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok());
-        *sum = values.reduce(|a, b| a + b).ok_or_else(|| format!("port {port} has no metric {name}"))?;
+        *sum = metric(&text, name).ok_or_else(|| format!("port {port} has no metric {name}"))?;
     }
     Ok(sums)
+}
+
+/// The sum over all series of one metric in the text of a scrape.
+pub(super) fn metric(text: &str, name: &str) -> Option<f64> {
+    let series = text.lines().filter_map(|line| line.strip_prefix(name).filter(|rest| rest.starts_with([' ', '{'])));
+    series.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|a, b| a + b)
 }
 
 /// Polls once a second until `condition` holds. Its errors count only at the timeout.

@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::cases::Load;
 use super::figures::{Figures, number};
 use super::options::Options;
+use super::work::{self, Work};
 use crate::cluster::Cluster;
 use crate::deployment::{Deployment, Setup};
 use crate::output_of;
@@ -28,6 +29,7 @@ pub(super) struct Side<'a> {
     deployment: Deployment,
     /// The flags of `sinew bench` that describe the keys and values.
     data: &'static str,
+    is_sinew: bool,
 }
 
 impl<'a> Side<'a> {
@@ -40,17 +42,22 @@ impl<'a> Side<'a> {
         folder: &Path,
     ) -> Result<Self, String> {
         let deployment = Deployment::start(server, &options.binary, setup, folder)?;
-        deployment.run(&format!("bench {data} --prefill --workload=get --total=1 --warmup=0 --timeout=1m"))?;
-        Ok(Self { options, deployment, data })
+        if setup.automatic_keys == 0 {
+            deployment.prefill(data)?;
+        }
+        Ok(Self { options, deployment, data, is_sinew: server != options.etcd })
     }
 
     pub(super) fn measure(&self, load: Load, seed: u32, seconds: f64) -> Result<Figures, String> {
         let mut command = self.generator(load, seed, seconds)?;
+        let sample = || self.is_sinew.then(|| work::sample(&self.deployment.cluster)).transpose();
+        let before = sample()?;
         let cpu_before_us = cpu_us(&self.deployment.cluster)?;
         let output = output_of(&mut command)?;
         let cpu_during_us = cpu_us(&self.deployment.cluster)? - cpu_before_us;
         let memory_bytes = sum(&self.deployment.cluster, |stat| stat.rss)? * procfs::page_size();
         let cpu_after_us = self.wait_until_idle()?;
+        let samples = before.zip(sample()?);
 
         let report: Value = serde_json::from_str(&output).map_err(|cause| format!("{command:?}: {cause}"))?;
         let report = report.pointer("/results/0/measurements/0").unwrap_or(&report);
@@ -65,11 +72,12 @@ impl<'a> Side<'a> {
             cpu_us: cpu_us + cpu_after_us / operations,
             memory_mib: memory_bytes as f64 / f64::from(1 << 20),
             failed: number("/failed")? as u64,
+            work: samples.map(|(before, after)| Work::between(&before, &after, operations)).transpose()?,
         })
     }
 
     fn generator(&self, load: Load, seed: u32, seconds: f64) -> Result<Command, String> {
-        // Connections are assigned in this order, so both sides have the same number at their leader.
+        // Connections are assigned in this order, so clusters of one size have the same number at their leader.
         let mut members = self.deployment.status()?;
         members.sort_by_key(|member| member["Status"]["leader"] != member["Status"]["header"]["member_id"]);
         if matches!(load, Load::AtFollower(_)) {
@@ -87,7 +95,7 @@ impl<'a> Side<'a> {
             Load::Library(workload) => {
                 let mut command =
                     Command::new(self.options.library_load.as_ref().expect("built before the first case"));
-                command.args([&endpoints, workload, &seconds.to_string()]);
+                command.args([&endpoints, workload, &seconds.to_string(), self.data]);
                 command
             }
         })

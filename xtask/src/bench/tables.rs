@@ -1,36 +1,30 @@
-//! Formats comparisons as Markdown tables, and checks them against their targets.
-//!
-//! Invariant: a case with a failed operation is never reported as having met a target.
+//! Formats comparisons as Markdown tables.
 
 use super::Comparison;
-use super::cases::Target;
-use super::figures::Figures;
+use super::work::{COUNTS, THREAD_KINDS};
 
-const HEADER: &str = "\
-| workload | compared with | ops/s | ratio | server CPU us/op | ratio | p50 ms | p99 ms | MiB | target |
-|---|---|---|---|---|---|---|---|---|---|
-";
+const COLUMNS: [&str; 8] = ["server CPU us/op", "ratio", "ops/s", "ratio", "p50 ms", "p99 ms", "MiB", "failed"];
 
-/// The tables of a run. A cell has Sinew's figure, and then that of the other side.
-pub(super) fn markdown(comparisons: &[Comparison], has_targets: bool) -> String {
+/// The tables of a run. A cell with two figures has Sinew's, and then that of the other side.
+pub(super) fn markdown(comparisons: &[Comparison]) -> String {
     let mut text = String::new();
     for table in comparisons.chunk_by(|a, b| a.table == b.table) {
-        text.push_str(&format!("## {}\n\n{HEADER}", table[0].table));
+        text.push_str(&format!("## {}\n\n{}", table[0].table, header("compared with", &COLUMNS)));
         for Comparison { case, reference, ours, theirs, .. } in table {
             let pair = |a, b| format!("{} / {}", format_number(a), format_number(b));
             let cells = [
-                pair(ours.ops_per_second, theirs.ops_per_second),
-                format!("**{:.2}x**", ours.ops_per_second / theirs.ops_per_second),
                 pair(ours.cpu_us, theirs.cpu_us),
-                format!("{:.2}x", ours.cpu_us / theirs.cpu_us),
+                format!("**{:.2}x**", ours.cpu_us / theirs.cpu_us),
+                pair(ours.ops_per_second, theirs.ops_per_second),
+                format!("{:.2}x", ours.ops_per_second / theirs.ops_per_second),
                 pair(ours.p50_ms, theirs.p50_ms),
                 pair(ours.p99_ms, theirs.p99_ms),
                 pair(ours.memory_mib, theirs.memory_mib),
-                verdict(if has_targets { case.targets } else { &[] }, ours, theirs),
+                format!("{} / {}", ours.failed, theirs.failed),
             ];
-            text.push_str(&format!("| {} | {reference} | {} |\n", case.label, cells.join(" | ")));
+            text.push_str(&row(case.label, reference, &cells));
         }
-        text.push('\n');
+        text.push_str(&work_tables(table));
     }
     text
 }
@@ -47,43 +41,31 @@ pub(crate) fn format_number(value: f64) -> String {
     text
 }
 
-fn verdict(targets: &[Target], ours: &Figures, theirs: &Figures) -> String {
-    if ours.failed + theirs.failed > 0 {
-        return format!("**{} / {} operations failed**", ours.failed, theirs.failed);
+fn work_tables(table: &[Comparison]) -> String {
+    let (mut counts, mut times) = (header("cluster", &COUNTS), header("measured at", &THREAD_KINDS));
+    for Comparison { case, reference, ours, theirs, .. } in table {
+        for (side, work) in [("Sinew", ours.work), (*reference, theirs.work)] {
+            let Some(work) = work else { continue };
+            counts.push_str(&row(case.label, side, &work.counts.map(|count| format!("{count:.2}"))));
+            for (node, cpu_us) in [("busiest node", work.busiest), ("leader of group 0", work.leader)] {
+                times.push_str(&row(case.label, &format!("{side}, {node}"), &cpu_us.map(|time| format!("{time:.1}"))));
+            }
+        }
     }
-    let check = |target: &Target| {
-        let (name, bound, is_met) = match *target {
-            Target::Rate(min) => ("ops/s ≥", min, ours.ops_per_second / theirs.ops_per_second >= min),
-            Target::Cpu(max) => ("CPU ≤", max, ours.cpu_us / theirs.cpu_us <= max),
-            Target::P50(max) => ("p50 ≤", max, ours.p50_ms / theirs.p50_ms <= max),
-            Target::Memory(max) => ("memory ≤", max, ours.memory_mib / theirs.memory_mib <= max),
-        };
-        format!("{name} {bound}x: {}", if is_met { "met" } else { "**missed**" })
-    };
-    targets.iter().map(check).collect::<Vec<_>>().join("; ")
+    format!("\nCounts of all nodes, per operation:\n\n{counts}\nCPU us per operation, by kind of thread:\n\n{times}\n")
+}
+
+fn header(subject: &str, columns: &[&str]) -> String {
+    format!("| workload | {subject} | {} |\n|{}\n", columns.join(" | "), "---|".repeat(columns.len() + 2))
+}
+
+fn row(workload: &str, subject: &str, cells: &[String]) -> String {
+    format!("| {workload} | {subject} | {} |\n", cells.join(" | "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const THEIRS: Figures =
-        Figures { ops_per_second: 100.0, p50_ms: 1.0, p99_ms: 2.0, cpu_us: 10.0, memory_mib: 9.0, failed: 0 };
-
-    #[test]
-    fn rates_have_lower_bounds_and_costs_have_upper_bounds() {
-        let check = |ops_per_second, cpu_us| {
-            verdict(&[Target::Rate(4.0), Target::Cpu(0.5)], &Figures { ops_per_second, cpu_us, ..THEIRS }, &THEIRS)
-        };
-        assert_eq!(check(400.0, 5.1), "ops/s ≥ 4x: met; CPU ≤ 0.5x: **missed**");
-        assert_eq!(check(399.0, 5.0), "ops/s ≥ 4x: **missed**; CPU ≤ 0.5x: met");
-    }
-
-    #[test]
-    fn failed_operations_replace_the_verdict() {
-        let ours = Figures { failed: 3, ..THEIRS };
-        assert_eq!(verdict(&[Target::Rate(1.0)], &ours, &THEIRS), "**3 / 0 operations failed**");
-    }
 
     #[test]
     fn numbers_are_rounded_and_grouped() {

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use crate::cluster::clear;
-use crate::deployment::{BY_DIRECTORY, BY_KEY, Deployment, ONE_PARTITION, REMOTE, SECURED, Setup};
+use crate::deployment::{BY_DIRECTORY, BY_KEY, Deployment, ONE_PARTITION, SECURED, SIX_NODES, Setup};
 use crate::{output_of, say};
 
 /// Each cluster, and the flags of each run of `sinew bench` on it. A duration applies to each workload.
@@ -31,7 +31,10 @@ const LOADS: &[(Setup, &[&str])] = &[
             "--workload=watch --clients=8 --rate=200 --duration=500ms",
         ],
     ),
-    (REMOTE, &["--workload=put,get --directories=64 --keys=1000 --duration=1s"]),
+    (
+        Setup { automatic_keys: 10_000, ..SIX_NODES },
+        &["--workload=put,get,txn --duration=2s", "--workload=range,cas,lease --range-keys=50 --duration=1s"],
+    ),
     // Most partitions are absent from each member, as in a large cluster.
     (
         Setup::plain("serve --partitions=16 --partition-rule==keys --replication-factor=1"),
