@@ -71,6 +71,8 @@ const CHECKS: &[(&str, Check)] = &[
     (scenarios::SWITCH, scenarios::switch),
     (helm::NAME, helm::run),
     (console::NAME, console::run),
+    #[cfg(feature = "dist")]
+    ("book", |root, work, _| crate::book::run(root, &install_conda("mdbook", work, "mdbook=0.5.2")?.join("mdbook"))),
 ];
 
 /// The folder of the packages in `tests/conformance/requirements.txt`.

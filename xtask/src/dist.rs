@@ -6,7 +6,7 @@
 
 mod archive;
 mod debian;
-mod documentation;
+pub(crate) mod documentation;
 mod elf;
 mod install;
 mod licences;

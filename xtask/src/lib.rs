@@ -1,10 +1,12 @@
 //! Developer tasks. The black-box suite also calls the cheap ones, so that plain `cargo test` covers them.
 //!
 //! Most tasks need only Rust. `conformance` installs third-party clients in `target/`, `dist` needs `llvm-profdata`,
-//! `bench` needs etcd and `protoc`, and `containers` needs root.
+//! `bench` needs etcd and `protoc`, `book` needs mdBook, and `containers` needs root.
 
 #[cfg(feature = "bench")]
 pub mod bench;
+#[cfg(feature = "dist")]
+pub mod book;
 #[cfg(feature = "bench")]
 pub mod charts;
 pub mod cluster;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use xtask::{bench, charts, codegen, conformance, containers, dist, release, root, say, soak, tidy, verify};
+use xtask::{bench, book, charts, codegen, conformance, containers, dist, release, root, say, soak, tidy, verify};
 
 const USAGE: &str = "usage: cargo xtask TASK
   verify              check formatting, lints, rustdoc, tidy and generated code, then run the tests; changes no files
@@ -12,7 +12,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw]
                       run third-party clients against three real nodes, and compare the responses with
                       etcd's (installs the clients and etcd in target/)
-  conformance --only lint|guide|jobs|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console
+  conformance --only lint|guide|jobs|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console|book
                       run one of its other checks
   containers [--only compose|external|stacked|conversion|chart|shell] [--binary FILE]
                       run the image, the Compose file, kubeadm and the chart in real containers, or open a shell
@@ -23,6 +23,7 @@ const USAGE: &str = "usage: cargo xtask TASK
                       build a Debian package, a tarball and debug symbols in target/dist, from a build with
                       profile-guided optimization, one without it, one with an earlier profile, a debug build,
                       or an existing binary
+  book                build the manual as a searchable site in target/book/html (needs mdBook)
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         ["upgrade"] => release::test_upgrades(&root, false),
         ["upgrade", "--all"] => release::test_upgrades(&root, true),
         ["dist", arguments @ ..] => dist::run(&root, arguments),
+        ["book"] => book::run(&root, "mdbook".as_ref()),
         ["bench", arguments @ ..] => bench::run(&root, arguments),
         ["charts"] => charts::run(&root.join("docs/benchmarks")),
         ["charts", folder] => charts::run(folder.as_ref()),

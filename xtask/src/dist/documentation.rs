@@ -11,10 +11,10 @@ use super::read;
 use crate::tidy::links::linked_paths;
 
 /// The content of each file, by its path relative to the README.
-pub(super) type Documentation = BTreeMap<PathBuf, Vec<u8>>;
+pub(crate) type Documentation = BTreeMap<PathBuf, Vec<u8>>;
 
 /// Reads the documentation of the repository at `root`.
-pub(super) fn collect(root: &Path) -> Result<Documentation, String> {
+pub(crate) fn collect(root: &Path) -> Result<Documentation, String> {
     follow_links(&tracked_files(root)?, &|path| read(&root.join(path)))
 }
 
