@@ -3,10 +3,13 @@
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use crate::support::archive::{TestArchive, stop};
 use crate::support::background::Ran;
 use crate::support::cli::Cli;
+use crate::support::client::put;
+use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
-use crate::support::ports::free_ports;
+use crate::support::ports::{free_port, free_ports, unused_url};
 use crate::support::scenario::{SCENARIO_TIMEOUT, run};
 
 /// The line that puts `sinew` where the others look for it.
@@ -52,6 +55,40 @@ fn the_commands_of_the_first_pages_work_in_order() {
     });
 }
 
+/// A directory replaces the bucket, and free ports replace the default ones.
+#[test]
+fn the_restore_drill_finds_the_keys_of_a_lost_cluster() {
+    run(async {
+        let (cluster, archive) = (Cluster::start(1).await, TestArchive::in_directory());
+        let backup = archive.start(&cluster, "");
+        archive.reaches(put(&cluster.client(0), "app/color", "blue").await).await;
+        stop(backup).await;
+        drop(cluster);
+
+        let page = std::fs::read_to_string(xtask::root().join("docs/backup.md")).expect("a page");
+        let (_, section) = page.split_once("# Restore drill\n").expect("the heading");
+        let drill = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("the commands");
+        let address = format!("127.0.0.1:{}", free_port());
+        let drill = drill.replace("s3://backups/orders", &archive.url).replace("127.0.0.1:2379", &address);
+        assert!(drill.contains(&address) && !drill.contains("s3://"), "the drill uses other addresses:\n{drill}");
+
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        symlink(binary(), folder.path().join("sinew")).expect("a link");
+        // The trap stops the drill's server if a command fails.
+        let script = format!("set -e; trap 'kill %1; wait' ERR\n{drill}");
+        let url = format!("http://{address}");
+        let Ran { code, out, err } = in_shell(folder.path(), &script)
+            .envs([("SINEW_LISTEN_CLIENT_URLS", &url), ("SINEW_ADVERTISE_CLIENT_URLS", &url)])
+            .env("SINEW_LISTEN_PEER_URLS", unused_url())
+            .envs([("SINEW_DIAL_TIMEOUT", "30s"), ("SINEW_COMMAND_TIMEOUT", "30s")])
+            .timeout(SCENARIO_TIMEOUT)
+            .run_split();
+        assert_eq!(code, Some(0), "{drill}{out}{err}");
+        assert!(out.lines().any(|line| line == "app/color"), "{drill}{out}{err}");
+        assert_eq!(folder.path().read_dir().expect("the folder").count(), 1, "the drill leaves files behind");
+    });
+}
+
 #[test]
 fn the_manual_states_what_users_of_etcd_and_of_earlier_releases_do_not_expect() {
     for (page, statement) in [
@@ -83,5 +120,5 @@ fn typed(page: &str) -> Vec<Typed> {
 
 fn in_shell(path: &Path, words: &str) -> Cli {
     let others = std::env::var("PATH").unwrap_or_default();
-    Cli::program("sh").current_dir(path).args(["-c", words]).env("PATH", format!("{}:{others}", path.display()))
+    Cli::program("bash").current_dir(path).args(["-c", words]).env("PATH", format!("{}:{others}", path.display()))
 }
