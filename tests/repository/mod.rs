@@ -2,4 +2,5 @@
 
 mod packaging;
 mod readme;
+mod symptoms;
 mod tidy;
