@@ -19,10 +19,10 @@ const USAGE: &str = "usage: cargo xtask TASK
                       in an empty Kubernetes cluster (needs root, and installs Debian packages)
   release [NUMBER]    build the binary of the previous release, of another such as 0.2, or of a commit
   upgrade [--all]     test the upgrade from the previous release, or from all releases
-  dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE]
+  dist [--no-pgo | --pgo-data FILE | --debug | --binary FILE] [--install]
                       build a Debian package, a tarball and debug symbols in target/dist, from a build with
                       profile-guided optimization, one without it, one with an earlier profile, a debug build,
-                      or an existing binary
+                      or an existing binary; with --install, install that binary as `cargo install` would instead
   book                build the manual as a searchable site in target/book/html (needs mdBook)
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
