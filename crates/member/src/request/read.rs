@@ -34,7 +34,7 @@ use crate::store::{Bookmark, StoreError, read_in};
 
 /// A read that returns no more than this, and whose scans are [brief](ScanLimit::BRIEF), runs on the client thread. Any
 /// other runs on a blocking thread, so that it does not delay other clients.
-const INLINE_READ_BYTES: usize = 64 * 1024;
+pub(super) const INLINE_READ_BYTES: usize = 64 * 1024;
 
 /// The response to a range read, with the permit that it must hold if it is large.
 pub struct Ranged {

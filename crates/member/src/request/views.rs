@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{ClusterVersion, Revision};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
-use mvcc::{Joined, ListCounts, ReadError, View};
+use mvcc::{Joined, ListCounts, ReadError, ScanLimit, View};
 use node::consistency::{Recency, Refresh};
 use node::member::Member as _;
 use node::read::{self, ReadView};
@@ -15,6 +15,7 @@ use node::remote::read as remote;
 use node::routing::Layout;
 use placement::Reach;
 
+use super::read::INLINE_READ_BYTES;
 use super::{LocalMember, OnLearner, ServerHost};
 use crate::errors::{self, Error};
 use crate::store::StoreError;
@@ -113,6 +114,12 @@ impl remote::Host for ServerHost<'_> {
     }
 
     async fn run_query(&self, view: Joined, query: Query) -> Result<Result<Found, ReadError>, Error> {
+        // As for a local read, a short range costs less than the handoff to a blocking thread.
+        if matches!(&query, Query::Page { range, .. } if range.is_cheap())
+            && let Some(found) = ScanLimit::Bytes(INLINE_READ_BYTES).apply(|| query.run(&view))
+        {
+            return Ok(found);
+        }
         let metrics = Arc::clone(&self.member.state.metrics);
         self.run(move || metrics.time_read(|| query.run(&view))).await
     }
