@@ -18,6 +18,8 @@ struct Connection {
     last_ping: Option<Instant>,
     /// When a round of pings last left it out, although it had responded to all earlier ones.
     last_skipped: Option<Instant>,
+    /// When a round last left it out because its response was recent.
+    last_spared: Option<Instant>,
 }
 
 /// The connections to other nodes.
@@ -38,8 +40,14 @@ impl Peers {
     }
 
     pub(crate) fn on_connected(&mut self, now: Instant, node: NodeId) {
-        let connection =
-            Connection { since: now, last_received: now, last_response: None, last_ping: None, last_skipped: None };
+        let connection = Connection {
+            since: now,
+            last_received: now,
+            last_response: None,
+            last_ping: None,
+            last_skipped: None,
+            last_spared: None,
+        };
         self.connections.insert(node, connection);
         self.stopped.remove(&node);
     }
@@ -81,6 +89,20 @@ impl Peers {
         } else if connection.last_ping <= connection.last_response && !planted(Defect::UnpingedPeerSuspected) {
             connection.last_skipped = Some(now);
         }
+    }
+
+    /// Returns whether a node has responded within `period`, and if so, records that it gets no ping now.
+    pub(crate) fn maybe_spare(&mut self, now: Instant, node: NodeId, period: Duration) -> bool {
+        let Some(connection) = self.connections.get_mut(&node) else { return false };
+        let is_spared = connection.last_response.is_some_and(|at| now < at + period);
+        if is_spared {
+            connection.last_spared = Some(now);
+        }
+        is_spared
+    }
+
+    pub(crate) fn last_spared(&self, node: NodeId) -> Option<Instant> {
+        self.connections.get(&node)?.last_spared
     }
 
     pub(crate) fn last_ping(&self, node: NodeId) -> Option<Instant> {

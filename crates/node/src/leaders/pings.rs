@@ -5,6 +5,9 @@
 //! placement table it monitors all members, and requests avoid those that are unresponsive. Without one, only the
 //! leader's links carry requests, so a follower monitors all members only while some node reports a broken link.
 //!
+//! A peer that has responded is not pinged for a quarter of the election timeout. That time counts as silence if the
+//! next pings fail, so it does not delay the detection of a failure.
+//!
 //! In a large cluster the peers take turns, so that the pings do not grow with the square of the nodes. Those with
 //! which this node shares a partition are still pinged several times per election timeout.
 //!
@@ -58,7 +61,10 @@ impl Pings {
         self.next_round = now + interval - Duration::from_micros(now.0 % micros(interval).max(1));
         let mut peers = monitored(turn, monitors_all, coordinators);
         self.is_needed = !peers.is_empty();
-        peers.retain(|peer, _| turn.peers.last_response(*peer).is_none_or(|at| now.since(at) >= interval / 2));
+        peers.retain(|peer, gap_max| {
+            let period = (turn.peers.silence_max / 4).min(*gap_max).max(interval / 2);
+            !turn.peers.maybe_spare(now, *peer, period)
+        });
         peers.extend(balance.candidates().map(|peer| (peer, Duration::ZERO)));
         let with_urgency = |(peer, gap_max): (NodeId, Duration)| {
             let last_ping = turn.peers.last_ping(peer).unwrap_or_default();

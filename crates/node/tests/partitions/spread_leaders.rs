@@ -69,10 +69,10 @@ fn assert_stable(cluster: &mut Cluster, expected: [usize; 3]) {
     assert_eq!(ballots(cluster), before, "leaders still move");
 }
 
-/// The number of messages in five idle seconds: in group 0, pings, pongs and reports to the planner.
+/// The number of messages in six idle seconds: in group 0, pings, pongs and reports to the planner.
 fn idle_traffic(cluster: &mut Cluster) -> BTreeMap<&'static str, usize> {
     cluster.sent.clear();
-    cluster.run_for(5 * TIMEOUT);
+    cluster.run_for(6 * TIMEOUT);
     let mut counts = BTreeMap::new();
     for message in &cluster.sent {
         let kind = match message {
@@ -92,11 +92,11 @@ fn idle_traffic_does_not_grow_with_the_number_of_partitions() {
     for (partitions, expected) in [(4, [2, 1, 1]), (64, [22, 21, 21])] {
         let mut cluster = settled(|_| setup(partitions));
         assert_eq!(shares(&cluster), expected);
-        // In each of 50 intervals, the two followers in group 0 get a heartbeat and ping the two other nodes.
-        let expected = [("group 0", 200), ("ping", 200), ("pong", 200), ("report", 10)];
+        // The two followers in group 0 get a heartbeat in each of 60 intervals, and ping the others in every third.
+        let expected = [("group 0", 240), ("ping", 80), ("pong", 80), ("report", 12)];
         assert_eq!(idle_traffic(&mut cluster), expected.into());
     }
-    assert_eq!(idle_traffic(&mut settled(|_| colocated(4))), [("group 0", 200)].into());
+    assert_eq!(idle_traffic(&mut settled(|_| colocated(4))), [("group 0", 240)].into());
 }
 
 #[test]
@@ -149,6 +149,15 @@ fn a_dead_leader_is_replaced_soon_after_an_election_timeout_and_gets_its_share_b
         cluster.run_for(SETTLE);
         assert_eq!(led_by(&cluster, dead), share, "{protocol}");
         cluster.judge();
+    }
+}
+
+#[test]
+fn the_time_since_the_last_ping_does_not_delay_a_failover() {
+    for (dead, twentieths) in NODES.into_iter().flat_map(|dead| (0..6).map(move |nth| (dead, nth))) {
+        let mut cluster = settled(|_| setup(6));
+        cluster.run_for(twentieths * TIMEOUT / 20);
+        assert!(replaces(&mut cluster, dead), "{dead}, {twentieths}: {:?}", shares(&cluster));
     }
 }
 

@@ -82,11 +82,12 @@ fn leaders_are_spread_and_idle_traffic_does_not_grow_with_the_partitions() {
             assert_eq!(cluster.elected(partition(number)), NodeId(1 + (number - 1) % 6));
         }
         cluster.sent.clear();
-        cluster.run_for(seconds(2));
+        cluster.run_for(seconds(3));
         assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Holder(_))));
         cluster.sent.len()
     };
     assert_eq!(idle_messages(3), idle_messages(24));
+    assert!(idle_messages(3) <= 6 * 3 * 50, "a node sends more than 50 messages per second");
 }
 
 #[test]

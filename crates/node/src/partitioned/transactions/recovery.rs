@@ -49,8 +49,10 @@ impl Transactions {
             // A coordinator that follows this node in neither group is monitored by pings alone.
             let is_pinged = turn.placement.is_some() && id.node != turn.config.id;
             let misses_pings = || is_pinged && turn.peers.is_unresponsive(now, id.node, response_timeout);
-            (turn.peers.has_stopped(id.node) || last.map_or_else(misses_pings, |last| now >= last + response_timeout))
-                && !planted(Defect::DeafCoordinatorTrusted)
+            // This timeout is too short to include the pause between two pings.
+            let is_silent = last.map_or_else(misses_pings, |last| now >= last + response_timeout)
+                && turn.peers.last_spared(id.node).is_none_or(|at| now >= at + response_timeout);
+            (turn.peers.has_stopped(id.node) || is_silent) && !planted(Defect::DeafCoordinatorTrusted)
         };
         let abandoned_after = ABANDON_TIMEOUT.min(response_timeout);
         self.recover(now, abandoned_after, is_connected, is_unresponsive, &mut actions);
