@@ -14,6 +14,7 @@ use super::lease_ids::LeaseIds;
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer};
 use crate::errors::{self, Error};
 use crate::memory::response_bytes_max;
+use crate::shared::node_status::votes;
 use crate::state::MemberState;
 
 /// The maximum number of generated ids to try for a grant that specifies none.
@@ -120,8 +121,12 @@ impl Leases {
         self.blocking.read(ReadView::Meta, read).await?
     }
 
-    /// Lists all leases. As in etcd, this reads the local state without contacting the leader.
+    /// Lists all leases. As in etcd, this reads the local state, and works without a leader.
     pub async fn list(&self, context: &Context) -> Result<(Revision, Vec<Lease>), Error> {
+        if self.state.node_status.look(|status| status.leader.is_some() && !votes(status, self.state.me)) {
+            // The newest grants would otherwise arrive only with the next heartbeat.
+            self.node.read_point(OnLearner::Serve).await?;
+        }
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::AllAttached(Right::Read)]).await?;
         // There may be millions, so this is a large read.
         let leases = self.blocking.read(ReadView::Meta, mvcc::leases).await??;

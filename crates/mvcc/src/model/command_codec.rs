@@ -27,10 +27,14 @@ const PUT: u8 = 1;
 const DELETE_RANGE: u8 = 2;
 const TXN: u8 = 3;
 const RANGE: u8 = 5;
+const LEASE_GRANT: u8 = 6;
 const LEASE_CHECKPOINT: u8 = 9;
 const AUTH: u8 = 13;
 const BY_USER: u8 = 14;
 const STAMPED: u8 = 15;
+const LEASE_STEP: u8 = 16;
+/// The step that notes partitions in a lease.
+const NOTE: u8 = 1;
 const TRANSACTION: u8 = 17;
 /// In front of a command: how many rules its sender knew.
 const ROUTED: u8 = 19;
@@ -44,7 +48,7 @@ codec!(enum Command {
     DELETE_RANGE => DeleteRange(delete),
     TXN => Txn(txn),
     4 => Compact(compact),
-    6 => LeaseGrant(grant),
+    LEASE_GRANT => LeaseGrant(grant),
     7 => LeaseRevoke(revoke),
     8 => LeaseExpire(expire),
     LEASE_CHECKPOINT => LeaseCheckpoint(checkpoint),
@@ -54,7 +58,7 @@ codec!(enum Command {
     AUTH => Auth(change),
     BY_USER => ByUser(request),
     STAMPED => Stamped(stamped),
-    16 => LeaseStep(step),
+    LEASE_STEP => LeaseStep(step),
     18 => Rule(step),
     RESERVE_REVISIONS => ReserveRevisions(until),
     21 => Topology(change),
@@ -105,11 +109,11 @@ pub fn changes_permissions(entry: &Bytes) -> bool {
     )
 }
 
-/// Whether an entry of group 0 changes nothing that a learner shows to clients: the decision of a batch, or a
-/// checkpoint of leases. The command is not decoded.
+/// Whether an entry of group 0 changes no key, permission or routing, so that learners need it only on request: the
+/// decision of a batch, or the grant, note or checkpoint of a lease. The command is not decoded.
 #[must_use]
 pub fn is_bookkeeping(entry: &Bytes) -> bool {
-    matches!(unwrapped(entry), [TRANSACTION | LEASE_CHECKPOINT, ..])
+    matches!(unwrapped(entry), [TRANSACTION | LEASE_GRANT | LEASE_CHECKPOINT, ..] | [LEASE_STEP, NOTE, ..])
 }
 
 /// Whether a log entry is a step of an import. The command is not decoded.
@@ -267,7 +271,7 @@ codec!(struct LeaseInstance { id, instance });
 codec!(struct LeaseExpire { leases });
 codec!(struct LeaseCheckpoint { leases });
 codec!(enum LeaseStep {
-    1 => Note(notes),
+    NOTE => Note(notes),
     2 => Copy(leases),
     3 => End(leases),
     4 => Remove(leases),

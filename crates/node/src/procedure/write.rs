@@ -127,7 +127,10 @@ async fn write_metadata<H: Host>(
     let any_partition = if has_table { Vec::new() } else { routing.groups(&routing.map().partitions_of(b"", b"")) };
     let (revision, outcome) = match command {
         Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {
-            // The partitions are forgotten with the lease, so they are read first.
+            // The partitions are forgotten with the lease, so they are read first. A learner gets them only on request.
+            if has_table {
+                host.catch_up().await?;
+            }
             let (_, partitions) = with_partitions(host, *id)?;
             let outcome = revoke(host, *id, payload).await?;
             if outcome.result != OutcomeResult::LeaseRevoke {
