@@ -96,7 +96,7 @@ pub(crate) struct NodeThread {
     pub(crate) report_due: Instant,
     pub(crate) changes: HeldChanges,
     pub(crate) throttle: Arc<Throttle>,
-    /// When the node next learns of the background work of other threads.
+    /// When the node next learns of the background work of other threads, and of its own wait for a CPU.
     pub(crate) throttle_due: Instant,
 }
 
@@ -183,6 +183,8 @@ impl NodeThread {
             self.throttle_due = now + node::budget::INTERVAL;
             let work = self.throttle.exchange(now, self.node.background_share());
             self.node.handle(now, Event::BackgroundWork(work));
+            let cpu_wait = clock::cpu_wait().unwrap_or_default();
+            self.node.handle(now, Event::ClocksRead { cpu_wait, wall_offset: clock::wall_offset() });
         }
         if self.node.next_deadline() <= now {
             self.node.handle(now, Event::Tick);

@@ -5,6 +5,7 @@
 mod absent;
 mod batches;
 mod chaos;
+mod costs;
 mod finishes;
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -253,7 +253,7 @@ fn transactions_find_a_partition_that_was_founded_again() {
 }
 
 /// Nodes 1 to 3 vote in group 0, and node 1 leads it. Nodes 4 and 5 are its learners, and lead partitions 4 and 5.
-fn with_learners() -> Cluster {
+pub(crate) fn with_learners() -> Cluster {
     let mut members = membership(1..=5);
     members.learners = members.voters.split_off(&ReplicaId(4));
     let (leaders, version, placed) = (LeaderPolicy::Colocated, ClusterVersion::LATEST, Some((5, 3)));
