@@ -15,7 +15,13 @@ use_release() {
 
 install_chart() { helm install "$RELEASE" "$CHART" --set "$VALUES" --timeout 10m "$@"; }
 upgrade() { helm upgrade "$RELEASE" "$CHART" --reuse-values --timeout 10m "$@"; }
-uninstall() { helm uninstall "$RELEASE" --wait --cascade foreground; }
+
+# Despite `--wait`, Helm may return while the StatefulSet and its pods still exist.
+uninstall() {
+  helm uninstall "$RELEASE" --wait --cascade foreground &&
+    within 180 prints '^No resources found' kubectl get statefulset,pod -l "app.kubernetes.io/instance=$RELEASE"
+}
+
 nodes() { echo "app.kubernetes.io/instance=$RELEASE,app.kubernetes.io/component=node"; }
 lose_all_volumes() { kubectl delete pvc,pod -l "$(nodes)"; }
 in_node() { kubectl exec "$RELEASE-0" -- sinew "$@"; }
