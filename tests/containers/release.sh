@@ -22,8 +22,21 @@ uninstall() {
     within 180 prints '^No resources found' kubectl get statefulset,pod -l "app.kubernetes.io/instance=$RELEASE"
 }
 
+uids() { kubectl get "$@" --ignore-not-found --no-headers -o custom-columns=:metadata.uid; }
+
+are_gone() {
+  local present
+  present=$(uids pvc,pod) && ! grep -qFx "$1" <<<"$present"
+}
+
+# Deletes claims or pods. kubectl's own wait can hang if the StatefulSet quickly creates a pod of the same name.
+delete_objects() {
+  local old
+  old=$(uids "$@") && kubectl delete --wait=false "$@" && within 300 are_gone "$old"
+}
+
 nodes() { echo "app.kubernetes.io/instance=$RELEASE,app.kubernetes.io/component=node"; }
-lose_all_volumes() { kubectl delete pvc,pod -l "$(nodes)"; }
+lose_all_volumes() { delete_objects pvc,pod -l "$(nodes)"; }
 in_node() { kubectl exec "$RELEASE-0" -- sinew "$@"; }
 in_backup() { kubectl exec "deploy/$RELEASE-backup" -c backup -- "$@"; }
 
