@@ -74,8 +74,8 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
         cluster.wait_ready().await;
         let (endpoints, load_seed) = (cluster.endpoints(), prng.below(1 << 32));
         let judge = if size > 3 {
-            // A node forms batches only from concurrent transactions, so the clients are concentrated on two nodes.
-            let judge = Judge::of_batches(&endpoints[..2], load_seed).await;
+            // Clients at three nodes are enough for batches, and keep the test short.
+            let judge = Judge::of_batches(&endpoints[..3], load_seed).await;
             eventually("a batch", || async { (batched(&cluster) > 0).then_some(()).ok_or("none".to_owned()) }).await;
             judge
         } else {

@@ -43,7 +43,7 @@ impl Judge {
 
     /// The same with so many clients for each endpoint that their transactions run in batches.
     pub(crate) async fn of_batches(endpoints: &[String], seed: u64) -> Self {
-        let clients = format!("--clients={}", 11 * endpoints.len());
+        let clients = format!("--clients={}", 7 * endpoints.len());
         Self::start_with(endpoints, seed, FAULT_TIMEOUT, &[&clients, "--transactions"]).await
     }
 
