@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::disk::SmallDisk;
 use crate::support::judge::Judge;
@@ -74,10 +75,19 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
         cluster.wait_ready().await;
         let (endpoints, load_seed) = (cluster.endpoints(), prng.below(1 << 32));
         let judge = if size > 3 {
+            // The judge's transactions conflict so often that a slow machine aborts all their batches. So it takes
+            // transactions on distinct keys to show that this cluster commits batches.
+            eventually("a batch", || async {
+                let load = "bench --workload=txn --directories=64 --clients=8 --total=32 --warmup=0 --endpoints";
+                let endpoint = endpoints[0].clone();
+                // The proxies between the nodes run on this thread.
+                let ran = tokio::task::spawn_blocking(move || Cli::new(load.split(' ')).arg(endpoint).run_split());
+                let ran = ran.await.expect("a thread");
+                (batched(&cluster) > 0).then_some(()).ok_or(ran.err)
+            })
+            .await;
             // Clients at three nodes are enough for batches, and keep the test short.
-            let judge = Judge::of_batches(&endpoints[..3], load_seed).await;
-            eventually("a batch", || async { (batched(&cluster) > 0).then_some(()).ok_or("none".to_owned()) }).await;
-            judge
+            Judge::of_batches(&endpoints[..3], load_seed).await
         } else {
             Judge::of_transactions(&endpoints, load_seed).await
         };
