@@ -89,6 +89,8 @@ impl ClusterVersion {
     pub const BOUNDED_BATCHES: Self = Self(5);
     /// The list of events shows the quotas that refuse writes.
     pub const QUOTA_EVENTS: Self = Self(5);
+    /// Learners of group 0 catch up before they list or revoke leases, so they may receive grants with a delay.
+    pub const DEFERRED_GRANTS: Self = Self(5);
     /// The highest version that this binary supports.
     pub const LATEST: Self = Self(5);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.

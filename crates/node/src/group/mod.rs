@@ -193,7 +193,7 @@ impl Group {
         if supported < ClusterVersion::LATEST && mvcc::since(&payload) > supported {
             return Err(Refusal::NotReady);
         }
-        if self.id == GroupId::META && mvcc::is_bookkeeping(&payload) {
+        if self.id == GroupId::META && supported >= ClusterVersion::DEFERRED_GRANTS && mvcc::is_bookkeeping(&payload) {
             return self.replica.propose_deferred(now, payload);
         }
         self.replica.propose(now, payload)
