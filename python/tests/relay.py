@@ -9,8 +9,16 @@ from select import select
 
 from cluster import wait_until
 
-# Receives a function that forwards the request, and one that disconnects the client.
+# Receives a function that forwards what the client has sent so far, and one that disconnects the client.
 Fault = Callable[[Callable[[], None], Callable[[], None]], None]
+
+
+def _forward_pending(client: socket.socket, server: socket.socket, pending: bytearray) -> None:
+    # The client may have sent nothing more, or be disconnected.
+    with suppress(OSError):
+        pending += client.recv(65536, socket.MSG_DONTWAIT)
+    server.sendall(pending)
+    pending.clear()
 
 
 class Relay:
@@ -27,8 +35,12 @@ class Relay:
         self, marker: bytes, is_applied: Callable[[], object], then: Callable[[], object] = lambda: None
     ) -> None:
         def fault(forward: Callable[[], None], _: object) -> None:
-            forward()
-            wait_until(is_applied)
+            def has_arrived() -> object:
+                # The end of the request may be in a later packet than its marker.
+                forward()
+                return is_applied()
+
+            wait_until(has_arrived)
             then()
 
         self.faults[marker] = fault
@@ -55,5 +67,6 @@ class Relay:
                         return
                     for marker in list(self.faults):
                         if source is client and marker in data:
-                            return self.faults.pop(marker)(partial(server.sendall, data), client.close)
+                            forward = partial(_forward_pending, client, server, bytearray(data))
+                            return self.faults.pop(marker)(forward, client.close)
                     (server if source is client else client).sendall(data)
