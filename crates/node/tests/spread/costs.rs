@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use base::{GroupId, LeaseId, NodeId};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use kernel::{Body, Message};
 use node::{Event, PeerMessage, Request};
 
-use crate::replicas::with_learners;
+use crate::replicas::{with_learners, with_learners_at};
 use crate::world::{Cluster, Completion, put};
 use crate::{LEASE, partition, seconds};
 
@@ -60,4 +60,11 @@ fn a_learner_of_group_0_gets_a_lease_with_the_next_heartbeat_unless_it_waits_for
     assert_eq!(cluster.now, began, "a request has waited for a timer");
     cluster.run_for(seconds(1) / 10);
     assert_eq!(lags(&cluster), [0, 0]);
+}
+
+#[test]
+fn a_learner_of_release_0_4_gets_a_lease_at_once() {
+    let mut cluster = with_learners_at(ClusterVersion::FOURTH);
+    cluster.grant(NodeId(4), LEASE, 600);
+    assert_eq!(cluster.home_applied(NodeId(5)), cluster.home_applied(NodeId(1)));
 }

@@ -254,9 +254,13 @@ fn transactions_find_a_partition_that_was_founded_again() {
 
 /// Nodes 1 to 3 vote in group 0, and node 1 leads it. Nodes 4 and 5 are its learners, and lead partitions 4 and 5.
 pub(crate) fn with_learners() -> Cluster {
+    with_learners_at(ClusterVersion::LATEST)
+}
+
+pub(crate) fn with_learners_at(version: ClusterVersion) -> Cluster {
     let mut members = membership(1..=5);
     members.learners = members.voters.split_off(&ReplicaId(4));
-    let (leaders, version, placed) = (LeaderPolicy::Colocated, ClusterVersion::LATEST, Some((5, 3)));
+    let (leaders, placed) = (LeaderPolicy::Colocated, Some((5, 3)));
     let setup = Setup { leaders, version, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 5) };
     let mut cluster =
         Cluster::of((1..=5).map(|id| (NodeId(id), Host::start(setup, id, |_| members.clone(), START))).collect());

@@ -164,6 +164,7 @@ fn hidden_names_of_the_file_system_do_not_count() {
 fn a_member_may_have_made_its_certificates_first() {
     let root = tempfile::tempdir().expect("dir");
     std::fs::create_dir_all(root.path().join("fixtures/peer")).expect("create");
+    std::fs::write(root.path().join("10.0.0.1.crt"), "").expect("write");
     drop(open(root.path(), &identity()).expect("as good as empty"));
 }
 
