@@ -16,9 +16,9 @@ use_release() {
 install_chart() { helm install "$RELEASE" "$CHART" --set "$VALUES" --timeout 10m "$@"; }
 upgrade() { helm upgrade "$RELEASE" "$CHART" --reuse-values --timeout 10m "$@"; }
 
-# Despite `--wait`, Helm may return while the StatefulSet and its pods still exist.
+# Helm's `--wait` may return, or fail, while the StatefulSet and its pods still exist.
 uninstall() {
-  helm uninstall "$RELEASE" --wait --cascade foreground &&
+  helm uninstall "$RELEASE" &&
     within 180 prints '^No resources found' kubectl get statefulset,pod -l "app.kubernetes.io/instance=$RELEASE"
 }
 
