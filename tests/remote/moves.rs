@@ -18,16 +18,25 @@ async fn put(client: &Client, key: &str) -> i64 {
     revision(client.put(key, "v").await.expect("a put").header.as_ref())
 }
 
+/// The revision of the last write that a list of the written keys returns.
+async fn last_listed(client: &Client, serializable: bool) -> Option<i64> {
+    let read = client.range(RangeRequest { serializable, ..prefix_request("w") }).await.expect("a read");
+    read.kvs.iter().map(|kv| kv.mod_revision).max()
+}
+
 /// Runs `change` while keys are written through `client`, which must get no error. Returns their revisions.
 async fn write_during<T>(client: &Client, change: impl Future<Output = T>) -> Vec<i64> {
     let is_done = std::cell::Cell::new(false);
     let write = async {
-        let mut written = Vec::new();
+        let (mut written, mut listed) = (Vec::new(), None);
         while !is_done.get() {
             let key = format!("w{}/key", written.len() % 8);
             written.push(put(client, &key).await);
-            let read = client.range(RangeRequest { serializable: true, ..prefix_request("w") }).await.expect("a read");
-            assert_eq!(read.kvs.iter().map(|kv| kv.mod_revision).max(), written.last().copied());
+            // While a drained leader hands over, a serializable read of several partitions may lack the last write.
+            let serializable = last_listed(client, true).await;
+            assert!(serializable >= listed, "revision {serializable:?} after {listed:?}");
+            listed = last_listed(client, false).await;
+            assert_eq!(listed, written.last().copied());
         }
         written
     };
