@@ -88,6 +88,21 @@ fn a_learner_of_an_older_release_holds_back_the_version() {
     assert_eq!(cluster.ids().iter().map(|id| cluster.version_of(*id)).max(), Some(ClusterVersion::FIRST));
 }
 
+/// Its peers do not announce their versions again, because their own connections stay open.
+#[test]
+fn a_member_without_its_state_requests_a_snapshot_after_it_has_reconnected() {
+    let (mut cluster, damaged) = (Cluster::new(3), NodeId(3));
+    while cluster.deliver_one() {}
+    let setup = Setup { version: ClusterVersion::LATEST, lacks_state: true, ..Setup::new(Protocol::Raft, 0) };
+    cluster.hosts.insert(damaged, Host::start(setup, damaged.0, |_| membership(1..=3), cluster.now));
+    for other in [1, 2].map(NodeId) {
+        cluster.event(damaged, Event::Peer(other, PeerMessage::Understands(ClusterVersion::LATEST)));
+        cluster.event(damaged, Event::PeerLost(other));
+        cluster.event(damaged, Event::PeerConnected(other));
+    }
+    cluster.run_until("the repair", |cluster| cluster.hosts[&damaged].snapshots_installed == [GROUP]);
+}
+
 fn command_of_version_3() -> Command {
     Command::ReserveRevisions(base::Revision(9))
 }

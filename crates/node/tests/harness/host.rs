@@ -39,6 +39,8 @@ pub(crate) struct Setup {
     pub(crate) placed: Option<(u64, usize)>,
     /// Whether the planner leaves that table as it is.
     pub(crate) is_paused: bool,
+    /// Whether its replicas start as after damage to the engine.
+    pub(crate) lacks_state: bool,
 }
 
 impl Setup {
@@ -53,6 +55,7 @@ impl Setup {
             leaders: LeaderPolicy::Manual,
             placed: None,
             is_paused: true,
+            lacks_state: false,
         }
     }
 
@@ -145,7 +148,7 @@ fn empty_group(setup: Setup, id: u64, group: GroupId, members: Membership) -> Gr
         leader_priority: setup.leader_priority,
     };
     let mark = Mark { membership: members.into(), ..Default::default() };
-    GroupStart { config, recovered: kernel::Recovered { mark, ..Default::default() } }
+    GroupStart { config, recovered: kernel::Recovered { mark, lacks_state: setup.lacks_state, ..Default::default() } }
 }
 
 impl Host {
