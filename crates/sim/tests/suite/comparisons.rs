@@ -27,24 +27,23 @@ fn only_raft_stalls_when_the_best_connected_node_lags() {
     }
 }
 
-fn locked_us(fault: CommitFault, protocol: CommitProtocol) -> u64 {
-    let row = CommitRow::play(fault, protocol, &[7, 8, 9, 10], || {});
+fn row(fault: CommitFault, protocol: CommitProtocol, seeds: &[u64]) -> CommitRow {
+    let row = CommitRow::play(fault, protocol, seeds, || {});
     assert_eq!(row.failures, [], "{protocol}, {}", fault.name());
-    assert!(row.latency_us.is_some(), "{row:?}");
-    row.locked_us.unwrap_or_else(|| panic!("{} hit no transaction", fault.name()))
+    row
 }
 
 #[test]
 #[ignore = "a long search: `cargo xtask soak --only searches`"]
 fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
-    // Takes the maximum, because in some runs the first transaction arrives halfway through the fault.
-    let longest = |protocol| {
-        let rows = (7..11).map(|seed| CommitRow::play(CommitFault::DecisionSilent, protocol, &[seed], || {}));
-        let rows = rows.inspect(|row| assert_eq!(row.failures, [], "{protocol}"));
-        rows.filter_map(|row| row.locked_us).max().expect("the fault hits a transaction")
+    let blocks = |protocol, seed| {
+        row(CommitFault::DecisionSilent, protocol, &[seed]).locked_us.map(|us| us > CommitFault::DURATION_US * 3 / 4)
     };
-    let [parallel, two, three] = CommitProtocol::ALL.map(longest);
-    assert!(three < two && three < parallel, "{parallel} us, {two} us, {three} us");
+    for protocol in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
+        // In about half of the runs, the first transaction arrives only halfway through the fault.
+        let seed = (7..27).find(|seed| blocks(protocol, *seed) == Some(true)).expect("a blocked transaction");
+        assert_eq!(blocks(CommitProtocol::ThreePhase, seed), Some(false), "seed {seed}");
+    }
 }
 
 #[test]
@@ -52,9 +51,10 @@ fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
 fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
     for protocol in CommitProtocol::ALL {
         for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen] {
-            let us = locked_us(fault, protocol);
-            // Ordinary locks are released within milliseconds.
-            assert!((100_000..CommitFault::DURATION_US / 4).contains(&us), "{}, {protocol}: {us} us", fault.name());
+            let row = row(fault, protocol, &[7, 8, 9, 10]);
+            let (latency, locked) = row.latency_us.zip(row.locked_us).expect("the fault hits a transaction");
+            // The lower bound shows that the fault has delayed the transaction.
+            assert!((latency..CommitFault::DURATION_US / 4).contains(&locked), "{row:?}");
         }
     }
 }

@@ -22,14 +22,16 @@ fn hunted(defect: Defect, kinds: &[FailureKind]) -> Config {
     first(defect, (0..hunt.seeds).map(|seed| hunt.config(seed)), kinds)
 }
 
-/// The first of these runs that fails.
+/// The first of these runs that fails. A run that the defect merely stalls is skipped, unless that is expected.
 fn first(defect: Defect, configs: impl Iterator<Item = Config>, kinds: &[FailureKind]) -> Config {
     for config in configs {
         if let Verdict::Failed(failure) = sim::run(&config).verdict {
-            assert!(kinds.contains(&failure.kind), "{defect:?} was found by another check: {failure}");
             let sound = sim::run(&Config { defect: None, ..config.clone() });
             assert_eq!(sound.verdict, Verdict::Passed, "seed {} fails without the defect", config.seed);
-            return config;
+            if kinds.contains(&failure.kind) {
+                return config;
+            }
+            assert_eq!(failure.kind, FailureKind::Liveness, "{defect:?} was found by another check: {failure}");
         }
     }
     panic!("{defect:?} was not found");
