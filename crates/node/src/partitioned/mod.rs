@@ -82,7 +82,7 @@ impl Partitioned {
     /// The node has started a new replica of a partition.
     pub(crate) fn add_partition(&mut self, turn: &mut Turn, id: GroupId) {
         let group = turn.groups.get(id).expect("the group was just started");
-        self.oracle.add_partition(id, group.replica.mark());
+        self.oracle.add_partition(group);
         self.transactions.add_partition(turn.now, id);
         self.lease_copies.add_partition(id);
         self.colocation.elect_first_leader(turn, id);

@@ -15,7 +15,7 @@ use mvcc::{Command, LeaseCheckpoint};
 
 use super::read_gate::{Barrier, ReadGate};
 use super::transactions::Transactions;
-use crate::group::{Cadence, Groups, Pace, Queued, Reader};
+use crate::group::{Cadence, Group, Groups, Pace, Queued, Reader};
 use crate::protocol::{Effect, KeyStatus, PeerMessage, ReplyTo, Response};
 use crate::revision_oracle::{
     Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
@@ -108,14 +108,21 @@ impl OracleDriver {
             gate: ReadGate::default(),
             settled: VecDeque::new(),
         };
-        groups.iter().for_each(|group| driver.on_installed(group.id, group.replica.mark()));
+        groups.iter().for_each(|group| driver.on_started(group));
         driver
     }
 
-    /// This node has a new replica of a partition, whose state is at `mark`.
-    pub(super) fn add_partition(&mut self, group: GroupId, mark: &Mark) {
-        self.oracle.add_partition(group);
-        self.on_installed(group, mark);
+    /// This node has a new replica of a partition.
+    pub(super) fn add_partition(&mut self, group: &Group) {
+        self.oracle.add_partition(group.id);
+        self.on_started(group);
+    }
+
+    /// A replica that lacks its state has applied nothing, whatever its mark says, so reads wait for its snapshot.
+    fn on_started(&mut self, group: &Group) {
+        if !group.replica.lacks_state() {
+            self.on_installed(group.id, group.replica.mark());
+        }
     }
 
     /// Refuses the reads and writes of a partition that is dropped. `unlocked` are those that waited for locks.

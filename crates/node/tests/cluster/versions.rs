@@ -92,9 +92,10 @@ fn a_learner_of_an_older_release_holds_back_the_version() {
 #[test]
 fn a_member_without_its_state_requests_a_snapshot_after_it_has_reconnected() {
     let (mut cluster, damaged) = (Cluster::new(3), NodeId(3));
+    cluster.leads_at(GROUP, NodeId(1));
+    cluster.catch_up();
     while cluster.deliver_one() {}
-    let setup = Setup { version: ClusterVersion::LATEST, lacks_state: true, ..Setup::new(Protocol::Raft, 0) };
-    cluster.hosts.insert(damaged, Host::start(setup, damaged.0, |_| membership(1..=3), cluster.now));
+    cluster.hosts.get_mut(&damaged).unwrap().lose_state(GROUP, cluster.now);
     for other in [1, 2].map(NodeId) {
         cluster.event(damaged, Event::Peer(other, PeerMessage::Understands(ClusterVersion::LATEST)));
         cluster.event(damaged, Event::PeerLost(other));

@@ -39,8 +39,6 @@ pub(crate) struct Setup {
     pub(crate) placed: Option<(u64, usize)>,
     /// Whether the planner leaves that table as it is.
     pub(crate) is_paused: bool,
-    /// Whether its replicas start as after damage to the engine.
-    pub(crate) lacks_state: bool,
 }
 
 impl Setup {
@@ -55,7 +53,6 @@ impl Setup {
             leaders: LeaderPolicy::Manual,
             placed: None,
             is_paused: true,
-            lacks_state: false,
         }
     }
 
@@ -148,7 +145,7 @@ fn empty_group(setup: Setup, id: u64, group: GroupId, members: Membership) -> Gr
         leader_priority: setup.leader_priority,
     };
     let mark = Mark { membership: members.into(), ..Default::default() };
-    GroupStart { config, recovered: kernel::Recovered { mark, lacks_state: setup.lacks_state, ..Default::default() } }
+    GroupStart { config, recovered: kernel::Recovered { mark, ..Default::default() } }
 }
 
 impl Host {
@@ -157,9 +154,24 @@ impl Host {
         let table = setup.table();
         let holders = |group| table.as_ref().filter(|_| group != GroupId::META).map(|table| table.holders(group));
         let is_held = |group: &GroupId| holders(*group).is_none_or(|holders| holders.contains(&NodeId(id)));
-        let groups = || (0..=setup.partitions).map(GroupId).filter(is_held);
         let founders = |group| holders(group).map(|holders| membership(holders.iter().map(|node| node.0)));
         let start = |group| empty_group(setup, id, group, founders(group).unwrap_or_else(|| members(group)));
+        Self::with_groups(setup, id, (0..=setup.partitions).map(GroupId).filter(is_held).map(start).collect(), now)
+    }
+
+    /// Restarts the node, with only the mark left of one group's state. The node must have applied all its logs.
+    pub(crate) fn lose_state(&mut self, lost: GroupId, now: Instant) {
+        let start = |group: &GroupId| {
+            let (mark, promised) = (self.mark(*group).unwrap(), self.node.replica(*group).unwrap().ballot());
+            let (base, last, lacks_state) = (mark.position, mark.position.index, *group == lost);
+            let recovered = kernel::Recovered { promised, base, last, mark, lacks_state, ..Default::default() };
+            GroupStart { recovered, ..empty_group(self.setup, self.id.0, *group, Membership::default()) }
+        };
+        self.node = Self::with_groups(self.setup, self.id.0, self.stores.keys().map(start).collect(), now).node;
+        self.replace_rows(lost, Vec::new());
+    }
+
+    fn with_groups(setup: Setup, id: u64, starts: Vec<GroupStart>, now: Instant) -> Self {
         let config = NodeConfig {
             id: NodeId(id),
             seed: id << 32,
@@ -176,13 +188,15 @@ impl Host {
                 leaders: setup.leaders,
             }),
         };
-        let node = Node::new(config, groups().map(start).collect(), Lsn(1), now).unwrap();
         let engine = Arc::new(MemEngine::new());
+        let stores =
+            starts.iter().map(|start| (start.config.group, Store::open(&engine, start.config.group))).collect();
+        let node = Node::new(config, starts, Lsn(1), now).unwrap();
         Self {
             setup,
             id: NodeId(id),
             node,
-            stores: groups().map(|group| (group, Store::open(&engine, group))).collect(),
+            stores,
             engine,
             logs: BTreeMap::new(),
             changes: Vec::new(),

@@ -82,3 +82,24 @@ fn a_read_does_not_wait_for_a_round_of_writes_to_another_partition() {
     while cluster.deliver_one() {}
     assert_eq!([write, read].map(|ticket| cluster.completion(ticket).is_some()), [false, true]);
 }
+
+#[test]
+fn a_read_waits_until_a_replica_without_its_state_is_repaired() {
+    let mut cluster = settled(ClusterVersion::LATEST, 2);
+    let written = cluster.written(LEADER, partition(1));
+    cluster.catch_up();
+    let damaged = cluster.hosts.get_mut(&READER).unwrap();
+    damaged.lose_state(partition(1), cluster.now);
+    damaged.stuck_io = true;
+    for other in [LEADER, NodeId(3)] {
+        cluster.event(READER, node::Event::PeerConnected(other));
+        cluster.event(other, node::Event::PeerConnected(READER));
+    }
+    let read = cluster.read(READER);
+    cluster.run_for(Duration::from_secs(4));
+    assert_eq!(cluster.completion(read), None);
+
+    cluster.hosts.get_mut(&READER).unwrap().stuck_io = false;
+    cluster.run_until("the repair", |cluster| cluster.hosts[&READER].snapshots_installed == [partition(1)]);
+    assert!(cluster.read_done(READER) >= written);
+}
