@@ -5,5 +5,6 @@ mod examples;
 mod failover;
 mod features;
 mod release_0_4;
+mod release_0_5;
 mod security;
 mod transactions;
