@@ -1,19 +1,24 @@
 //! Opens and checks the data that earlier releases wrote. tests/README.md describes it.
 
-use std::fs::File;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::lease_client::LeaseClient;
-use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest};
+use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest};
 use api::mvccpb::KeyValue;
+use api::mvccpb::event::EventType;
 use base::ClusterVersion;
 
 use crate::support::cli::Cli;
-use crate::support::client::{Client, get_request, prefix_request};
+use crate::support::client::{Client, get_request, prefix_request, put};
 use crate::support::cluster::{Cluster, set_flag};
 use crate::support::commands::{ctl, says};
+use crate::support::edge::metric;
+use crate::support::import::sorted;
 use crate::support::scenario::eventually;
 use crate::support::versions::wait_for_format;
+use crate::support::watch::{Stream, from, key};
 
 /// The directory with the data of a release, or a file in it.
 pub(crate) fn release_path(relative: &str) -> PathBuf {
@@ -147,4 +152,117 @@ pub(crate) async fn check_leases(cluster: &Cluster, leases: &[(i64, &[&str])]) {
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
+}
+
+/// Waits until a node reports that it has resolved a transaction in place of its coordinator.
+pub(crate) async fn wait_for_recovery(cluster: &Cluster) {
+    eventually("the open transaction is recovered", || async {
+        let mut recoveries = 0.0;
+        for node in &cluster.nodes {
+            recoveries += metric(node.client_port, "sinew_txn_recoveries_total").await?;
+        }
+        if recoveries > 0.0 { Ok(()) } else { Err("no node reports a recovery".to_owned()) }
+    })
+    .await;
+}
+
+/// The writes that an earlier release committed, sorted by revision and key. A delete has version 0.
+pub(crate) struct Writes(Vec<KeyValue>);
+
+impl Writes {
+    /// Reads the file `history` that was unpacked with a cluster.
+    pub(crate) fn read(cluster: &Cluster) -> Self {
+        let parse = |line: &str| {
+            let fields: Vec<&str> = line.split(' ').collect();
+            let [mod_revision, create_revision, version, lease] =
+                [0, 2, 3, 4].map(|at: usize| fields[at].parse().expect("a number"));
+            let [key, value] = [1, 5].map(|at: usize| fields[at].to_owned().into());
+            KeyValue { key, create_revision, mod_revision, version, value, lease }
+        };
+        let history = fs::read_to_string(directory_of(cluster).join("history")).expect("the list of writes");
+        Self(history.lines().map(parse).collect())
+    }
+
+    pub(crate) fn last_revision(&self) -> i64 {
+        self.0.last().expect("a write").mod_revision
+    }
+
+    pub(crate) fn pairs_at(&self, revision: i64) -> Vec<KeyValue> {
+        let earlier = self.0.iter().filter(|pair| pair.mod_revision <= revision);
+        let latest: BTreeMap<_, _> = earlier.map(|pair| (&pair.key, pair)).collect();
+        latest.into_values().filter(|pair| pair.version > 0).cloned().collect()
+    }
+
+    pub(crate) async fn compare_current(&self, client: &Client) -> Result<(), String> {
+        compare(&all_pairs(client).await, &self.pairs_at(self.last_revision()))
+    }
+
+    /// Checks the compaction floor, all pairs after each write from there on, and the events of a watch.
+    pub(crate) async fn check_history(&self, client: &Client, floor: i64) {
+        let compacted = value_at(client, "z/0", floor - 1).await.expect_err("compacted");
+        assert!(compacted.contains("has been compacted"), "{compacted}");
+        for revision in self.0.iter().map(|pair| pair.mod_revision.max(floor)).collect::<BTreeSet<_>>() {
+            let all = RangeRequest { revision, range_end: "\0".into(), ..get_request("\0") };
+            let found = client.range(all).await.expect("a range").kvs;
+            assert_eq!(compare(&found, &self.pairs_at(revision)), Ok(()), "at {revision}");
+        }
+
+        let expected = &self.0[self.0.partition_point(|pair| pair.mod_revision <= floor)..];
+        let mut stream = Stream::open(client).await;
+        stream.created(from(floor + 1, WatchCreateRequest { range_end: "\0".into(), ..key("\0") })).await;
+        let mut found = Vec::new();
+        for event in sorted(&stream.events(expected.len()).await) {
+            let is_delete = event.r#type() == EventType::Delete;
+            let pair = event.kv.expect("a pair");
+            assert_eq!(is_delete, pair.version == 0, "at {}", pair.mod_revision);
+            found.push(pair);
+        }
+        assert_eq!(compare(&found, expected), Ok(()), "in a watch");
+    }
+}
+
+/// Reports the first difference, with large values abbreviated.
+pub(crate) fn compare(found: &[KeyValue], expected: &[KeyValue]) -> Result<(), String> {
+    let Some(at) = (0..found.len().max(expected.len())).find(|at| found.get(*at) != expected.get(*at)) else {
+        return Ok(());
+    };
+    let [found, expected] = [found, expected].map(|pairs| format!("{:?}", pairs.get(at)));
+    Err(format!("{found:.200} instead of {expected:.200}"))
+}
+
+/// Starts a stored cluster, and checks the current pairs on every node.
+pub(crate) async fn open(archive: &str, size: usize) -> (Cluster, Writes) {
+    let mut cluster = prepare(archive, size);
+    let writes = Writes::read(&cluster);
+    start(&mut cluster).await;
+    for client in cluster.clients() {
+        assert_eq!(writes.compare_current(&client).await, Ok(()));
+    }
+    (cluster, writes)
+}
+
+/// Checks that each of these keys is in a partition with the given range.
+pub(crate) async fn check_ranges(cluster: &Cluster, ranges: &[(&str, &str)]) {
+    for (key, range) in ranges {
+        let shown = cluster.succeeds(0, &["partition", "show", key]).await;
+        assert!(shown.ends_with(&format!(", {range}\n")), "{shown}");
+    }
+}
+
+/// Checks that every range accepts writes above this revision, and that they and the lease survive a restart.
+pub(crate) async fn check_new_writes(
+    cluster: &mut Cluster,
+    ranges: &[(&str, &str)],
+    lease: (i64, &[&str]),
+    above: i64,
+) {
+    for (key, _) in ranges {
+        let written = put(&cluster.client(0), key, "new").await;
+        assert!(written > above, "{key} has revision {written}");
+    }
+    check_restart(cluster).await;
+    for (key, _) in ranges {
+        assert_eq!(cluster.client(0).delete(key).await.expect("a delete").deleted, 1, "{key}");
+    }
+    check_leases(cluster, &[lease]).await;
 }

@@ -9,29 +9,17 @@ use api::etcdserverpb::{RangeRequest, TxnRequest};
 
 use crate::support::client::{Client, get_request, prefix_request, put, put_op, revision};
 use crate::support::cluster::Cluster;
-use crate::support::edge::{Edge, metric};
+use crate::support::edge::Edge;
 use crate::support::partitions::wait_for_removal;
 use crate::support::scenario::{eventually, run};
 use crate::support::stored::{
     all_pairs, check_keys, check_leases, check_restart, directory_of, pairs, prepare, restore, start, texts, unpack,
-    value_at,
+    value_at, wait_for_recovery,
 };
 use crate::support::watch::{Stream, from, key, shorts};
 
 const SPREAD: &str = "app/spread/";
 const LEASE: (i64, &[&str]) = (3, &["leased-a/1", "leased-b/1", "leased-c/1", "leased-d/1"]);
-
-/// Waits until a node reports that it has resolved a transaction in place of its coordinator.
-async fn wait_for_recovery(cluster: &Cluster) {
-    eventually("the open transaction is recovered", || async {
-        let mut recoveries = 0.0;
-        for node in &cluster.nodes {
-            recoveries += metric(node.client_port, "sinew_txn_recoveries_total").await?;
-        }
-        if recoveries > 0.0 { Ok(()) } else { Err("no node reports a recovery".to_owned()) }
-    })
-    .await;
-}
 
 fn large(word: &str) -> String {
     format!("{word}.").repeat(40_000)

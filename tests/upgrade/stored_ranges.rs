@@ -3,27 +3,24 @@
 //! All of them have key ranges, whatever `SINEW_TEST_FLAGS` specifies. No check may depend on the date, as the lag of
 //! the standby and the order of events do.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use api::ErrorCode;
-use api::etcdserverpb::{RangeRequest, TxnRequest, WatchCreateRequest};
-use api::mvccpb::KeyValue;
-use api::mvccpb::event::EventType;
+use api::etcdserverpb::TxnRequest;
 use api::sinew::v1::AutoSettings;
 use base::ClusterVersion;
 use serde_json::{Value, json};
 
-use crate::support::client::{Client, get_request, put, put_op};
+use crate::support::client::{Client, put_op};
 use crate::support::cluster::Cluster;
 use crate::support::commands::check;
-use crate::support::import::sorted;
 use crate::support::metrics::metrics;
 use crate::support::migrate::{migrate, verify};
 use crate::support::partitions::wait_for_removal;
 use crate::support::scenario::{eventually, run};
-use crate::support::stored::{all_pairs, check_leases, check_restart, directory_of, prepare, restore, start, value_at};
-use crate::support::watch::{Stream, from, key};
+use crate::support::stored::{
+    Writes, check_new_writes, check_ranges, check_restart, directory_of, open, prepare, restore,
+};
 
 const LEASE: (i64, &[&str]) = (4, &["leased-a/1", "leased-b/1", "leased-c/1", "leased-d/1"]);
 /// The revision at which the clusters were compacted.
@@ -36,99 +33,6 @@ const RANGES: [(&str, &str); 3] = [
     ("leased-b/new", r#"from "leased-b/" below "leased-c/""#),
     ("z/new", r#"from "leased-c/""#),
 ];
-
-/// The writes that release 0.4 acknowledged, sorted by revision and key. A delete has version 0.
-struct Writes(Vec<KeyValue>);
-
-impl Writes {
-    fn read(cluster: &Cluster) -> Self {
-        let parse = |line: &str| {
-            let fields: Vec<&str> = line.split(' ').collect();
-            let [mod_revision, create_revision, version, lease] =
-                [0, 2, 3, 4].map(|at: usize| fields[at].parse().expect("a number"));
-            let [key, value] = [1, 5].map(|at: usize| fields[at].to_owned().into());
-            KeyValue { key, create_revision, mod_revision, version, value, lease }
-        };
-        let history = fs::read_to_string(directory_of(cluster).join("history")).expect("the list of writes");
-        Self(history.lines().map(parse).collect())
-    }
-
-    fn last_revision(&self) -> i64 {
-        self.0.last().expect("a write").mod_revision
-    }
-
-    fn pairs_at(&self, revision: i64) -> Vec<KeyValue> {
-        let earlier = self.0.iter().filter(|pair| pair.mod_revision <= revision);
-        let latest: BTreeMap<_, _> = earlier.map(|pair| (&pair.key, pair)).collect();
-        latest.into_values().filter(|pair| pair.version > 0).cloned().collect()
-    }
-
-    async fn compare_current(&self, client: &Client) -> Result<(), String> {
-        compare(&all_pairs(client).await, &self.pairs_at(self.last_revision()))
-    }
-
-    /// Checks the compaction floor, all pairs after each write from there on, and the events of a watch.
-    async fn check_history(&self, client: &Client, floor: i64) {
-        let compacted = value_at(client, "z/0", floor - 1).await.expect_err("compacted");
-        assert!(compacted.contains("has been compacted"), "{compacted}");
-        for revision in self.0.iter().map(|pair| pair.mod_revision.max(floor)).collect::<BTreeSet<_>>() {
-            let all = RangeRequest { revision, range_end: "\0".into(), ..get_request("\0") };
-            let found = client.range(all).await.expect("a range").kvs;
-            assert_eq!(compare(&found, &self.pairs_at(revision)), Ok(()), "at {revision}");
-        }
-
-        let expected = &self.0[self.0.partition_point(|pair| pair.mod_revision <= floor)..];
-        let mut stream = Stream::open(client).await;
-        stream.created(from(floor + 1, WatchCreateRequest { range_end: "\0".into(), ..key("\0") })).await;
-        let mut found = Vec::new();
-        for event in sorted(&stream.events(expected.len()).await) {
-            let (is_delete, pair) = (event.r#type() == EventType::Delete, event.kv.expect("a pair"));
-            assert_eq!(is_delete, pair.version == 0, "at {}", pair.mod_revision);
-            found.push(pair);
-        }
-        assert_eq!(compare(&found, expected), Ok(()), "in a watch");
-    }
-}
-
-/// Reports the first difference, with large values abbreviated.
-fn compare(found: &[KeyValue], expected: &[KeyValue]) -> Result<(), String> {
-    let Some(at) = (0..found.len().max(expected.len())).find(|at| found.get(*at) != expected.get(*at)) else {
-        return Ok(());
-    };
-    let [found, expected] = [found, expected].map(|pairs| format!("{:?}", pairs.get(at)));
-    Err(format!("{found:.200} instead of {expected:.200}"))
-}
-
-/// Starts a stored cluster, and checks the current pairs on every node.
-async fn open(archive: &str, size: usize) -> (Cluster, Writes) {
-    let mut cluster = prepare(archive, size);
-    let writes = Writes::read(&cluster);
-    start(&mut cluster).await;
-    for client in cluster.clients() {
-        assert_eq!(writes.compare_current(&client).await, Ok(()));
-    }
-    (cluster, writes)
-}
-
-async fn check_ranges(cluster: &Cluster) {
-    for (key, range) in RANGES {
-        let shown = cluster.succeeds(0, &["partition", "show", key]).await;
-        assert!(shown.ends_with(&format!(", {range}\n")), "{shown}");
-    }
-}
-
-/// Checks that every partition accepts writes above this revision, and that they and the lease survive a restart.
-async fn check_new_writes(cluster: &mut Cluster, above: i64) {
-    for (key, _) in RANGES {
-        let written = put(&cluster.client(0), key, "new").await;
-        assert!(written > above, "{key} has revision {written}");
-    }
-    check_restart(cluster).await;
-    for (key, _) in RANGES {
-        assert_eq!(cluster.client(0).delete(key).await.expect("a delete").deleted, 1, "{key}");
-    }
-    check_leases(cluster, &[LEASE]).await;
-}
 
 #[test]
 fn a_split_that_release_0_4_began_is_finished() {
@@ -145,8 +49,8 @@ fn a_split_that_release_0_4_began_is_finished() {
         assert!(aborted == [0.0] || has_timed_out, "{aborted:?} attempts were aborted");
         // The check of the lease expects no other keys under `leased-`.
         assert_eq!(cluster.client(0).delete("leased-b/uncopied").await.expect("a delete").deleted, 1);
-        check_new_writes(&mut cluster, writes.last_revision()).await;
-        check_ranges(&cluster).await;
+        check_new_writes(&mut cluster, &RANGES, LEASE, writes.last_revision()).await;
+        check_ranges(&cluster, &RANGES).await;
     });
 }
 
@@ -194,7 +98,7 @@ async fn check_configuration(cluster: &Cluster) {
         merge_after_ms: Some(365 * 24 * 3600 * 1000),
     };
     assert_eq!(cluster.settled().await.settings.expect("settings").auto, Some(auto));
-    check_ranges(cluster).await;
+    check_ranges(cluster, &RANGES).await;
     check_limits(cluster).await;
 }
 
@@ -228,7 +132,7 @@ fn merged_ranges_limits_and_events_of_release_0_4_open_whole() {
         for client in cluster.clients() {
             writes.check_history(&client, FLOOR).await;
         }
-        check_new_writes(&mut cluster, writes.last_revision()).await;
+        check_new_writes(&mut cluster, &RANGES, LEASE, writes.last_revision()).await;
         check_configuration(&cluster).await;
         check_events(&cluster).await;
     });
@@ -242,7 +146,7 @@ fn a_snapshot_of_release_0_4_is_restored_whole() {
         let mut cluster = restore(cluster, &snapshot, &["--initial-cluster", "n0=unix://n0.peer"]);
         cluster.wait_ready().await;
         assert_eq!(writes.compare_current(&cluster.client(0)).await, Ok(()));
-        check_new_writes(&mut cluster, 1_000_065_544).await;
+        check_new_writes(&mut cluster, &RANGES, LEASE, 1_000_065_544).await;
         check_configuration(&cluster).await;
     });
 }
@@ -269,7 +173,7 @@ fn a_switch_to_a_standby_that_release_0_4_began_is_finished() {
         assert_eq!(writes.compare_current(&client).await, Ok(()));
         writes.check_history(&client, STANDBY_FLOOR).await;
         check(0, &verify(&source, &standby), "The stores match").await;
-        check_new_writes(&mut standby, writes.last_revision() + 1_000_000_000).await;
+        check_new_writes(&mut standby, &RANGES, LEASE, writes.last_revision() + 1_000_000_000).await;
         check_refused(&source.client(0), "a/0", ErrorCode::Fenced).await;
     });
 }
