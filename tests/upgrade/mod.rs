@@ -4,5 +4,6 @@ mod older_releases;
 mod rolling;
 mod stored_clusters;
 mod stored_data;
+mod stored_operations;
 mod stored_ranges;
 mod support_window;
