@@ -8,11 +8,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::cluster::clear;
+use crate::tidy::dependencies::metadata;
 use crate::{cargo, output_of, say, target};
 
 /// The releases with their commits, oldest first, as in docs/upgrading.md.
-pub const RELEASES: [(&str, &str); 4] =
-    [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8"), ("0.4", "7500e64d")];
+pub const RELEASES: [(&str, &str); 5] =
+    [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8"), ("0.4", "7500e64d"), ("0.5", "205a9589")];
 
 /// The number of the latest release.
 pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1].0;
@@ -20,10 +22,10 @@ pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1].0;
 /// What begins the profiles, which are the last sections of the workspace's manifest.
 const PROFILES: &str = "\n[profile.";
 
-/// Where [`build`] puts the binary of a release.
+/// Where [`build`] puts the binary of a release, or of a commit with this hash.
 #[must_use]
 pub fn program(root: &Path, release: &str) -> PathBuf {
-    target(root).join("releases").join(release).join("sinew")
+    target(root).join("releases").join(commit_of(release).unwrap_or(release)).join("sinew")
 }
 
 /// Builds the binary of a release, or of any commit, unless it already exists. Returns its path.
@@ -31,52 +33,88 @@ pub fn program(root: &Path, release: &str) -> PathBuf {
 /// # Errors
 /// The commit is not in the history that was cloned, or does not build.
 pub fn build(root: &Path, release: &str) -> Result<PathBuf, String> {
-    let program = program(root, release);
+    let commit = match commit_of(release) {
+        Some(commit) => commit.to_owned(),
+        None => resolve(root, release)?,
+    };
+    let program = program(root, &commit);
     if program.exists() {
         return Ok(program);
     }
     say(&format!("==> building {release}"));
-    let commit = RELEASES.iter().find(|(number, _)| *number == release).map_or(release, |(_, commit)| commit);
     let source = program.with_file_name("source");
-    fs::create_dir_all(&source).map_err(|error| format!("{}: {error}", source.display()))?;
-    unpack(root, commit, &source)?;
+    clear(&source)?;
+    unpack(root, &commit, &source)?;
     let manifest = source.join("Cargo.toml");
-    let adapted = adapt(&read(&manifest)?, &read(&root.join("Cargo.toml"))?, commit)?;
+    let adapted = adapt(&read(&manifest)?, &read(&root.join("Cargo.toml"))?, &commit)?;
     fs::write(&manifest, adapted).map_err(|error| format!("{}: {error}", manifest.display()))?;
 
     // With a target directory of its own, the build does not replace the binary that other tests are running.
     let mut arguments = ["build", "--package", "sinew", "--target-dir", "target"].map(String::from).to_vec();
-    for entry in fs::read_dir(source.join("crates")).map_err(|error| format!("{}: {error}", source.display()))? {
-        let name = entry.map_err(|error| format!("{}: {error}", source.display()))?.file_name();
-        arguments.push(format!("--config=profile.dev.package.{}.opt-level=0", name.display()));
+    for package in packages(&source)? {
+        arguments.push(format!("--config=profile.dev.package.{package}.opt-level=0"));
     }
     let shared = root.join(target(root)).display().to_string();
     let environment = [("CARGO_BUILD_BUILD_DIR", shared.as_str()), ("CARGO_INCREMENTAL", "0")];
     cargo(&source, &arguments.iter().map(String::as_str).collect::<Vec<_>>(), &environment)?;
     let built = source.join("target/debug/sinew");
     fs::rename(&built, &program).map_err(|error| format!("{}: {error}", built.display()))?;
+    fs::remove_dir_all(&source).map_err(|error| format!("{}: {error}", source.display()))?;
     Ok(program)
 }
 
-/// Tests the upgrade from the previous release, and with `all` the older releases too.
+/// Runs the upgrade tests of the slow tier, or with `all` also those of the soak, which need every release.
 ///
 /// # Errors
 /// A build or a test fails.
 pub fn test_upgrades(root: &Path, all: bool) -> Result<(), String> {
-    let (count, filters): (_, &[_]) = if all { (RELEASES.len(), &["upgrade::"]) } else { (1, &["upgrade::rolling::"]) };
-    for (release, _) in RELEASES.iter().rev().take(count) {
-        build(root, release)?;
+    let mut arguments = vec!["test", "--test", "black_box", "--", "--ignored", "upgrade::"];
+    if all {
+        for (release, _) in RELEASES {
+            build(root, release)?;
+        }
+    } else {
+        build(root, PREVIOUS)?;
+        arguments.extend(["--skip", "soak::"]);
     }
-    cargo(root, &[&["test", "--test", "black_box", "--", "--ignored"], filters].concat(), &[])
+    cargo(root, &arguments, &[])
+}
+
+fn commit_of(release: &str) -> Option<&'static str> {
+    RELEASES.iter().find(|(number, _)| *number == release).map(|(_, commit)| *commit)
+}
+
+/// The hash of a revision. A name such as `main` may refer to another commit than when it was last built.
+fn resolve(root: &Path, revision: &str) -> Result<String, String> {
+    let mut git = Command::new("git");
+    git.args(["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")]).current_dir(root);
+    Ok(output_of(&mut git)?.trim().to_owned())
 }
 
 /// The manifest of an earlier commit, with a version of its own and with the current profiles.
 fn adapt(earlier: &str, current: &str, commit: &str) -> Result<String, String> {
-    let ((settings, _), (_, profiles)) =
-        earlier.split_once(PROFILES).zip(current.split_once(PROFILES)).ok_or("a manifest has no profiles")?;
-    let line = settings.lines().find(|line| line.starts_with("version = ")).ok_or("the workspace has no version")?;
-    let label: String = commit.chars().filter(char::is_ascii_alphanumeric).collect();
-    Ok([&settings.replacen(line, &format!("version = \"0.0.0-g{label}\""), 1), PROFILES, profiles].concat())
+    let (settings, _) = earlier.split_once(PROFILES).ok_or("the earlier manifest has no profiles")?;
+    let (_, profiles) = current.split_once(PROFILES).ok_or("the current manifest has no profiles")?;
+    let version = settings.lines().find(|line| line.starts_with("version = ")).ok_or("the workspace has no version")?;
+    let own_version = format!("{}-g{commit}\"", version.trim_end_matches('"'));
+    let mut adapted = String::new();
+    for line in settings.lines() {
+        // A dependency on a published crate of the workspace requires the workspace's version.
+        if line == version || line.contains("path = ") {
+            adapted.push_str(&line.replace(version, &own_version));
+        } else {
+            adapted.push_str(line);
+        }
+        adapted.push('\n');
+    }
+    Ok([&adapted, PROFILES, profiles].concat())
+}
+
+/// The names of the packages of a workspace. Some differ from the names of their directories.
+fn packages(workspace: &Path) -> Result<Vec<String>, String> {
+    let metadata = metadata(workspace)?;
+    let packages = metadata["packages"].as_array().ok_or("cargo metadata lists no packages")?;
+    Ok(packages.iter().filter_map(|package| package["name"].as_str()).map(str::to_owned).collect())
 }
 
 fn read(path: &Path) -> Result<String, String> {
@@ -99,6 +137,32 @@ fn unpack(root: &Path, commit: &str, source: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The current commit may become the next release, and its manifest cannot be corrected afterwards.
+    #[test]
+    fn the_current_workspace_resolves_with_its_adapted_manifest() {
+        let root = crate::root();
+        let copy = std::env::temp_dir().join(format!("sinew-release-{}", std::process::id()));
+        clear(&copy).expect("a directory");
+        for directory in ["crates", "examples", "tests", "xtask"] {
+            std::os::unix::fs::symlink(root.join(directory), copy.join(directory)).expect("a link");
+        }
+        fs::copy(root.join("Cargo.lock"), copy.join("Cargo.lock")).expect("the lock file");
+        let manifest = read(&root.join("Cargo.toml")).expect("the manifest");
+        fs::write(copy.join("Cargo.toml"), adapt(&manifest, &manifest, "abc").expect("a manifest")).expect("a file");
+
+        let resolved = cargo(&copy, &["update", "--quiet", "--workspace", "--offline"], &[]);
+        let locked = read(&copy.join("Cargo.lock")).expect("the lock file");
+        let packages = packages(&copy);
+        fs::remove_dir_all(&copy).expect("the copy");
+        assert_eq!(resolved, Ok(()));
+        let packages = packages.expect("the packages");
+        assert!(packages.iter().any(|package| package == "sinew-api"), "{packages:?}");
+        let version = env!("CARGO_PKG_VERSION");
+        for package in packages {
+            assert!(locked.contains(&format!("name = \"{package}\"\nversion = \"{version}-gabc\"")), "{package}");
+        }
+    }
 
     #[test]
     fn the_manual_lists_each_release_with_its_commit() {
