@@ -16,7 +16,7 @@ use crate::support::versions::wait_for_format;
 
 /// What a member logs about a peer of this release.
 pub(crate) fn advice(old: ClusterVersion) -> String {
-    format!("runs Sinew {}, but a rolling upgrade to 0.5 must start from 0.4", old.release())
+    format!("runs Sinew {}, but a rolling upgrade to 0.6 must start from 0.5", old.release())
 }
 
 /// The binary of a release, which `cargo xtask release` has built.

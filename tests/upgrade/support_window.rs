@@ -66,7 +66,7 @@ fn a_member_stops_if_older_releases_leave_no_majority_and_continues_otherwise() 
     if has_partitions() {
         return skip("it needs one partition");
     }
-    for old in [ClusterVersion::FIRST, ClusterVersion::SECOND, ClusterVersion::THIRD] {
+    for old in (ClusterVersion::FIRST.0..ClusterVersion::PREVIOUS.0).map(ClusterVersion) {
         run(async {
             let mut cluster = Cluster::prepare(3, &[]);
             mock(&cluster, 2, old).await;

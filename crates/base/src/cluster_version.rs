@@ -18,8 +18,7 @@ impl ClusterVersion {
     pub const SECOND: Self = Self(2);
     /// The version that release 0.3 supports. Frozen.
     pub const THIRD: Self = Self(3);
-    /// The version that release 0.4 supports. Frozen: a new command, row, message or apply-time rule needs a higher
-    /// version.
+    /// The version that release 0.4 supports. Frozen.
     pub const FOURTH: Self = Self(4);
     /// Small writes use a reserve while a member's quota is exhausted.
     pub const RESERVED_SPACE: Self = Self(2);
@@ -91,8 +90,9 @@ impl ClusterVersion {
     pub const QUOTA_EVENTS: Self = Self(5);
     /// Learners of group 0 catch up before they list or revoke leases, so they may receive grants with a delay.
     pub const DEFERRED_GRANTS: Self = Self(5);
-    /// The highest version that this binary supports.
-    pub const LATEST: Self = Self(5);
+    /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
+    /// message or apply-time rule needs this one.
+    pub const LATEST: Self = Self(6);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.
     pub const PREVIOUS: Self = Self(Self::LATEST.0 - 1);
 

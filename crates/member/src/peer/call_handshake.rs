@@ -19,9 +19,6 @@ use crate::peer::{introduction, socket, transport, vetting};
 
 /// The call after which a connection carries HTTP/2.
 pub(super) const CONNECT: &str = "/sinew.v1.Members/Connect";
-/// Begins the handshake without starts, which a member of release 0.4 attempts below cluster version 4. It sends
-/// [`CONNECT`] once that connection is closed.
-pub(super) const OBSOLETE_MAGIC: &[u8] = b"SINEWR";
 
 /// Opens a call connection to the member `to` at this URL.
 pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Detached, String> {

@@ -374,8 +374,6 @@ async fn serve_inbound(shared: &Shared, stream: Stream, address: SocketAddr, por
         return survey::respond_as_member(shared, stream, first).await;
     } else if Request::is(&first) {
         call::serve(shared, stream, address, input, first).await
-    } else if first.starts_with(call_handshake::OBSOLETE_MAGIC) {
-        Err(String::from("an obsolete handshake"))
     } else {
         return serve_messages(shared, stream, address, input, first).await;
     };

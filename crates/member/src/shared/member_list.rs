@@ -377,8 +377,8 @@ mod tests {
     fn a_release_before_the_previous_one_cannot_join_even_at_the_first_cluster_version() {
         let list = MemberList::empty(ClusterId(1), NodeId(1));
         assert_eq!(list.check_version_of_joiner(ClusterVersion::PREVIOUS), Ok(()));
-        let refusal = list.check_version_of_joiner(ClusterVersion::THIRD).expect_err("an old release");
-        assert!(refusal.contains("runs Sinew 0.3"), "{refusal}");
+        let refusal = list.check_version_of_joiner(ClusterVersion::FOURTH).expect_err("an old release");
+        assert!(refusal.contains("runs Sinew 0.4"), "{refusal}");
     }
 
     #[test]
