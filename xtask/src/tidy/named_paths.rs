@@ -10,7 +10,7 @@ use super::markdown::without_blocks;
 
 /// Whatever starts like this is taken for a path of this repository.
 const FOLDERS: &[&str] =
-    &["crates/", "tests/", "docs/", "xtask/", "benches/", "packaging/", "proto/", "deploy/", "examples/", "python/"];
+    &["crates/", "tests/", "docs/", "xtask/", "packaging/", "proto/", "deploy/", "examples/", "python/"];
 
 /// A path that contains one of these is a pattern.
 const PLACEHOLDERS: &[char] = &['<', '*', '…', '{'];

@@ -39,10 +39,10 @@ impl SourceFile {
         }
     }
 
-    /// Whether the whole file is test code: a `tests` or `benches` folder, or a `tests.rs` beside the code.
+    /// Whether the whole file is test code: a `tests` folder, or a `tests.rs` beside the code.
     #[must_use]
     pub fn is_test_file(&self) -> bool {
-        let in_folder = self.path.iter().any(|part| part == "tests" || part == "benches");
+        let in_folder = self.path.iter().any(|part| part == "tests");
         let stem = self.path.file_stem().and_then(|stem| stem.to_str()).unwrap_or("");
         in_folder || stem == "tests" || stem.ends_with("_test") || stem.ends_with("_tests")
     }
