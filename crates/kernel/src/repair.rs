@@ -35,6 +35,13 @@ impl Replica {
         self.lacks_state
     }
 
+    /// The mark after the last entry handed out, unless the state is lost. Such a replica has applied nothing, whatever
+    /// its mark says, and no read may be served from it.
+    #[must_use]
+    pub const fn mark_of_state(&self) -> Option<&Mark> {
+        if self.lacks_state { None } else { Some(self.timeline.mark()) }
+    }
+
     /// The follower `from` lacks its state. It gets a snapshot while replication continues.
     pub fn snapshot_requested(&mut self, now: Instant, from: ReplicaId) {
         self.advance(now);

@@ -94,6 +94,7 @@ impl HostThreads<'_> {
             incarnation: data.identity().incarnation,
             partitioning: stores.routing.founded().agreement(),
         };
+        let data_format = data.format();
         let known = KnownPeers::open(data.disk())?;
         let starts = Starts::begin(data.disk(), *me, introduction::start_id())?;
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
@@ -198,6 +199,7 @@ impl HostThreads<'_> {
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             version_max: ClusterVersion::LATEST,
+            data_format,
             partitions: oracle_start.map(|start| PartitionConfig { start, window: WINDOW, leaders }),
             topology,
             zone: config.zone.clone(),

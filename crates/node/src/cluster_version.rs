@@ -127,16 +127,15 @@ pub(crate) fn on_reached(turn: &mut Turn, id: GroupId, version: ClusterVersion) 
 /// Raises the version that all nodes are known to support: that of group 0, or that of the cluster's data directories,
 /// which an older release cannot open. A new cluster uses it before its groups have raised their versions.
 pub(crate) fn update_supported(turn: &mut Turn) {
-    let format = if turn.groups.iter().any(|group| group.replica.lacks_state()) {
-        // A repair starts only at this version. Group 0 may have lost the record of that with its state.
-        ClusterVersion::REPAIRS
-    } else if turn.config.topology.is_managed || turn.placement.is_some() {
+    // A new topology raises the directory's format while the node runs.
+    let of_topology = if turn.config.topology.is_managed || turn.placement.is_some() {
         turn.config.topology.since()
     } else if turn.config.leader_policy().is_some() {
         ClusterVersion::PARTITIONS
     } else {
         ClusterVersion::FIRST
     };
+    let format = turn.config.data_format.max(of_topology);
     let reached = turn.groups.get(GroupId::META).map_or(format, |meta| meta.version);
     turn.groups.raise_supported(format.max(reached));
 }

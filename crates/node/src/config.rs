@@ -22,6 +22,9 @@ pub struct NodeConfig {
     /// The highest cluster version that this node supports: [`ClusterVersion::LATEST`], unless it simulates an older
     /// release.
     pub version_max: ClusterVersion,
+    /// The format of the data directory when the node starts. All nodes support this cluster version, even if group 0
+    /// has lost the record of that with its state.
+    pub data_format: ClusterVersion,
     /// Set if the cluster was founded with several partitions, which are the groups from 1 on. Otherwise each group is
     /// a store of its own, unless a split has created it.
     pub partitions: Option<PartitionConfig>,

@@ -222,6 +222,7 @@ impl Restored {
             apply_backlog_max: 1000,
             log_retained_bytes: u64::MAX,
             version_max: ClusterVersion::LATEST,
+            data_format: ClusterVersion::FIRST,
             topology: Arc::new(self.topology()),
             zone: String::new(),
             weight: placement::WEIGHT,

@@ -239,6 +239,8 @@ pub(crate) struct Machine {
     pub(crate) injected: InjectedFaults,
     /// During a repair, the marks that can be read from the damaged state.
     pub(crate) salvage: Option<BTreeMap<GroupId, Mark>>,
+    /// The highest cluster version that any of its processes has reached, as the data directory records it.
+    pub(crate) data_format: ClusterVersion,
     /// An earlier copy of the disk, kept to be put back.
     pub(crate) copy: Option<DiskCopy>,
     /// If the machine runs from an old copy, the life in which that copy was made.
@@ -280,6 +282,7 @@ impl Machine {
             wiped: None,
             injected: InjectedFaults::default(),
             salvage: None,
+            data_format: ClusterVersion::FIRST,
             copy: None,
             copied_in: None,
             founder,
@@ -382,7 +385,10 @@ impl Machine {
 
     /// Replaces the disk and the engine with empty ones.
     pub(crate) fn wipe(&mut self, seed: u64) {
-        (self.disk, self.engine, self.salvage) = (MemDisk::new(seed), Arc::default(), None);
+        self.disk = MemDisk::new(seed);
+        self.engine = Arc::default();
+        self.salvage = None;
+        self.data_format = ClusterVersion::FIRST;
         self.wiped = Some((std::mem::take(&mut self.ledger), std::mem::take(&mut self.checkpoints)));
         self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
     }
@@ -560,6 +566,7 @@ impl Machine {
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
             version_max: self.understands(shape),
+            data_format: self.data_format,
             topology,
             zone: config.zone(self.id),
             weight: placement::WEIGHT,

@@ -280,6 +280,12 @@ impl DataDir {
         self.stored.lock().0.clone()
     }
 
+    /// The format of the directory, which is the cluster version that it has reached.
+    #[must_use]
+    pub fn format(&self) -> ClusterVersion {
+        self.stored.lock().1
+    }
+
     /// The disk below the directory, for the log.
     #[must_use]
     pub fn disk(&self) -> Arc<dyn Disk> {

@@ -17,7 +17,6 @@ use tracing::{debug, warn};
 
 use crate::errors::Error;
 use crate::events::observation::Observation;
-use crate::host::applier::position_of;
 use crate::limits::{Fill, USAGE};
 use crate::request::{BlockingReads, Peers, RequestPath};
 use crate::state::MemberState;
@@ -82,7 +81,7 @@ impl QuotaUsage {
         let MemberState { limits, stores, .. } = &*self.state;
         let open = || -> Result<_, Error> {
             let view = Arc::<dyn View>::from(stores.of(group)?.view());
-            let (index, revision) = (position_of(mvcc::mark(&*view)?)?, mvcc::state(&*view)?.newest());
+            let (index, revision) = (node::applied_index(mvcc::mark(&*view)?)?, mvcc::state(&*view)?.newest());
             Ok((view, index, revision))
         };
         let Some((scan, view)) = limits.meters.begin_scan(group, prefix, open)? else { return Ok(()) };

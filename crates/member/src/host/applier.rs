@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision};
-use bytes::Bytes;
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Command, Machine, ScanLimit, Space, View};
 use node::moves::ReplicaChange;
@@ -152,7 +151,7 @@ impl Applier {
             dependencies.limits.publish(machine.limits());
             dependencies.quota.alarmed(machine.alarms());
             dependencies.auth.publish(machine.auth(), machine.is_fenced());
-            dependencies.auth.reached(position_of(machine.mark())?);
+            dependencies.auth.reached(node::applied_index(machine.mark())?);
             self.publish_import(&machine);
         }
         self.machines.lock().by_group.insert(group, machine);
@@ -301,7 +300,7 @@ impl Applier {
         let store = self.dependencies.stores.of(group)?;
         let machine = Machine::open(&*store)?;
         self.dependencies.limits.meters.forget(group);
-        self.publish_auth(group, machine.auth(), machine.is_fenced(), position_of(machine.mark())?);
+        self.publish_auth(group, machine.auth(), machine.is_fenced(), node::applied_index(machine.mark())?);
         self.publish_rules(group, &AddedRules::default(), machine.rules())?;
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.applied(group, Revision::default(), &machine, None);
@@ -541,13 +540,6 @@ pub(crate) fn loaded_events(group: GroupId, view: &dyn View) -> Result<[Event; 4
         Event::reservation_of(group, view)?,
         Event::ClusterVersionReached { group, version: mvcc::cluster_version(view)? },
     ])
-}
-
-/// The last index that a store with this mark has applied.
-pub(crate) fn position_of(mark: Option<Bytes>) -> Result<Index, Fault> {
-    let mark = mark.map(kernel::wire::decode_mark).transpose();
-    let mark = mark.map_err(|error| Fault::Corrupt { place: "row mmark".into(), detail: error.to_string() })?;
-    Ok(mark.unwrap_or_default().position.index)
 }
 
 /// Divides decided commands between the node thread and the apply thread.

@@ -319,7 +319,9 @@ impl Stores {
 
     /// The applied index of each replica.
     pub(crate) fn applied(&self) -> node::AppliedIndexes {
-        self.each().into_iter().map(|(group, store)| (group, node::applied_index(&*store.view()))).collect()
+        // If a mark cannot be read, the engine has recorded its damage, so no other node relies on the store.
+        let applied = |view: &dyn View| mvcc::mark(view).and_then(node::applied_index).unwrap_or_default();
+        self.each().into_iter().map(|(group, store)| (group, applied(&*store.view()))).collect()
     }
 
     /// The store of a replica, readable or not. Reads use [`Self::view`].

@@ -46,11 +46,11 @@ impl Groups {
     pub(crate) fn add(&mut self, starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<(), Fault> {
         let retained_bytes = log_retained_bytes / (self.all.len() + starts.len()).max(1) as u64;
         for GroupStart { config, recovered } in starts {
-            // No read may be served from a state that is lost.
-            let (id, applied) =
-                (config.group, if recovered.lacks_state { Index(0) } else { recovered.mark.position.index });
+            let id = config.group;
             let log_sizes = LogSizes::new(retained_bytes, recovered.base.index, &recovered.sizes);
-            let mut group = Group::new(id, Replica::new(config, recovered, now)?, applied, log_sizes);
+            let replica = Replica::new(config, recovered, now)?;
+            let applied = replica.mark_of_state().map_or(Index(0), |mark| mark.position.index);
+            let mut group = Group::new(id, replica, applied, log_sizes);
             group.supported = self.supported;
             let Err(position) = self.ids.binary_search(&id) else { panic!("{id} is started twice") };
             self.all.insert(position, group);

@@ -118,10 +118,9 @@ impl OracleDriver {
         self.on_started(group);
     }
 
-    /// A replica that lacks its state has applied nothing, whatever its mark says, so reads wait for its snapshot.
     fn on_started(&mut self, group: &Group) {
-        if !group.replica.lacks_state() {
-            self.on_installed(group.id, group.replica.mark());
+        if let Some(mark) = group.replica.mark_of_state() {
+            self.on_installed(group.id, mark);
         }
     }
 

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Index, Instant, NodeId, ReplicaId};
+use base::{Fault, GroupId, Index, Instant, NodeId, ReplicaId};
+use bytes::Bytes;
 
 use crate::protocol::{Effect, PeerMessage};
 use crate::turn::Turn;
@@ -17,11 +18,14 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 /// The index up to which each replica of a node has applied its log.
 pub type AppliedIndexes = BTreeMap<GroupId, Index>;
 
-/// The applied index of the store in `view`. It is zero if the mark is missing or damaged: the engine has then recorded
-/// its damage, so no other node relies on the store.
-pub fn applied_index(view: &dyn mvcc::View) -> Index {
-    let mark = mvcc::mark(view).ok().flatten().and_then(|bytes| kernel::wire::decode_mark(bytes).ok());
-    mark.unwrap_or_default().position.index
+/// The last index that a store with this mark has applied.
+///
+/// # Errors
+/// [`Fault::Corrupt`] if the mark cannot be decoded.
+pub fn applied_index(mark: Option<Bytes>) -> Result<Index, Fault> {
+    let mark = mark.map(kernel::wire::decode_mark).transpose();
+    let mark = mark.map_err(|error| Fault::Corrupt { place: "row mmark".into(), detail: error.to_string() })?;
+    Ok(mark.unwrap_or_default().position.index)
 }
 
 /// A group of which the node with the indexes `own` may have the last copy, given those of the other nodes that are

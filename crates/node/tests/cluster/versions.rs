@@ -93,6 +93,8 @@ fn a_learner_of_an_older_release_holds_back_the_version() {
 fn a_member_without_its_state_requests_a_snapshot_after_it_has_reconnected() {
     let (mut cluster, damaged) = (Cluster::new(3), NodeId(3));
     cluster.leads_at(GROUP, NodeId(1));
+    // A member sets its state aside only once its data directory has a format that allows repairs.
+    cluster.reaches(ClusterVersion::LATEST);
     cluster.catch_up();
     while cluster.deliver_one() {}
     cluster.hosts.get_mut(&damaged).unwrap().lose_state(GROUP, cluster.now);

@@ -156,7 +156,8 @@ impl Host {
         let is_held = |group: &GroupId| holders(*group).is_none_or(|holders| holders.contains(&NodeId(id)));
         let founders = |group| holders(group).map(|holders| membership(holders.iter().map(|node| node.0)));
         let start = |group| empty_group(setup, id, group, founders(group).unwrap_or_else(|| members(group)));
-        Self::with_groups(setup, id, (0..=setup.partitions).map(GroupId).filter(is_held).map(start).collect(), now)
+        let starts = (0..=setup.partitions).map(GroupId).filter(is_held).map(start).collect();
+        Self::with_groups(setup, id, ClusterVersion::FIRST, starts, now)
     }
 
     /// Restarts the node, with only the mark left of one group's state. The node must have applied all its logs.
@@ -167,11 +168,12 @@ impl Host {
             let recovered = kernel::Recovered { promised, base, last, mark, lacks_state, ..Default::default() };
             GroupStart { recovered, ..empty_group(self.setup, self.id.0, *group, Membership::default()) }
         };
-        self.node = Self::with_groups(self.setup, self.id.0, self.stores.keys().map(start).collect(), now).node;
+        let format = self.stores[&GroupId::META].machine.cluster_version();
+        self.node = Self::with_groups(self.setup, self.id.0, format, self.stores.keys().map(start).collect(), now).node;
         self.replace_rows(lost, Vec::new());
     }
 
-    fn with_groups(setup: Setup, id: u64, starts: Vec<GroupStart>, now: Instant) -> Self {
+    fn with_groups(setup: Setup, id: u64, data_format: ClusterVersion, starts: Vec<GroupStart>, now: Instant) -> Self {
         let config = NodeConfig {
             id: NodeId(id),
             seed: id << 32,
@@ -179,6 +181,7 @@ impl Host {
             apply_backlog_max: 1000,
             log_retained_bytes: setup.log_retained_bytes,
             version_max: setup.version,
+            data_format,
             topology: setup.topology().into(),
             zone: String::new(),
             weight: placement::WEIGHT,

@@ -225,6 +225,7 @@ impl World<'_> {
         let now = self.now();
         let state = &mut self.machines[machine];
         let Some(process) = state.process.take() else { return };
+        state.data_format = state.data_format.max(process.groups[GroupId::META].state.cluster_version());
         let node = state.id;
         self.trace
             .note(now, 21 + u64::from(power), || format!("{node} {}", if power { "loses power" } else { "crashes" }));

@@ -49,5 +49,6 @@ impl World<'_> {
 }
 
 fn applied(machine: &Machine) -> AppliedIndexes {
-    machine.groups().map(|group| (group, node::applied_index(&*machine.view(group)))).collect()
+    let index = |group| mvcc::mark(&*machine.view(group)).and_then(node::applied_index);
+    machine.groups().map(|group| (group, index(group).expect("the engine in memory does not fail"))).collect()
 }
