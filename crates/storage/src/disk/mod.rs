@@ -15,6 +15,7 @@ use std::sync::Arc;
 use base::Fault;
 
 pub use mem::{MemDisk, WriteFault};
+pub(crate) use os::sync_directory;
 pub use os::{OsDisk, SyncMode, io_fault};
 pub use path::{create_directories, publish, sync_name};
 pub use space::FreeSpace;

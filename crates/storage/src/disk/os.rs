@@ -56,6 +56,11 @@ pub fn io_fault(operation: &'static str, path: &Path, error: &io::Error) -> Faul
     Fault::Io { operation, path: path.display().to_string(), cause }
 }
 
+/// Makes the creation, renaming and removal of the entries of a directory durable.
+pub(crate) fn sync_directory(path: &Path) -> Result<(), Fault> {
+    fs::File::open(path).and_then(|handle| handle.sync_all()).map_err(|error| io_fault("fsync directory", path, &error))
+}
+
 impl Disk for OsDisk {
     fn create(&self, name: &str) -> Result<Arc<dyn File>, Fault> {
         let path = self.path(name);
@@ -115,10 +120,7 @@ impl Disk for OsDisk {
         if self.mode == SyncMode::UnsafeNoFsync {
             return Ok(());
         }
-        let path = self.path(dir);
-        fs::File::open(&path)
-            .and_then(|handle| handle.sync_all())
-            .map_err(|error| io_fault("fsync directory", &path, &error))
+        sync_directory(&self.path(dir))
     }
 
     fn free_bytes(&self, dir: &str) -> Result<Option<u64>, Fault> {

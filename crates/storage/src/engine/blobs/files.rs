@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 
 use super::reference::Reference;
-use crate::disk::io_fault;
+use crate::disk::{io_fault, sync_directory};
 use crate::engine::config::{damaged, read_fault};
 
 /// The directory in the tree. `lsm-tree` claims the name `blobs`, and deletes the files there that it does not know.
@@ -116,8 +116,4 @@ impl Files {
             entries => entries?.filter_map(|entry| entry.map(number).transpose()).collect(),
         }
     }
-}
-
-fn sync_directory(path: &Path) -> Result<(), Fault> {
-    File::open(path).and_then(|directory| directory.sync_all()).map_err(|error| io_fault("sync", path, &error))
 }
