@@ -143,6 +143,8 @@ fn metadata_travels_in_headers_and_an_unknown_outcome_invites_no_retry() {
         timed_out.assert_error(500, 13, "etcdserver: request timed out");
         let timed_out = http.post_with("/v3/kv/range", &["Grpc-Timeout: 50m"], get("a")).await;
         timed_out.assert_error(504, 4, "deadline exceeded");
+        let timed_out = http.post_with("/v3/election/leader", &["Grpc-Timeout: 50m"], json!({"name": "YQ=="})).await;
+        timed_out.assert_error(504, 4, "deadline exceeded");
         let stale = http.post_with("/v3/kv/range", &["Grpc-Metadata-Sinew-Consistency: eventual"], get("a")).await;
         assert_eq!(stale.ok()["kvs"][0]["value"], base64("1"));
     });

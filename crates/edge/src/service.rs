@@ -124,7 +124,7 @@ impl Service for EdgeService {
         Box::pin(requester.scope(async move {
             let Some(open) = open else { return Ok(open_calls::refusal()) };
             let (path, headers) = (request.uri().path(), request.headers());
-            if request.method() != http::Method::POST || !is_grpc(&request) && !self.common.gateway.is_grpc_path(path) {
+            if request.method() != http::Method::POST || !is_grpc(&request) && Method::find(path).is_none() {
                 let response = Box::pin(self.endpoints.serve(&request.map(drop))).await;
                 return Ok(open.hold(response.map(|body| Body::new(body).into()), None));
             }

@@ -314,7 +314,7 @@ impl Services {
 
     fn other(self: Arc<Self>, request: Request<RequestBody>, call: Option<Call>) -> ResponseFuture {
         Box::pin(async move {
-            let grpc = request.method() == http::Method::POST && (is_grpc(&request) || self.has_method(&request));
+            let grpc = request.method() == http::Method::POST && (is_grpc(&request) || Self::has_method(&request));
             let options = if grpc { CallOptions::read(request.headers()) } else { None };
             let request = request.map(|body| counted::request(call.as_ref(), body));
             let serving = async {
@@ -342,9 +342,9 @@ impl Services {
     }
 
     /// Whether the path of a request names a gRPC method.
-    fn has_method<B>(&self, request: &Request<B>) -> bool {
+    fn has_method<B>(request: &Request<B>) -> bool {
         let path = request.uri().path();
-        StandardServices::has_path(path) || self.common.gateway.is_grpc_path(path)
+        StandardServices::has_path(path) || api::methods::Method::find(path).is_some()
     }
 
     async fn any(&self, request: Request<Body>, grpc: bool) -> Result<Response<ResponseBody>, Infallible> {

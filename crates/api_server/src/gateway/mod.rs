@@ -77,11 +77,6 @@ impl Gateway {
         Self { routes: OnceLock::new(), workers: Workers::default(), request_bytes_max }
     }
 
-    /// Whether `path` is the gRPC path of a method.
-    pub fn is_grpc_path(&self, path: &str) -> bool {
-        self.routes().has_method(path)
-    }
-
     /// Whether a call at this HTTP path may continue until its client leaves.
     pub(crate) fn is_open_ended(&self, path: &str) -> bool {
         self.routes().find(path).is_some_and(|route| route.is_open_ended)

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use api::methods::Effect;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
@@ -64,8 +65,10 @@ impl Reply {
                 let content = Content::Single(SingleBody { json, frame_bytes, _call: Some(responses.body) });
                 Self { status: StatusCode::OK, headers, content, permit }
             }
-            Err(error) if responses.route.is_range => Self::error(&error),
-            Err(error) => Self::error(&status::of_write(error)),
+            Err(error) => match responses.route.effect {
+                Effect::Read => Self::error(&error),
+                Effect::Write => Self::error(&status::of_write(error)),
+            },
         }
     }
 

@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use api::methods::Method;
+use api::methods::{Effect, Method};
 use http::Uri;
 use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 
@@ -30,8 +30,7 @@ pub(crate) struct Route {
     pub(crate) response: MessageDescriptor,
     pub(super) receives_many: bool,
     pub(super) sends_many: bool,
-    /// The method is `Range`, which clients may repeat after any error.
-    pub(super) is_range: bool,
+    pub(super) effect: Effect,
     /// A call may continue indefinitely after its last request.
     pub(super) is_open_ended: bool,
 }
@@ -49,7 +48,7 @@ impl Routes {
                 response: descriptor.output(),
                 receives_many: descriptor.is_client_streaming(),
                 sends_many: descriptor.is_server_streaming(),
-                is_range: method == Method::KvRange,
+                effect: Effect::of(Some(method)),
                 is_open_ended: match method {
                     Method::Lock | Method::ElectionCampaign => true,
                     Method::LeaseKeepAlive => false,
@@ -64,11 +63,6 @@ impl Routes {
     /// The method that is served at an HTTP path.
     pub(crate) fn find(&self, path: &str) -> Option<&Arc<Route>> {
         self.0.get(without_prefix(path)?)
-    }
-
-    /// Whether a method has this gRPC path.
-    pub(super) fn has_method(&self, grpc_path: &str) -> bool {
-        self.0.values().any(|route| route.uri.path() == grpc_path)
     }
 }
 
@@ -107,7 +101,6 @@ mod tests {
             for path in PREFIXES.iter().flat_map(|prefix| paths.iter().map(move |path| format!("{prefix}{path}"))) {
                 let found = routes.find(&path).expect("a route").uri.path();
                 assert_eq!(found[1..].replace('/', "."), descriptor.full_name(), "{path}");
-                assert!(routes.has_method(found));
             }
         }
         assert!(routes.find("/v3/sinew/jobs/submit").is_some_and(|route| route.receives_many && !route.sends_many));
@@ -121,7 +114,8 @@ mod tests {
         let routes = Routes::new();
         for &method in Method::ALL {
             let is_health = matches!(method, Method::HealthCheck | Method::HealthWatch);
-            assert_eq!(routes.has_method(method.declaration().path), !is_health, "{method:?}");
+            let has_route = routes.0.values().any(|route| route.uri.path() == method.declaration().path);
+            assert_eq!(has_route, !is_health, "{method:?}");
             assert!(method.json_paths().iter().all(|path| routes.0.contains_key(*path)), "{method:?}");
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::etcdserverpb as pb;
+use api::methods::Method;
 use base::{NodeId, Revision};
 use member::access::caller::FromMember;
 use member::errors::Error;
@@ -14,9 +15,9 @@ use mvcc::Need;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-const ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
-const REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
-const PROMOTE: &str = "/etcdserverpb.Cluster/MemberPromote";
+const ADD: &str = Method::ClusterMemberAdd.declaration().path;
+const REMOVE: &str = Method::ClusterMemberRemove.declaration().path;
+const PROMOTE: &str = Method::ClusterMemberPromote.declaration().path;
 
 /// Serves `etcdserverpb.Cluster`.
 #[derive(Clone)]
