@@ -309,12 +309,14 @@ fn second_cluster_flags(subcommand: &str) -> Command {
     flags.args(all.get_arguments().filter(|flag| flag.get_long().is_some_and(|long| long.starts_with(prefix))))
 }
 
-/// Removes and returns one of [`NON_ETCDCTL_SUBCOMMANDS`] if it follows the global flags.
+/// Removes and returns `bench` or one of [`NON_ETCDCTL_SUBCOMMANDS`] if it follows the global flags.
 fn take_non_etcdctl_subcommand(args: &mut Vec<OsString>) -> Option<String> {
     let grammar = go_style(Globals::augment_args(Command::new("sinew"))).allow_external_subcommands(true);
     let matches = grammar.try_get_matches_from(&*args).ok()?;
-    let (subcommand, rest) =
-        matches.subcommand().filter(|(subcommand, _)| NON_ETCDCTL_SUBCOMMANDS.contains(subcommand))?;
+    let (subcommand, rest) = matches.subcommand()?;
+    if subcommand != "bench" && !NON_ETCDCTL_SUBCOMMANDS.contains(&subcommand) {
+        return None;
+    }
     args.remove(args.len() - 1 - rest.get_many::<OsString>("").map_or(0, Iterator::count));
     Some(subcommand.to_owned())
 }
@@ -469,6 +471,14 @@ mod tests {
             let invocation = read(args).unwrap_or_else(|error| panic!("{args:?}: {error}"));
             assert_eq!(endpoints(invocation), ["a:1", "b:2"], "{args:?}");
         }
+    }
+
+    #[test]
+    fn the_flags_of_bench_may_precede_it() {
+        let Ok(Invocation::Bench(arguments)) = read(&["sinew", "--endpoints=a:1", "bench", "--clients=3"]) else {
+            panic!("not accepted");
+        };
+        assert!(format!("{arguments:?}").contains("a:1"), "{arguments:?}");
     }
 
     #[test]
