@@ -84,7 +84,8 @@ impl Policy {
         if self.is_shortened_by(retention) && !self.is_retention_inferred {
             self.adopted_unix_ms = None;
         }
-        (self.retention_ms, self.is_retention_inferred) = (milliseconds(retention), false);
+        self.retention_ms = milliseconds(retention);
+        self.is_retention_inferred = false;
     }
 
     fn is_shortened_by(&self, retention: Duration) -> bool {
@@ -105,18 +106,22 @@ impl Policy {
     /// The oldest snapshot that the retention needs, if any object is older. It does not consider the [`Self::hold`].
     #[must_use]
     pub fn oldest_needed(&self, catalog: &Catalog, snapshot_every: Duration, now_ms: u64) -> Option<SnapshotName> {
+        if self.retention_ms == 0 {
+            return None;
+        }
         let interruption_ms =
             self.retention_ms.max(INTERRUPTION_MS_MIN).max(milliseconds(snapshot_every.saturating_mul(2)));
         // A snapshot with a future date expires together with the snapshots around it.
         let dated: Vec<_> = catalog.snapshots.iter().filter(|it| !is_future(it.unix_ms, now_ms)).copied().collect();
-        let mut cutoff_ms = now_ms.checked_sub(self.retention_ms).filter(|_| self.retention_ms > 0)?;
+        let mut cutoff_ms = now_ms.checked_sub(self.retention_ms)?;
         loop {
             let (older, newer) = dated.split_at(dated.iter().take_while(|it| it.unix_ms <= cutoff_ms).count());
             // Not the last one, because a later snapshot with an earlier date is younger than it seems.
             let kept = *older.iter().max_by_key(|snapshot| snapshot.unix_ms)?;
             let distance_ms = newer.first().map_or(now_ms, |next| next.unix_ms) - kept.unix_ms;
             if distance_ms <= interruption_ms {
-                return catalog.objects_before(kept).next().map(|_| kept);
+                let has_expired_objects = catalog.objects_before(kept).next().is_some();
+                return has_expired_objects.then_some(kept);
             }
             // Either no backup ran for longer than the retention, or all clocks have jumped, as they do when the
             // process runs beside the only member. That time does not count, or everything would expire at once.

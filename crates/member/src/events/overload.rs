@@ -29,9 +29,16 @@ pub(crate) struct Overload {
 impl Overload {
     pub(crate) fn sample(&mut self, now: Instant, waiting: u64, writes: u64) -> Option<Change> {
         let is_busy = waiting >= WAITING_MIN || writes >= 10 * WAITING_MIN;
-        self.contradicted_since = (is_busy != self.is_on).then(|| self.contradicted_since.unwrap_or(now));
-        let since =
-            self.contradicted_since.take_if(|since| now >= *since + if is_busy { BUSY_MIN } else { CALM_MIN })?;
+        if is_busy == self.is_on {
+            self.contradicted_since = None;
+            return None;
+        }
+        let since = *self.contradicted_since.get_or_insert(now);
+        let required = if is_busy { BUSY_MIN } else { CALM_MIN };
+        if now < since + required {
+            return None;
+        }
+        self.contradicted_since = None;
         self.is_on = is_busy;
         Some(if is_busy { Change::Began(since) } else { Change::Ended(since) })
     }
