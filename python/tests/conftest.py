@@ -55,3 +55,9 @@ def pool() -> Iterator[ThreadPoolExecutor]:
     yield threads
     # After a failure, a thread may wait until its client is closed.
     threads.shutdown(wait=False)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """A test is skipped only if a program is missing, which must not happen in CI."""
+    if os.environ.get("CI") == "true" and terminalreporter.stats.get("skipped"):
+        pytest.exit("no test may be skipped with CI=true", returncode=pytest.ExitCode.TESTS_FAILED)

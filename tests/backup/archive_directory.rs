@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use crate::support::archive::{TestArchive, endpoints, stop};
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, skip_for_lack_of};
 
 /// The user and group of the service. No account has this number.
 const OWNER: u32 = 54_321;
@@ -29,7 +29,7 @@ fn root_creates_files_for_the_owner_and_another_user_is_refused() {
         let (archive, ordinary) = (TestArchive::in_directory(), ["setpriv", "--bounding-set=-all", "--inh-caps=-all"]);
         let root = Path::new(&archive.url);
         if chown(root, Some(OWNER), Some(OWNER)).is_err() || !is_usable(&ordinary) {
-            return skip("only root can give a directory to another user, and drop capabilities with setpriv");
+            return skip_for_lack_of("root and setpriv, to give a directory to another user and to drop capabilities");
         }
         let (cluster, refusal) = (Cluster::start_with(1, &["--partitions=1"]).await, format!("user {OWNER}"));
         stop(archive.start(&cluster, "")).await;
@@ -58,7 +58,7 @@ fn a_file_system_needs_hard_links_or_a_rename_that_does_not_replace() {
         let without_links = [&strace[..], &["-einject=linkat:error=EPERM"]].concat();
         let without_both = [&without_links[..], &["-einject=renameat2:error=EINVAL"]].concat();
         if !is_usable(&without_both) {
-            return skip("there is no strace that may be used here, so no link can be made to fail");
+            return skip_for_lack_of("strace, and permission to trace");
         }
         let (archive, cluster) = (TestArchive::in_directory(), Cluster::start_with(1, &["--partitions=1"]).await);
         backup_run(&archive, &cluster).wrapped_in(&without_both).fails(1, "must support hard links");

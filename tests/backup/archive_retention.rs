@@ -5,17 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use archive::{Archive, Location, SnapshotName};
+use test_machine::SmallDisk;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::client::{compact, put};
 use crate::support::cluster::Cluster;
 use crate::support::commands::status_shows;
-use crate::support::disk::SmallDisk;
 use crate::support::history_id::replace_data;
 use crate::support::http;
 use crate::support::metrics::metrics;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, skip_for_lack_of};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 const DELETED: &str = "deleted the objects";
@@ -183,7 +183,7 @@ fn an_archive_of_release_0_4_keeps_its_span_and_everything_if_continuity_is_unpr
 #[test]
 fn a_process_with_a_wrong_clock_deletes_nothing_and_records_the_right_times() {
     let Some(library) = crate::support::environment::faketime_library() else {
-        return skip("faketime is not installed");
+        return skip_for_lack_of("faketime");
     };
     run(async {
         let mut site = Site::new("").await;
@@ -240,7 +240,7 @@ fn a_mistyped_retention_is_ignored_and_prune_deletes_only_what_it_announces() {
 fn a_full_archive_is_pruned_and_continues() {
     run(async {
         let archive = TestArchive::in_directory();
-        let Some(disk) = SmallDisk::with_size(Path::new(&archive.url), "1m") else { return skip("cannot mount") };
+        let Some(disk) = SmallDisk::with_size(Path::new(&archive.url), "1m") else { return };
         let site = Site::with(archive, "").await;
         site.back_up(3, "").await;
         disk.fill();
@@ -255,7 +255,7 @@ fn snapshots_that_keep_failing_are_trouble_and_do_not_stop_the_retention() {
     run(async {
         let (mut site, port) = (Site::new("").await, free_port());
         let temporary = site.archive.folder.path().join("small");
-        let Some(disk) = SmallDisk::with_size(&temporary, "1m") else { return skip("cannot mount") };
+        let Some(disk) = SmallDisk::with_size(&temporary, "1m") else { return };
         let ballast = disk.fill();
         site.archive.variables.push(("TMPDIR", temporary.display().to_string()));
         let flags = format!("--snapshot-every=1s --retention=1s --listen-metrics-urls=http://127.0.0.1:{port}");

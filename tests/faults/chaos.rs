@@ -8,14 +8,15 @@ use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use test_machine::SmallDisk;
+
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::disk::SmallDisk;
 use crate::support::judge::Judge;
 use crate::support::metrics::batched;
 use crate::support::netns::Namespaces;
 use crate::support::proxy::{Network, Weather};
-use crate::support::scenario::{between, eventually, run, seed, skip};
+use crate::support::scenario::{between, eventually, run, seed, skip_for_lack_of};
 
 /// How long a write may take before another is tried: longer than an election.
 const ATTEMPT: Duration = Duration::from_secs(3);
@@ -233,9 +234,7 @@ fn silent_network_partitions_lose_nothing() {
     run(async {
         let mut prng = seed(34);
         let mut cluster = Cluster::prepare(3, &[]);
-        let Some(cables) = Namespaces::around(&mut cluster) else {
-            return skip("network namespaces are not permitted here, so no cable can be pulled");
-        };
+        let Some(cables) = Namespaces::around(&mut cluster) else { return };
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
         let judge = judge(&cluster, &mut prng).await;
@@ -266,7 +265,7 @@ fn failing_fsync_stops_the_node_and_loses_nothing() {
             ["strace", "-D", "-f", "-qqq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject];
         let permitted = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output();
         if !permitted.is_ok_and(|output| output.status.success()) {
-            return skip("there is no strace that may be used here, so no fsync can be made to fail");
+            return skip_for_lack_of("strace, and permission to trace");
         }
         let mut cluster = Cluster::prepare(3, &[]);
         cluster.nodes[1].wrapper = wrapper.map(str::to_owned).into();
@@ -292,9 +291,7 @@ fn full_disk_of_one_node_does_not_stop_the_others() {
     run(async {
         let mut prng = seed(36);
         let mut cluster = Cluster::prepare(3, &[]);
-        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else {
-            return skip("mounting a tmpfs is not permitted here, so no disk can be filled");
-        };
+        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
         let judge = judge(&cluster, &mut prng).await;

@@ -6,11 +6,11 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
+use test_machine::SmallDisk;
 
 use crate::support::cli::Cli;
 use crate::support::client::{create_request, prefix_request, revision};
 use crate::support::cluster::Cluster;
-use crate::support::disk::SmallDisk;
 use crate::support::http;
 use crate::support::placement::listed;
 use crate::support::scenario::{eventually, run, skip};
@@ -150,9 +150,7 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
     // Not on etcd, which stops when its disk is full.
     run(async {
         let mut cluster = Cluster::prepare(1, &["--partitions=2"]);
-        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else {
-            return skip("mounting a tmpfs is not permitted here, so no disk can be filled");
-        };
+        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
         cluster.restart(0);
         cluster.wait_ready().await;
         let client = cluster.client(0);
@@ -213,9 +211,7 @@ fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
 fn a_node_with_a_full_disk_gives_up_its_replicas_and_its_alarm_leaves_with_it() {
     run(async {
         let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
-        let Some(disk) = SmallDisk::mount(&cluster.nodes[1].data_dir) else {
-            return skip("mounting a tmpfs is not permitted here, so no disk can be filled");
-        };
+        let Some(disk) = SmallDisk::mount(&cluster.nodes[1].data_dir) else { return };
         (0..2).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
         // This leaves half of the space at which the alarm is raised.

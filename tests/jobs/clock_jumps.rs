@@ -3,7 +3,7 @@
 use crate::support::cluster::Cluster;
 use crate::support::environment::faketime_library;
 use crate::support::jobs::{done, job, start};
-use crate::support::scenario::{run, skip};
+use crate::support::scenario::{run, skip_for_lack_of};
 
 /// The first attempt sets the member's clock back by an hour, the second forward by two, and the third succeeds.
 const TASK: &str = r#"
@@ -13,7 +13,7 @@ const TASK: &str = r#"
 
 #[test]
 fn tasks_are_retried_when_the_clock_jumps_by_an_hour_in_both_directions() {
-    let Some(library) = faketime_library() else { return skip("faketime is not installed") };
+    let Some(library) = faketime_library() else { return skip_for_lack_of("faketime") };
     run(async {
         let directory = tempfile::tempdir().expect("a directory");
         let offset = directory.path().join("offset").display().to_string();

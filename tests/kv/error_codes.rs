@@ -1,11 +1,13 @@
 //! Sinew's own errors have a code in the metadata, through any member, an edge and the JSON gateway.
 
 use api::sinew::v1::ImportFinishRequest;
+use base::ClusterVersion;
 use serde_json::json;
 use tonic::{Code, Status};
 
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, read};
+use crate::support::error_texts::check_error_texts;
 use crate::support::import::standby;
 use crate::support::json_client::Http;
 use crate::support::leases::lose_fence;
@@ -54,4 +56,9 @@ fn the_codes_of_a_standby_reach_grpc_and_json_clients() {
         txn.put("key", "v");
         assert_eq!(txn.commit().await.expect_err("a standby").code(), Some(::client::ErrorCode::Standby));
     });
+}
+
+#[test]
+fn the_texts_that_released_tools_match_are_unchanged() {
+    check_error_texts(ClusterVersion::LATEST);
 }

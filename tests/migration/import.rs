@@ -21,8 +21,9 @@ use crate::support::cluster::Cluster;
 use crate::support::commands::sinew;
 use crate::support::environment::has_partitions;
 use crate::support::http;
-use crate::support::import::{PREFIX, Source, sorted, standby, standby_of};
+use crate::support::import::{PREFIX, Source, sorted, standby};
 use crate::support::metrics::metrics;
+use crate::support::migrate::standby_of;
 use crate::support::partitions::partition;
 use crate::support::scenario::{between, eventually, run, seed, skip};
 use crate::support::watch::{Stream, events_through, from, key, prefix, revisions};
@@ -178,12 +179,12 @@ fn check_import(layout: &[&str]) {
 
 #[test]
 fn a_standby_with_one_partition_imports_and_continues() {
-    check_import(&["--partitions=1"]);
+    check_import(&["--partitions", "1"]);
 }
 
 #[test]
 fn a_standby_with_several_partitions_imports_and_continues() {
-    check_import(&["--partitions=4"]);
+    check_import(&["--partitions", "4"]);
 }
 
 #[test]
@@ -196,7 +197,7 @@ fn a_standby_keeps_the_ranges_of_its_snapshot_and_merges_them_only_after_the_imp
         for bound in ["--at=d04", "--at=d02"] {
             partition(&empty, 0, &["split", bound]).await;
         }
-        let (cluster, mut source) = (standby_of(empty, 1, &[]).await, Source::new(3));
+        let (cluster, mut source) = (standby_of(&empty, 1, &[]).await, Source::new(3));
         source.skip(cluster.client(0).import_status().await.cursor - 1);
         cluster.client(0).import_changes(&source.random(40)).await;
         check_reads(&cluster, &source).await;
@@ -214,7 +215,7 @@ fn a_standby_keeps_the_ranges_of_its_snapshot_and_merges_them_only_after_the_imp
 #[test]
 fn a_restart_after_the_finish_continues_above_the_cursor() {
     run(async {
-        let (mut cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(2));
+        let (mut cluster, mut source) = (standby(1, &["--partitions", "2"]).await, Source::new(2));
         let client = cluster.client(0);
         client.import_changes(&source.skip(FAR)).await;
         client.finish_import(source.revision).await;
@@ -229,7 +230,7 @@ fn a_restart_after_the_finish_continues_above_the_cursor() {
 #[test]
 fn a_write_is_not_taken_for_an_import_at_any_index_of_group_0() {
     run(async {
-        let cluster = Cluster::start_with(1, &["--partitions=2"]).await;
+        let cluster = Cluster::start_with(1, &["--partitions", "2"]).await;
         let client = cluster.client(0);
         for _ in 0..64 {
             client.grant(600).await.expect("a lease");
@@ -302,7 +303,7 @@ fn check_failover(size: usize, layout: &[&str]) {
         importer.finish_import(source.revision).await;
         // Through a member that may not have applied the finish yet.
         let written = put(&cluster.client(leader), KEY, "v").await;
-        assert_continues(written, source.revision, !layout.contains(&"--partitions=1"));
+        assert_continues(written, source.revision, layout != ["--partitions", "1"]);
         for stream in [&mut all, &mut one] {
             assert_eq!(revisions(&stream.events(1).await), [written]);
         }
@@ -311,24 +312,24 @@ fn check_failover(size: usize, layout: &[&str]) {
 
 #[test]
 fn an_import_into_one_partition_survives_its_leader() {
-    check_failover(3, &["--partitions=1"]);
+    check_failover(3, &["--partitions", "1"]);
 }
 
 #[test]
 fn an_import_into_several_partitions_survives_its_leader() {
-    check_failover(3, &["--partitions=4"]);
+    check_failover(3, &["--partitions", "4"]);
 }
 
 #[test]
 fn an_import_into_remote_partitions_survives_its_leader() {
-    check_failover(4, &["--partitions=4", "--replication-factor=3"]);
+    check_failover(4, &["--partitions", "4", "--replication-factor", "3"]);
 }
 
 #[test]
 fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it() {
     run(async {
         let (mut cluster, mut source) =
-            (standby(3, &["--partitions=2", "--replication-factor=1"]).await, Source::new(7));
+            (standby(3, &["--partitions", "2", "--replication-factor", "1"]).await, Source::new(7));
         let holders = cluster.holders().await.leaders;
         let located =
             PartitionsClient::new(cluster.client(0).channel()).locate(LocateRequest { keys: vec![KEY.into()] }).await;
@@ -377,7 +378,7 @@ fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it()
 fn a_member_that_joins_a_standby_takes_over_the_import() {
     run(async {
         let (mut cluster, mut source) =
-            (standby(1, &["--partitions=2", "--replication-factor=1"]).await, Source::new(6));
+            (standby(1, &["--partitions", "2", "--replication-factor", "1"]).await, Source::new(6));
         for batch in [source.random(20), source.skip(FAR)] {
             cluster.client(0).import_changes(&batch).await;
         }
@@ -413,7 +414,7 @@ fn users(auth_revision: u64, bobs_password: &str) -> ImportUsersRequest {
 #[test]
 fn imported_users_authenticate_and_only_root_imports() {
     run(async {
-        let (cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(5));
+        let (cluster, mut source) = (standby(1, &["--partitions", "2"]).await, Source::new(5));
         let client = cluster.client(0);
         client.import().users(users(40, "bob")).await.expect("users");
         let mut tokens = Vec::new();
@@ -442,7 +443,7 @@ fn imported_users_authenticate_and_only_root_imports() {
 #[test]
 fn steps_are_audited_and_have_their_own_size_limit() {
     run(async {
-        let (mut cluster, mut source) = (standby(1, &["--partitions=2"]).await, Source::new(8));
+        let (mut cluster, mut source) = (standby(1, &["--partitions", "2"]).await, Source::new(8));
         let log = cluster.nodes[0].data_dir.with_extension("audit");
         cluster.kill(0);
         cluster.nodes[0].flags.extend([format!("--audit-log={}", log.display()), "--max-request-bytes=4096".into()]);

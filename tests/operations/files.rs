@@ -13,7 +13,7 @@ use crate::support::cli::Cli;
 use crate::support::client::{get_request, put, revision};
 use crate::support::cluster::Cluster;
 use crate::support::environment::binary;
-use crate::support::scenario::{eventually, random_value, run, seed, skip};
+use crate::support::scenario::{eventually, random_value, run, seed, skip_for_lack_of};
 
 /// What a client of HTTP/2 says first, with empty settings: a connection that says it stays open.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -203,7 +203,7 @@ fn cert_syncs_each_file_before_its_rename_and_the_directory_afterwards() {
                 .current_dir(folder.path())
         };
         if !strace().arg("true").as_std_mut().output().is_ok_and(|output| output.status.success()) {
-            return skip("strace is missing or not permitted here, so no fsync can be observed");
+            return skip_for_lack_of("strace, and permission to trace");
         }
         let ended = strace().arg(binary()).args(["cert", "certs"]).run();
         assert!(ended.status.success(), "{}", ended.output);

@@ -132,7 +132,14 @@ fn deletes_of_large_values_are_applied_in_small_batches() {
         let batches = async || metric(cluster.nodes[0].client_port, BATCHES).await.expect("a metric");
         let before = batches().await;
         let keys: Vec<_> = (0..60).map(|number| format!("big/{number:02}")).collect();
-        for deleted in join_all(keys.iter().map(|key| client.delete(key))).await {
+        // The member finds all requests at once when it resumes. If they arrived apart, each would be a batch anyway.
+        cluster.pause(0);
+        let resume = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            cluster.resume(0);
+        };
+        let (results, ()) = tokio::join!(join_all(keys.iter().map(|key| client.delete(key))), resume);
+        for deleted in results {
             assert_eq!(deleted.expect("a delete").deleted, 1);
         }
         let count = batches().await - before;

@@ -19,6 +19,7 @@ pub(crate) fn restore_words<'a>(file: &'a str, node: &'a Node) -> Vec<&'a str> {
         "--initial-advertise-peer-urls",
         "--partitions",
         "--partition-rule",
+        "--replication-factor",
     ];
     let flags = node.flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str()));
     ["snapshot", "restore", file].into_iter().chain(flags.flatten().map(String::as_str)).collect()

@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 
 use crate::support::client::Client;
 use crate::support::cluster::Cluster;
-use crate::support::commands::{done, restore_words};
+use crate::support::migrate::standby_of;
 use crate::support::scenario::{eventually, seed};
 
 /// The prefix of all keys of a [`Source`].
@@ -21,21 +21,7 @@ const DIRECTORIES: u64 = 16;
 
 /// Starts a standby from the snapshot of an empty store. `layout` has flags that both `restore` and `serve` accept.
 pub(crate) async fn standby(size: usize, layout: &[&str]) -> Cluster {
-    standby_of(Cluster::start_with(1, &["--partitions=1"]).await, size, layout).await
-}
-
-/// The same from a snapshot of a cluster without keys.
-pub(crate) async fn standby_of(empty: Cluster, size: usize, layout: &[&str]) -> Cluster {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("empty.snap").to_str().expect("a path in UTF-8").to_owned();
-    done(&["snapshot", "save", &file, "--endpoints", &empty.nodes[0].endpoint()]);
-    let mut cluster = Cluster::prepare(size, layout);
-    for at in 0..size {
-        done(&[&restore_words(&file, &cluster.nodes[at])[..], layout, &["--standby"]].concat());
-    }
-    (0..size).for_each(|at| cluster.restart(at));
-    cluster.wait_ready().await;
-    cluster
+    standby_of(&Cluster::start_with(1, &["--partitions=1"]).await, size, layout).await
 }
 
 impl Client {

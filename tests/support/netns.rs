@@ -5,6 +5,8 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use test_machine::{probe, run, skip_for_lack_of};
+
 use crate::support::cluster::Cluster;
 
 /// The bridge and the namespaces; gone when dropped.
@@ -14,20 +16,27 @@ pub(crate) struct Namespaces {
     size: usize,
 }
 
-fn ip(words: &str) -> bool {
-    Command::new("ip").args(words.split_whitespace()).output().is_ok_and(|output| output.status.success())
+/// Creates a link in a namespace that disappears at once.
+const PROBE: &str = "unshare --net --mount ip link add probe type veth peer name other";
+
+#[track_caller]
+fn ip(words: &str) {
+    run(Command::new("ip").args(words.split_whitespace()));
 }
 
 impl Namespaces {
-    /// Moves a cluster that is not started yet into namespaces; `None` if this machine does not permit it.
+    /// Moves a cluster that is not started yet into namespaces. Returns `None` if the test must be skipped, which has
+    /// then been reported.
     pub(crate) fn around(cluster: &mut Cluster) -> Option<Self> {
         // The tests of one process run concurrently, so its ID alone is not unique.
         static CREATED: AtomicU32 = AtomicU32::new(0);
-        let run = std::process::id() * 100 + CREATED.fetch_add(1, Ordering::Relaxed);
-        let namespaces = Self { run, size: cluster.nodes.len() };
-        if !namespaces.build() {
+        if !probe(&PROBE.split(' ').collect::<Vec<_>>()) {
+            skip_for_lack_of("iproute2, and permission to create network namespaces");
             return None;
         }
+        let run = std::process::id() * 100 + CREATED.fetch_add(1, Ordering::Relaxed);
+        let namespaces = Self { run, size: cluster.nodes.len() };
+        namespaces.build();
         let moves: Vec<(String, String)> = (cluster.nodes.iter().enumerate())
             .flat_map(|(at, node)| [node.client_port, node.peer_port].map(|port| (at, port)))
             .map(|(at, port)| (format!("127.0.0.1:{port}"), format!("{}:{port}", namespaces.address(at))))
@@ -56,29 +65,30 @@ impl Namespaces {
         format!("10.213.{}.{}", self.run % 251, at + 2)
     }
 
-    fn build(&self) -> bool {
+    fn build(&self) {
         let bridge = self.bridge();
-        let is_bridge = ip(&format!("link add {bridge} type bridge"))
-            && ip(&format!("addr add 10.213.{}.1/24 dev {bridge}", self.run % 251))
-            && ip(&format!("link set {bridge} up"));
-        is_bridge && (0..self.size).all(|at| self.add(at))
+        ip(&format!("link add {bridge} type bridge"));
+        ip(&format!("addr add 10.213.{}.1/24 dev {bridge}", self.run % 251));
+        ip(&format!("link set {bridge} up"));
+        for at in 0..self.size {
+            self.add(at);
+        }
     }
 
-    fn add(&self, at: usize) -> bool {
-        let (bridge, name, address) = (self.bridge(), self.name(at), self.address(at));
-        let cable = format!("{bridge}v{at}");
-        ip(&format!("netns add {name}"))
-            && ip(&format!("link add {cable} type veth peer name eth0 netns {name}"))
-            && ip(&format!("link set {cable} master {bridge} up"))
-            && ip(&format!("-n {name} addr add {address}/24 dev eth0"))
-            && ip(&format!("-n {name} link set eth0 up"))
-            && ip(&format!("-n {name} link set lo up"))
+    fn add(&self, at: usize) {
+        let name = self.name(at);
+        let cable = format!("{}v{at}", self.bridge());
+        ip(&format!("netns add {name}"));
+        ip(&format!("link add {cable} type veth peer name eth0 netns {name}"));
+        ip(&format!("link set {cable} master {} up", self.bridge()));
+        ip(&format!("-n {name} addr add {}/24 dev eth0", self.address(at)));
+        ip(&format!("-n {name} link set eth0 up"));
+        ip(&format!("-n {name} link set lo up"));
     }
 
     /// Cuts or restores the route from one node to another.
     fn route(&self, verb: &str, from: usize, to: usize) {
-        let done = ip(&format!("-n {} route {verb} blackhole {}/32", self.name(from), self.address(to)));
-        assert!(done, "cannot {verb} the route from {from} to {to}");
+        ip(&format!("-n {} route {verb} blackhole {}/32", self.name(from), self.address(to)));
     }
 
     /// Pulls the cable between two nodes.
@@ -96,10 +106,10 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // What is not there cannot be removed, and need not be.
+        // After a failed setup, some of these do not exist.
         for at in 0..self.size {
-            ip(&format!("netns del {}", self.name(at)));
+            let _ = Command::new("ip").args(["netns", "del", &self.name(at)]).output();
         }
-        ip(&format!("link del {}", self.bridge()));
+        let _ = Command::new("ip").args(["link", "del", &self.bridge()]).output();
     }
 }

@@ -1,16 +1,13 @@
 //! Runs members and tools of earlier releases, which `cargo xtask upgrade` builds.
 
 use std::cell::Cell;
-use std::fs;
 use std::path::PathBuf;
 
-use api::ErrorCode;
 use base::ClusterVersion;
 use tonic::Code;
 
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
-use crate::support::leases::lose_fence;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::versions::wait_for_format;
 
@@ -26,11 +23,21 @@ pub(crate) fn program(release: ClusterVersion) -> PathBuf {
     program
 }
 
+/// Prepares a cluster of a release, which may be this one.
+pub(crate) fn prepare_with_release(release: ClusterVersion, size: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(size, flags);
+    if release < ClusterVersion::LATEST {
+        for node in &mut cluster.nodes {
+            node.program = Some(program(release));
+        }
+    }
+    cluster
+}
+
 /// Starts a cluster of a release, and waits until it has reached that release's cluster version.
 pub(crate) async fn start_with_release(release: ClusterVersion, size: usize, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare(size, flags);
+    let mut cluster = prepare_with_release(release, size, flags);
     for at in 0..size {
-        cluster.nodes[at].program = Some(program(release));
         cluster.restart(at);
     }
     cluster.wait_ready().await;
@@ -50,21 +57,6 @@ pub(crate) async fn start_as(cluster: &mut Cluster, at: usize, release: Option<C
     install(cluster, at, release).await;
     cluster.restart(at);
     cluster.wait_ready().await;
-}
-
-/// Checks the table of texts against a release that has no error codes, and none of the errors in `absent`.
-pub(crate) fn check_error_texts(release: ClusterVersion, absent: &[ErrorCode]) {
-    // Some of these errors need a crash at a certain step, or a huge response, so they are looked up in the binary.
-    let binary = fs::read(program(release)).expect("a readable binary");
-    let binary = String::from_utf8_lossy(&binary);
-    for (text, code) in ErrorCode::RELEASED_TEXTS {
-        assert_eq!(binary.contains(text), !absent.contains(&code), "{text}");
-    }
-    run(async {
-        let cluster = start_with_release(release, 1, &[]).await;
-        let status = lose_fence(&cluster.client(0), "key").await;
-        assert_eq!(ErrorCode::of(&status), Some(ErrorCode::FenceLost), "{status:?}");
-    });
 }
 
 /// Runs the subcommands that every release has against this one.

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+pub(crate) use test_machine::{skip, skip_for_lack_of};
 use tokio::task::LocalSet;
 
 use crate::support::environment::is_reference;
@@ -48,13 +49,6 @@ pub(crate) async fn eventually<T, F: Future<Output = Result<T, String>>>(
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
-
-/// Reports that the calling test cannot run here. Writes past the output capture, which hides what a passing test says.
-pub(crate) fn skip(reason: &str) {
-    let thread = std::thread::current();
-    let line = format!("SKIPPED {}: {reason}\n", thread.name().expect("a test's thread has its name"));
-    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("standard error");
 }
 
 /// The seed of this run: fixed unless the environment names one, so that a failure can be repeated.

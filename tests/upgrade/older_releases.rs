@@ -1,7 +1,6 @@
 //! Releases before the previous one: their clusters are upgraded through it, or with all members stopped, and their
 //! command-line tools still work. `support_window` tests the refusal of their members without their binaries.
 
-use api::ErrorCode;
 use api::etcdserverpb::AuthUserAddRequest;
 use api::etcdserverpb::auth_client::AuthClient;
 use api::sinew::v1::ImportLeasesRequest;
@@ -9,20 +8,24 @@ use base::ClusterVersion;
 use tonic::Code;
 
 use crate::support::cluster::Cluster;
+use crate::support::commands::{apply, status_shows};
+use crate::support::error_texts::check_error_texts;
 use crate::support::load::Load;
+use crate::support::migrate::{migrate, start_follower, start_standby, write_and_await};
 use crate::support::partitions::SIXTEEN;
 use crate::support::releases::{
-    advice, check_error_texts, check_tools, check_unknown_outcomes, install, program, start_as, start_with_release,
+    advice, check_tools, check_unknown_outcomes, install, prepare_with_release, program, start_as, start_with_release,
 };
 use crate::support::scenario::{eventually, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
 
 /// The releases, with the flags of their clusters.
-const CLUSTERS: [(ClusterVersion, &[&str]); 4] = [
+const CLUSTERS: [(ClusterVersion, &[&str]); 5] = [
     (ClusterVersion::FIRST, &[]),
     (ClusterVersion::SECOND, &[]),
     (ClusterVersion::SECOND, &SIXTEEN),
     (ClusterVersion::THIRD, &SIXTEEN),
+    (ClusterVersion::FOURTH, &[]),
 ];
 
 #[test]
@@ -63,8 +66,15 @@ async fn add_alice(cluster: &Cluster) -> Result<(), tonic::Status> {
 async fn check_later_features_are_refused(cluster: &Cluster, old: ClusterVersion) {
     let refused = cluster.client(0).import().leases(ImportLeasesRequest::default()).await;
     assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
-    let refused = cluster.command(0, &["limit", "set", "a", "--prefix=a", "--keys=1", "--command-timeout=60s"]).await;
-    assert!(refused.code == Some(1) && refused.err.contains("finish the upgrade"), "{refused:?}");
+    if old < ClusterVersion::LIMITS {
+        let refused =
+            cluster.command(0, &["limit", "set", "a", "--prefix=a", "--keys=1", "--command-timeout=60s"]).await;
+        assert!(refused.code == Some(1) && refused.err.contains("finish the upgrade"), "{refused:?}");
+    }
+    if old == ClusterVersion::FOURTH {
+        let refused = cluster.command(0, &["partition", "split", "--at=1/", "--at=2/", "--command-timeout=60s"]).await;
+        assert!(refused.code == Some(1) && refused.err.contains("cluster version 5"), "{refused:?}");
+    }
     if old < ClusterVersion::SPLITS {
         let refused = cluster.command(0, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
         assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
@@ -113,7 +123,7 @@ fn a_stopped_cluster_is_upgraded_directly_and_a_forgotten_member_stops_no_other(
 #[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
 fn the_tools_of_older_releases_work() {
     check_tools(ClusterVersion::FIRST);
-    for release in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+    for release in [ClusterVersion::SECOND, ClusterVersion::THIRD, ClusterVersion::FOURTH] {
         check_tools(release);
         check_unknown_outcomes(release);
     }
@@ -122,8 +132,23 @@ fn the_tools_of_older_releases_work() {
 #[test]
 #[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
 fn the_errors_of_older_releases_are_recognized() {
-    for release in [ClusterVersion::FIRST, ClusterVersion::SECOND] {
-        check_error_texts(release, &[ErrorCode::ImportCursorMoved, ErrorCode::ImportFrozen]);
+    for release in ClusterVersion::FIRST.0..ClusterVersion::PREVIOUS.0 {
+        check_error_texts(ClusterVersion(release));
     }
-    check_error_texts(ClusterVersion::THIRD, &[]);
+}
+
+#[test]
+#[ignore = "needs builds of all releases: `cargo xtask upgrade --all`"]
+fn a_standby_of_release_0_4_shows_that_it_cannot_copy_users() {
+    run(async {
+        let source = start_with_release(ClusterVersion::FOURTH, 1, &[]).await;
+        let mut target = start_standby(&source, prepare_with_release(ClusterVersion::FOURTH, 1, &[])).await;
+        // That release exports no users, so they need the download of a snapshot.
+        let follower = start_follower(&migrate(&source, &target), &[("TMPDIR", "/dev/null/missing")]);
+        follower.prints("Caught up").await;
+        start_as(&mut target, 0, None).await;
+        apply(&source, "user add alice --no-password").await;
+        status_shows(&target, "cannot copy the users and roles").await;
+        write_and_await(&source.client(0), &target.client(0), "later").await;
+    });
 }

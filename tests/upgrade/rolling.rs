@@ -11,6 +11,7 @@ use crate::support::cli::Cli;
 use crate::support::client::{compact, prefix_request, put};
 use crate::support::cluster::{Cluster, Node};
 use crate::support::commands::{apply, check, status_shows};
+use crate::support::error_texts::check_error_texts;
 use crate::support::history_id::{history_id, replication_status};
 use crate::support::judge::Judge;
 use crate::support::load::Load;
@@ -20,7 +21,7 @@ use crate::support::peers::call_all_members;
 use crate::support::placement::assert_even;
 use crate::support::ports::unused_url;
 use crate::support::releases::{
-    check_error_texts, check_tools, check_unknown_outcomes, program, start_as, start_with_release,
+    check_tools, check_unknown_outcomes, prepare_with_release, program, start_as, start_with_release,
 };
 use crate::support::scenario::{eventually, random_value, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
@@ -97,7 +98,7 @@ fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
         let line = format!("backup run {} --flush-every=100ms {}", archive.url, endpoints(&cluster));
         let old_backup = Cli::program(program(PREVIOUS)).args(line.split(' ')).isolate_temporary_files().spawn();
         old_backup.prints(RESTORABLE).await;
-        // A process of this release begins its archive before the cluster has a history ID.
+        // A process of this release backs up members of the previous one.
         let second_archive = TestArchive::in_directory();
         let second_backup = second_archive.start(&cluster, "--flush-every=1s");
         second_backup.prints(RESTORABLE).await;
@@ -143,17 +144,14 @@ fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
 
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn a_standby_shows_what_it_cannot_copy_and_keeps_following_while_both_clusters_are_upgraded() {
+fn a_standby_keeps_following_while_both_clusters_are_upgraded() {
     run(async {
-        let (mut source, mut target) = (start_with_release(PREVIOUS, 1, &[]).await, Cluster::prepare(1, &[]));
-        target.nodes[0].program = Some(program(PREVIOUS));
-        let mut target = start_standby(&source, target).await;
-        // The previous release exports no users, so they need the download of a snapshot.
-        let follower = start_follower(&migrate(&source, &target), &[("TMPDIR", "/dev/null/missing")]);
+        let mut source = start_with_release(PREVIOUS, 1, &[]).await;
+        let mut target = start_standby(&source, prepare_with_release(PREVIOUS, 1, &[])).await;
+        let follower = start_follower(&migrate(&source, &target), &[]);
         follower.prints("Caught up").await;
         start_as(&mut target, 0, None).await;
         apply(&source, "user add alice --no-password").await;
-        status_shows(&target, "cannot copy the users and roles").await;
         write_and_await(&source.client(0), &target.client(0), "before").await;
 
         start_as(&mut source, 0, None).await;
@@ -184,8 +182,7 @@ fn a_member_is_rolled_back_after_it_has_rewritten_and_compressed_its_tables() {
         apply(&cluster, "del --prefix 1/").await;
         compact(&client, mark(&cluster, "deleted").await).await;
         assert!(cluster.table_bytes(0) < 200 * 30_000, "{} bytes", cluster.table_bytes(0));
-        let split = format!("partition split --at 1/ --at 2/ --endpoints={}", cluster.nodes[0].endpoint());
-        check(1, &split, "cluster version 5").await;
+        assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
 
         start_as(&mut cluster, 0, Some(PREVIOUS)).await;
         let revision = mark(&cluster, "rolled back").await;
@@ -320,5 +317,5 @@ fn the_tools_of_the_previous_release_work() {
 #[test]
 #[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
 fn the_errors_of_the_previous_release_are_recognized() {
-    check_error_texts(PREVIOUS, &[]);
+    check_error_texts(PREVIOUS);
 }

@@ -56,9 +56,10 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
 }
 
-/// Runs all parts, or reports them as skipped on a machine that cannot run them.
+/// Runs all parts, or reports them as skipped on a machine that cannot run them, which is an error with `CI=true`.
 pub(crate) fn run_or_skip(root: &Path) -> Result<(), String> {
-    if let Err(reason) = check_machine() {
+    let is_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
+    if !is_ci && let Err(reason) = check_machine() {
         say(&format!("SKIPPED containers: {reason}"));
         return Ok(());
     }

@@ -26,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("jobs", &["base", "mvcc"]),
     ("explore", &["base", "kernel", "mvcc", "node", "placement", "txn"]),
     ("durable", &[]),
-    ("storage", &["base", "kernel", "mvcc", "durable", "fuzz"]),
+    ("storage", &["base", "kernel", "mvcc", "durable", "fuzz", "test_machine"]),
     ("api", &[]),
     ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
     ("archive", &["durable", "api", "base", "fuzz"]),
@@ -61,6 +61,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "watch_hub", "jobs", "storage", "check"]),
     // For tests only.
     ("fake_server", &[]),
+    ("test_machine", &[]),
     // The command-line tools. They do not depend on `node` or `member`, so they compile in parallel with those.
     ("connect", &["base", "api", "client", "tls", "fake_server"]),
     ("ctl", &["base", "mvcc", "placement", "api", "archive", "client", "txn", "jobs", "connect"]),
@@ -92,6 +93,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "jobs",
             "archive",
             "fake_server",
+            "test_machine",
             "xtask",
             "client",
             "etcd_files",

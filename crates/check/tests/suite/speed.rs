@@ -7,11 +7,10 @@ use check::{Options, check_all, replay};
 
 use crate::generate::{Shape, history};
 
-/// Run in release by hand: `cargo test --release -p check speed -- --nocapture --ignored`. Figures depend on the
-/// machine, so nothing is asserted about them.
+/// It prints durations, but asserts nothing about them: they depend on the machine.
 #[test]
-#[ignore = "a measurement"]
-fn speed_of_a_large_history() {
+#[ignore = "soak"]
+fn a_history_of_a_hundred_thousand_operations_is_never_impossible() {
     for unknown_one_in in [u64::MAX, 500] {
         let keys = 100;
         let shape = Shape { operations: 100_000, clients: 16, keys, unknown_one_in, numbering: Numbering::Dense };
@@ -19,10 +18,12 @@ fn speed_of_a_large_history() {
         let start = Instant::now();
         let verdict = replay::check(&history, &Options::default());
         println!("replay of {} operations: {:?} {verdict:?}", history.operations.len(), start.elapsed());
+        assert!(!verdict.is_impossible(), "{verdict:?}");
         for property in check::Property::ALL {
             let start = Instant::now();
             let verdict = check::check(&history, property, &Options::default());
             println!("  {property}: {:?}, possible: {}", start.elapsed(), verdict.is_possible());
+            assert!(!verdict.is_impossible(), "{property}: {verdict:?}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use xtask::tidy::source::{SourceFile, is_generated, whole_words};
 
 /// Crates that are not linked into the binary.
-const TEST_CRATES: [&str; 3] = ["explore", "fake_server", "fuzz"];
+const TEST_CRATES: [&str; 4] = ["explore", "fake_server", "fuzz", "test_machine"];
 
 /// A string literal outside tests that consists of letters, digits, `_` and `-`.
 pub(super) struct Literal {

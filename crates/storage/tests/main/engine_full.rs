@@ -1,8 +1,6 @@
 //! The engine on a disk that fills up: a small tmpfs, where this machine permits one.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use base::{ClusterVersion, Fault, Prng};
@@ -12,6 +10,7 @@ use storage::Effort;
 use storage::disk::is_full;
 use storage::engine::{EngineOptions, LsmEngine, MARK_KEY};
 use storage::{FreeSpace, ReserveFile};
+use test_machine::SmallDisk;
 
 use crate::engine_basic::{mark_row, rows};
 use crate::wal_basic::mark;
@@ -26,25 +25,8 @@ const OPTIONS: EngineOptions = EngineOptions {
 };
 const RESERVE_BYTES: u64 = 8 << 20;
 
-struct Mounted(PathBuf);
-
-impl Mounted {
-    fn at(path: &Path) -> Option<Self> {
-        std::fs::create_dir_all(path).expect("a mount point");
-        let done = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(path).output();
-        done.is_ok_and(|output| output.status.success()).then(|| Self(path.to_owned()))
-    }
-
-    fn free_bytes(&self) -> u64 {
-        FreeSpace::at(&self.0).expect("statvfs").expect("a tmpfs tells").free_bytes
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        // A lazy unmount works while files are open.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).output();
-    }
+fn free_bytes(disk: &SmallDisk) -> u64 {
+    FreeSpace::at(disk.path()).expect("statvfs").expect("a tmpfs reports its size").free_bytes
 }
 
 /// Retries until there is space, since the engine backs off after a failure.
@@ -71,10 +53,8 @@ fn a_disk_full_of_blobs_breaks_nothing_and_is_emptied() {
 #[test]
 fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_emptied() {
     let folder = tempfile::tempdir().expect("temporary directory");
-    let Some(disk) = Mounted::at(&folder.path().join("disk")) else {
-        return eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
-    };
-    let open = || LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("open");
+    let Some(disk) = SmallDisk::with_size(&folder.path().join("disk"), "64m") else { return };
+    let open = || LsmEngine::open(disk.path().join("engine"), OPTIONS).expect("open");
     let key = |number: u64| Bytes::from(format!("c{number:06}"));
     let write = |engine: &LsmEngine, at, rows: Vec<_>| {
         engine.write(Batch { rows: [rows, vec![mark_row(&mark(at, 1))]].concat() }).expect("write");
@@ -82,7 +62,7 @@ fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_empt
     let engine = open();
     write(&engine, 1, (0..3000).map(|number| (key(number), Some(vec![1; 4000].into()))).collect());
     engine.flush_all().expect("flush");
-    assert!(ReserveFile::of(&disk.0).take(disk.free_bytes() - (8 << 20)).expect("there is space"));
+    assert!(ReserveFile::of(disk.path()).take(free_bytes(&disk) - (8 << 20)).expect("there is space"));
 
     let refused = (2..300).find_map(|at| {
         write(&engine, at, vec![(key(0), Some(at.to_string().into()))]);
@@ -101,15 +81,12 @@ fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_empt
     assert_eq!((engine.stats().level0_runs, rows(&*engine.view()).len()), (0, 101));
 }
 
-#[expect(clippy::print_stderr, reason = "a skipped test must say so")]
 fn fill_and_empty(version: ClusterVersion) {
     let folder = tempfile::tempdir().expect("temporary directory");
-    let Some(disk) = Mounted::at(&folder.path().join("disk")) else {
-        return eprintln!("SKIPPED: mounting a tmpfs is not permitted here, so no disk can be filled");
-    };
-    let reserve = ReserveFile::of(&disk.0);
+    let Some(disk) = SmallDisk::with_size(&folder.path().join("disk"), "64m") else { return };
+    let reserve = ReserveFile::of(disk.path());
     assert!(reserve.take(RESERVE_BYTES).expect("there is space"), "a tmpfs gives space in advance");
-    let engine = LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("open");
+    let engine = LsmEngine::open(disk.path().join("engine"), OPTIONS).expect("open");
     engine.raise_format(version);
     let mut model = BTreeMap::new();
     let mut at = 0;
@@ -148,11 +125,11 @@ fn fill_and_empty(version: ClusterVersion) {
         model.keys().filter(|key| *key != MARK_KEY).skip(300).map(|key| (key.clone(), None)).collect();
     write(&engine, &mut model, deleted);
     retry_until_space(|| engine.reclaim_all(Effort::Thorough));
-    assert!(disk.free_bytes() > 40 << 20, "only {} bytes are free", disk.free_bytes());
+    assert!(free_bytes(&disk) > 40 << 20, "only {} bytes are free", free_bytes(&disk));
     write(&engine, &mut model, (0..100).map(row).collect());
     retry_until_space(|| engine.flush_all());
     assert!(rows(&*engine.view()) == expected(&model));
     drop(engine);
-    let engine = LsmEngine::open(disk.0.join("engine"), OPTIONS).expect("reopen");
+    let engine = LsmEngine::open(disk.path().join("engine"), OPTIONS).expect("reopen");
     assert!(rows(&*engine.view()) == expected(&model), "nothing is lost");
 }

@@ -132,6 +132,15 @@ proptest! {
     }
 }
 
+/// This guards the undocumented interfaces of `lsm-tree`, for which the few seeds above are not enough.
+#[test]
+#[ignore = "soak"]
+fn reclamations_change_no_view_with_many_seeds() {
+    for seed in 0..200 {
+        assert!(history(seed).is_ok(), "seed {seed}: {:?}", history(seed));
+    }
+}
+
 #[test]
 fn the_model_notices_rows_that_a_slice_revives() {
     plant(Some(Defect::CrossingTablesKept));

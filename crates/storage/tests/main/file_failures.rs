@@ -23,7 +23,6 @@ const GROUP: GroupId = GroupId(1);
 
 /// Runs `work` once for each of its file operations and each error. It records what is durable, which `check` verifies.
 /// No operation of `prepare` fails.
-#[expect(clippy::print_stderr, reason = "a skipped test must say so")]
 fn fail_each_call<Durable: Default + Send>(
     prepare: impl Fn(&Path),
     work: fn(&Path, &mut Durable) -> Result<(), Fault>,
@@ -36,7 +35,7 @@ fn fail_each_call<Durable: Default + Send>(
             let mut durable = Durable::default();
             let (result, call) = match fail_call(nth, errno, || work(folder.path(), &mut durable)) {
                 Ok(outcome) => outcome,
-                Err(error) => return eprintln!("SKIPPED: system calls cannot be made to fail here: {error}"),
+                Err(error) => return test_machine::skip_for_lack_of(&format!("seccomp notifications ({error})")),
             };
             if let Err(problem) = check(folder.path(), &durable) {
                 panic!("errno {errno} of operation {nth}, system call {call:?}, gave {result:?}; then: {problem}");

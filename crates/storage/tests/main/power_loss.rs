@@ -104,7 +104,7 @@ fn check_crashes(honours: impl Fn(&Path) -> bool) -> std::io::Result<Result<usiz
 fn no_crash_during_a_reclamation_loses_or_revives_a_row() {
     match check_crashes(|_| true) {
         Ok(images) => assert!(images.as_ref().is_ok_and(|images| *images > 50), "{images:?}"),
-        Err(error) => return eprintln!("SKIPPED: system calls cannot be observed here: {error}"),
+        Err(error) => return test_machine::skip_for_lack_of(&format!("seccomp notifications ({error})")),
     }
     // The check notices if the names of new tables, or the files of the scratch tree, are not durable.
     assert!(check_crashes(|path| !path.ends_with("tables")).is_ok_and(|images| images.is_err()));
