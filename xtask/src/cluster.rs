@@ -3,8 +3,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io::Write;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,6 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
+
+use crate::http::get;
 
 /// How long the nodes may take to elect a leader on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -258,27 +259,6 @@ impl Cluster {
             }
         }
         Ok(())
-    }
-}
-
-/// The body of a successful GET on a loopback port.
-pub fn get(port: u16, path: &str) -> Result<String, String> {
-    send(port, "GET", path, "", Duration::from_secs(5))
-}
-
-/// Sends JSON to a loopback port, and returns the body of a successful response. HTTP/1.0 rules out chunked encoding.
-pub fn send(port: u16, method: &str, path: &str, body: &str, timeout: Duration) -> Result<String, String> {
-    let exchange = || {
-        let mut stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_read_timeout(Some(timeout))?;
-        let headers = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
-        stream.write_all(format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes())?;
-        std::io::read_to_string(stream)
-    };
-    let response = exchange().map_err(|cause| format!("{method} {path} on port {port}: {cause}"))?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.starts_with("HTTP/1.0 2") => Ok(body.to_owned()),
-        _ => Err(format!("{method} {path} on port {port}: {response}")),
     }
 }
 

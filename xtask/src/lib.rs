@@ -18,6 +18,7 @@ pub mod containers;
 mod deployment;
 #[cfg(feature = "dist")]
 pub mod dist;
+pub mod http;
 pub mod reflow;
 pub mod release;
 pub mod soak;

@@ -2,7 +2,8 @@
 
 use super::figures::{median, number};
 use super::scenario::{Run, TIMEOUT, metrics, report, wait};
-use crate::cluster::{Process, clear, free_ports, get};
+use crate::cluster::{Process, clear, free_ports};
+use crate::http::get;
 
 const WATCHERS: u32 = 1000;
 const WATCHES: &str = "etcd_debugging_mvcc_watcher_total";

@@ -1,7 +1,5 @@
 //! The scenarios in which a filled cluster changes: a node joins, a node is lost, or partitions split.
 
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -13,6 +11,7 @@ use procfs::process::Process;
 use super::figures::number;
 use super::scenario::{FACTOR_3, Run, SPREAD, TIMEOUT, items, report, wait};
 use crate::cluster::Cluster;
+use crate::http::Connection;
 
 /// Among so many keys, hardly any is written twice.
 const DISTINCT_KEYS: &str = "--keys=1000000000000 --duration=1h";
@@ -162,29 +161,22 @@ pub(super) fn report_pauses(
         is_done.store(true, Ordering::Relaxed);
         worked?;
         let pauses = writers.into_iter().map(|writer| writer.join().expect("a writer does not panic"));
-        pauses.collect::<io::Result<Vec<_>>>().map_err(|cause| format!("a put failed: {cause}"))
+        pauses.collect::<Result<Vec<_>, _>>().map_err(|cause| format!("a put failed: {cause}"))
     })?;
     let longest = pauses.into_iter().max().unwrap_or_default();
     report(&format!("{label}: {:.0?}, longest pause {longest:.0?}", started.elapsed()))
 }
 
 /// Writes one key through the JSON gateway until `is_done`, and returns the longest time between two acknowledgements.
-fn longest_pause(port: u16, key: &str, is_done: &AtomicBool) -> io::Result<Duration> {
+fn longest_pause(port: u16, key: &str, is_done: &AtomicBool) -> Result<Duration, String> {
     let body = format!(r#"{{"key":"{}"}}"#, BASE64.encode(key));
-    let put = format!("POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", port))?);
-    stream.get_ref().set_read_timeout(Some(TIMEOUT))?;
-    let (mut longest, mut last) = (Duration::ZERO, Instant::now());
+    let mut connection = Connection::new(port, TIMEOUT);
+    let mut longest = Duration::ZERO;
+    let mut last = Instant::now();
     while !is_done.load(Ordering::Relaxed) {
-        stream.get_mut().write_all(put.as_bytes())?;
-        let mut head = String::new();
-        while stream.read_line(&mut head)? > "\r\n".len() {}
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-        let body = io::read_to_string(stream.by_ref().take(length.unwrap_or(0)))?;
-        if !head.starts_with("HTTP/1.1 200") {
-            return Err(io::Error::other(format!("unexpected response {:?}", head + &body)));
-        }
-        longest = longest.max(std::mem::replace(&mut last, Instant::now()).elapsed());
+        connection.send("POST", "/v3/kv/put", &body)?;
+        longest = longest.max(last.elapsed());
+        last = Instant::now();
         sleep(Duration::from_millis(10));
     }
     Ok(longest)

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use super::figures::median;
 use super::ranges::HASHED;
 use super::scenario::{Run, report};
-use crate::cluster::send;
 use crate::deployment::Deployment;
+use crate::http::send;
 
 /// Enough for every partition to have a writer, most of the time.
 const WRITERS: usize = 32;

@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 use super::figures::median;
 use super::ranges::HASHED;
 use super::scenario::{Run, TIMEOUT, report};
-use crate::cluster::send;
 use crate::deployment::Deployment;
+use crate::http::send;
 
 const LISTS: &str = "--workload=range --range-keys=1000 --keys=1000 --value-size=8000";
 /// The small client pauses for this long after each request.

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::figures::number;
 use super::ranges::{HASHED, ORDERED};
 use super::scenario::{Run, TIMEOUT, items, metrics, report};
-use crate::cluster::send;
 use crate::deployment::{Deployment, bench_key};
+use crate::http::send;
 
 const LEASES: usize = 1500;
 const TTL: Duration = Duration::from_secs(20);

@@ -14,8 +14,9 @@ use serde_json::json;
 
 use super::cpu_quota::CpuQuota;
 use super::scenario::{Run, SPREAD, TIMEOUT, metrics, report, wait};
-use crate::cluster::{Process, get, send};
+use crate::cluster::Process;
 use crate::deployment::Deployment;
+use crate::http::{get, send};
 
 const CLUSTER: &str = "--partitions=8 --replication-factor=3";
 const LOAD: &str = "bench --workload=txn --keys=100000 --clients=512 --connections=256 --timeout=1s --duration=1h";

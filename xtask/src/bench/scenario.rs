@@ -9,9 +9,10 @@ use serde_json::Value;
 
 use super::options::Options;
 use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, recovery, scale_out, size};
-use crate::cluster::{clear, get};
+use crate::cluster::clear;
 use crate::conformance::{console, run_command};
 use crate::deployment::{Deployment, Setup};
+use crate::http::get;
 use crate::{output_of, target};
 
 /// As many directories as `sinew bench` supports, so that all partitions get about the same load.

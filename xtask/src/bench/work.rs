@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::figures::rounded;
 use super::scenario::metric;
-use crate::cluster::{Cluster, get};
+use crate::cluster::Cluster;
+use crate::http::get;
 
 /// A wake-up is a voluntary context switch, and a preemption is an involuntary one.
 pub(super) const COUNTS: [&str; 5] = ["peer messages", "remote calls", "flushes", "wake-ups", "preemptions"];

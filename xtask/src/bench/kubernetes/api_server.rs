@@ -12,8 +12,9 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::bench::scenario::{Run, TIMEOUT};
 use crate::bench::size::sleep;
-use crate::cluster::{Process, free_ports, send};
+use crate::cluster::{Process, free_ports};
 use crate::deployment::Deployment;
+use crate::http::send;
 
 /// The namespaces that the API server creates.
 pub(super) const NAMESPACES: [&str; 4] = ["kube-node-lease", "default", "kube-public", "kube-system"];

@@ -263,5 +263,5 @@ fn resource_version(response: &str) -> Result<String, String> {
 }
 
 fn send(port: u16, method: &str, path: &str, body: &str) -> Result<String, String> {
-    crate::cluster::send(port, method, path, body, TIMEOUT)
+    crate::http::send(port, method, path, body, TIMEOUT)
 }

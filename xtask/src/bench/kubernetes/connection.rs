@@ -4,12 +4,12 @@
 //! and transfers gigabytes.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
 use prost::Message;
 use prost::bytes::Bytes;
+
+use crate::http;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const PATCH: &str = "application/strategic-merge-patch+json";
@@ -18,10 +18,7 @@ const MAGIC: &[u8] = b"k8s\0";
 /// Longer than the API server's own timeout.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(super) struct Connection {
-    port: u16,
-    stream: Option<BufReader<TcpStream>>,
-}
+pub(super) struct Connection(http::Connection);
 
 /// An object of any kind.
 #[derive(Message)]
@@ -77,7 +74,7 @@ pub(super) fn encode_configmap(metadata: Metadata, content: Bytes) -> Vec<u8> {
 
 impl Connection {
     pub(super) fn new(port: u16) -> Self {
-        Self { port, stream: None }
+        Self(http::Connection::new(port, TIMEOUT))
     }
 
     /// Returns `None` if the object does not exist.
@@ -94,14 +91,11 @@ impl Connection {
         body: &[u8],
     ) -> Result<Option<T>, String> {
         let form = if method == "GET" { "" } else { ";as=PartialObjectMetadata;g=meta.k8s.io;v=v1" };
-        let head = format!(
-            "{method} {path} HTTP/1.0\r\nHost: localhost\r\nConnection: keep-alive\r\nUser-Agent: bench\r\n\
-             Accept: {PROTOBUF}{form}\r\nAccept-Encoding: identity\r\nContent-Type: {content_type}\r\n\
-             Content-Length: {}\r\n\r\n",
-            body.len()
+        let headers = format!(
+            "User-Agent: bench\r\nAccept: {PROTOBUF}{form}\r\nAccept-Encoding: identity\r\nContent-Type: {content_type}\r\n"
         );
-        let result = match self.exchange(&[head.as_bytes(), body].concat()) {
-            Ok((200 | 201, body)) if body.starts_with(MAGIC) => Pair::decode(body.slice(MAGIC.len()..))
+        let result = match self.0.exchange(method, path, &headers, body) {
+            Ok((200 | 201, body)) if body.starts_with(MAGIC) => Pair::decode(Bytes::from(body).slice(MAGIC.len()..))
                 .and_then(|envelope| T::decode(envelope.value).map(Some))
                 .map_err(|cause| cause.to_string()),
             Ok((404, _)) => Ok(None),
@@ -109,38 +103,5 @@ impl Connection {
             Err(cause) => Err(cause.to_string()),
         };
         result.map_err(|cause| format!("{method} {path}: {cause}"))
-    }
-
-    /// HTTP/1.0 rules out chunked encoding: the proxy instead closes the connection after a body of unknown length.
-    fn exchange(&mut self, request: &[u8]) -> io::Result<(u16, Bytes)> {
-        let mut stream = self.stream.take().map_or_else(|| self.connect(), Ok)?;
-        stream.get_mut().write_all(request)?;
-        let mut lines = stream.by_ref().lines();
-        let status = lines.next().transpose()?.and_then(|line| line.split(' ').nth(1)?.parse().ok());
-        let (status, mut length, mut is_persistent) = (status.ok_or(ErrorKind::UnexpectedEof)?, None, false);
-        for line in lines {
-            let line = line?;
-            if line.is_empty() {
-                break;
-            }
-            length = length.or_else(|| line.strip_prefix("Content-Length: ")?.parse().ok());
-            is_persistent |= line == "Connection: keep-alive";
-        }
-        let mut body = vec![0; length.unwrap_or(0)];
-        if length.is_some() {
-            stream.read_exact(&mut body)?;
-        } else {
-            stream.read_to_end(&mut body)?;
-        }
-        self.stream = is_persistent.then_some(stream);
-        Ok((status, body.into()))
-    }
-
-    fn connect(&self) -> io::Result<BufReader<TcpStream>> {
-        let stream = TcpStream::connect(("127.0.0.1", self.port))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(BufReader::new(stream))
     }
 }

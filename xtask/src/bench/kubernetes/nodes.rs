@@ -18,8 +18,8 @@ use super::verify;
 use crate::bench::failover::leader;
 use crate::bench::scenario::{Run, TIMEOUT, report, wait};
 use crate::bench::size::sleep;
-use crate::cluster::send;
 use crate::deployment::{Deployment, Setup};
+use crate::http::send;
 
 pub(super) const DISK_BYTES: u64 = 4 << 30;
 const NODES: usize = 5000;

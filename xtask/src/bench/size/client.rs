@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::data::{Data, prefix};
 use super::{POLL_INTERVAL, sleep};
 use crate::bench::scenario::TIMEOUT;
-use crate::cluster::send;
+use crate::http::send;
 use crate::say;
 
 const WRITERS: usize = 4;

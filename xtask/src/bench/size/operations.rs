@@ -18,7 +18,8 @@ use super::{POLL_INTERVAL, check_signal, sleep, wait};
 use crate::bench::figures::number;
 use crate::bench::format_number;
 use crate::bench::scenario::{Run, items, metrics, report};
-use crate::cluster::{Cluster, Process, clear, free_ports, get};
+use crate::cluster::{Cluster, Process, clear, free_ports};
+use crate::http::get;
 
 /// Without a quota, because releases differ in what it counts.
 const SERVE: [&str; 2] = ["serve", "--quota-backend-bytes=-1"];
