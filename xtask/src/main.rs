@@ -5,14 +5,14 @@ use std::process::ExitCode;
 use xtask::{bench, book, charts, codegen, conformance, containers, dist, release, root, say, soak, tidy, verify};
 
 const USAGE: &str = "usage: cargo xtask TASK
-  verify              check formatting, lints, rustdoc, tidy and generated code, then run the tests; changes no files
+  verify              check formatting, lints and rustdoc, then run `cargo test`, as CI does; changes no files
   fix                 regenerate code, apply automatic lint fixes, and format
   tidy                check the repository rules
   codegen [--check]   generate code from proto/, or only check that it is up to date
-  conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw]
+  conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw] [--all-protocols]
                       run third-party clients against three real nodes, and compare the responses with
                       etcd's (installs the clients and etcd in target/)
-  conformance --only lint|guide|jobs|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console|book
+  conformance --only lint|guide|python|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console|book
                       run one of its other checks
   containers [--only compose|external|stacked|conversion|chart|shell] [--binary FILE]
                       run the image, the Compose file, kubeadm and the chart in real containers, or open a shell
@@ -27,7 +27,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
-  soak [--only clusters|kernel|searches|defects|releases|install|containers]
+  soak [--only clusters|kernel|searches|defects|scenarios|releases|conformance|install|new-machine|containers]
                       run the checks that take too long for CI, or one part of them
   soak --minutes N    simulate clusters with new seeds for N minutes, then test every planted defect";
 
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
         ["tidy"] => tidy::run(&root),
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),
-        ["conformance"] => conformance::run(&root, None),
+        ["conformance", arguments @ ..] => conformance::run(&root, arguments),
         ["containers", arguments @ ..] => containers::run(&root, arguments),
         ["release"] => release::build(&root, release::PREVIOUS).map(|program| say(&program.display().to_string())),
         ["release", number] => release::build(&root, number).map(|program| say(&program.display().to_string())),
@@ -56,7 +56,6 @@ fn main() -> ExitCode {
         ["charts"] => charts::run(&root.join("docs/benchmarks")),
         ["charts", folder] => charts::run(folder.as_ref()),
         ["soak", arguments @ ..] => soak::run(&root, arguments),
-        ["conformance", "--only", name] => conformance::run(&root, Some(name)),
         _ => Err(USAGE.to_owned()),
     };
     match outcome {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::{PARTITIONED, go, install, install_clientv3, run_command, scratch, start_cluster};
+use super::{PARTITIONED, go, run_command, scratch, start_cluster, tools};
 use crate::say;
 
 /// Its name on the command line.
@@ -13,8 +13,7 @@ pub(super) const PROGRAM: &str = "tests/conformance/clientv3_faults/main.go";
 
 /// Runs the program against a cluster with one partition and against one with several.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
-    install("clientv3", work, install_clientv3)?;
-    let folder = work.join("clientv3");
+    let folder = tools::GO.install(work)?;
     let program = root.join(PROGRAM);
     for protocol in ["raft", PARTITIONED] {
         say(&format!("==> clientv3 {protocol} under faults"));

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::{go, install, install_clientv3, run_command, scratch, start_cluster};
+use super::{go, run_command, scratch, start_cluster, tools};
 use crate::{output_of, say};
 
 /// Its name on the command line.
@@ -22,9 +22,9 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     let read = |path: &str| fs::read_to_string(root.join(path)).map_err(|cause| format!("reading {path}: {cause}"));
     let (page, expected) = (read(PAGE)?, read(OUTPUT)?);
     check_excerpts(&page, "go", &read(GO)?).map_err(|cause| format!("{PAGE} and {GO}: {cause}"))?;
-    install("clientv3", work, install_clientv3)?;
-    let program = work.join("clientv3/guide");
-    run_command(go(&work.join("clientv3")).args(["build", "-o"]).arg(&program).arg(root.join(GO)))?;
+    let folder = tools::GO.install(work)?;
+    let program = folder.join("guide");
+    run_command(go(&folder).args(["build", "-o"]).arg(&program).arg(root.join(GO)))?;
     let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some("raft"), &[], None)?;
     let endpoints = cluster.endpoints();
     // With several endpoints, a watch could reach a member that has not applied the compaction yet.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::{go, install, install_clientv3, run_command, scratch, start_cluster};
+use super::{go, run_command, scratch, start_cluster, tools};
 use crate::say;
 
 /// Its name on the command line.
@@ -12,10 +12,10 @@ pub(super) const NAME: &str = "limits";
 pub(super) const PROGRAM: &str = "tests/conformance/clientv3_limits/main.go";
 
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
-    install("clientv3", work, install_clientv3)?;
+    let folder = tools::GO.install(work)?;
     say("==> clientv3 under limits");
     let cluster = start_cluster(binary, &scratch(work).join("cluster"), Some("raft"), &[], None)?;
-    let mut command = go(&work.join("clientv3"));
+    let mut command = go(&folder);
     run_command(command.arg("run").arg(root.join(PROGRAM)).arg(cluster.endpoints()).env("SINEW", binary))
         .map_err(|cause| format!("clientv3 failed under limits: {cause}\n{}", cluster.logs()))
 }

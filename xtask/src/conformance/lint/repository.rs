@@ -8,8 +8,14 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::cluster::clear;
-use crate::conformance::{install_conda, run_command};
+use crate::conformance::run_command;
+use crate::conformance::tools::{Packages, Tool};
 use crate::{output_of, say};
+
+const MACHETE: Tool = Tool::new("cargo-machete", &[Packages::Conda("cargo-machete=0.9.1")]);
+/// `.github/workflows/weekly.yml` installs the same version.
+const DENY: Tool = Tool::new("cargo-deny", &[Packages::Conda("cargo-deny=0.19.0")]);
+const ACTIONLINT: Tool = Tool::new("actionlint", &[Packages::Conda("actionlint=1.7.12")]);
 
 /// A workspace whose package has an unused dependency from git, and a licence that is not allowed.
 const PLANTED: [(&str, &str); 6] = [
@@ -29,10 +35,6 @@ const PLANTED: [(&str, &str); 6] = [
 
 /// Checks the repository at `root`. actionlint passes the workflows' scripts to `shellcheck`.
 pub(super) fn run(root: &Path, work: &Path, shellcheck: &Path) -> Result<(), String> {
-    let tool = |name: &str, version: &str| {
-        let programs = install_conda(&format!("{name}-{version}"), work, &format!("{name}={version}"));
-        programs.map(|programs| Command::new(programs.join(name)))
-    };
     let planted = work.join("planted");
     plant(&planted)?;
     let check = |command: &mut Command, findings: &[&str]| {
@@ -41,16 +43,16 @@ pub(super) fn run(root: &Path, work: &Path, shellcheck: &Path) -> Result<(), Str
     };
     say("==> cargo-machete, cargo-deny and actionlint");
 
-    let mut machete = tool("cargo-machete", "0.9.1")?;
+    let mut machete = Command::new(MACHETE.program(work, "cargo-machete")?);
     // Without metadata it ignores dev-dependencies. With `CARGO` set, it may take an argument for its subcommand name.
     check(machete.args(["--with-metadata", "crates", "xtask"]).env_remove("CARGO"), &["never_used"])?;
 
-    // `.github/workflows/weekly.yml` installs the same version.
-    let mut deny = tool("cargo-deny", "0.19.0")?;
+    let mut deny = Command::new(DENY.program(work, "cargo-deny")?);
     deny.args(["--workspace", "check", "licenses", "sources", "--config"]).arg(root.join("deny.toml"));
     check(&mut deny, &["error[rejected]", "error[source-not-allowed]"])?;
 
-    check(tool("actionlint", "1.7.12")?.arg("-shellcheck").arg(shellcheck), &["[events]", "SC2086"])
+    let mut actionlint = Command::new(ACTIONLINT.program(work, "actionlint")?);
+    check(actionlint.arg("-shellcheck").arg(shellcheck), &["[events]", "SC2086"])
 }
 
 fn plant(folder: &Path) -> Result<(), String> {
