@@ -11,6 +11,9 @@ on:
         description: A directory to attach to the run
         type: string
         default: ""
+      runner:
+        type: string
+        default: ubuntu-24.04
       timeout-minutes:
         type: number
         required: true
@@ -20,7 +23,7 @@ permissions:
 
 jobs:
   run:
-    runs-on: ubuntu-24.04
+    runs-on: ${{ inputs.runner }}
     timeout-minutes: ${{ inputs.timeout-minutes }}
     container:
       image: rust:1.95-bookworm
@@ -29,6 +32,7 @@ jobs:
       volumes:
         - /usr/local/lib/android:/unused/android
     env:
+      # A hosted runner keeps no cache, and has little disk space.
       CARGO_INCREMENTAL: "0"
       DEBIAN_FRONTEND: noninteractive
     defaults:
@@ -49,7 +53,7 @@ jobs:
         run: |
           rustup component add clippy rustfmt
           apt-get -qq update
-          apt-get -qq install --no-install-recommends iproute2 procps python3-venv strace
+          apt-get -qq install --no-install-recommends faketime iproute2 procps python3-venv strace
       # Debian 12 has Node.js 18.
       - uses: actions/setup-node@v6
         with:

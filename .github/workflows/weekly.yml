@@ -14,10 +14,19 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [clusters, kernel, searches, defects, releases, install, containers]
+        part: [clusters, kernel, searches, defects, scenarios, releases, conformance, install, new-machine]
     uses: ./.github/workflows/debian.yml
     with:
       command: cargo xtask soak --only ${{ matrix.part }}
+      timeout-minutes: 360
+
+  # Hosted runners lack cgroup version 1. Without a runner that has it, this job is shown as skipped.
+  containers:
+    if: vars.CGROUP_V1_RUNNER != ''
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: cargo xtask soak --only containers
+      runner: ${{ vars.CGROUP_V1_RUNNER }}
       timeout-minutes: 360
 
   # This is not part of CI, where a new advisory would fail unrelated changes.

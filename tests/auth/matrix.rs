@@ -352,14 +352,6 @@ fn every_call_admits_the_users_that_its_row_lists() {
     check_rows(1, &[]);
 }
 
-/// Every key is hashed on its own, so most requests need a partition that the serving member lacks.
-#[test]
-fn permissions_are_the_same_on_a_member_that_lacks_partitions() {
-    if !is_reference() {
-        check_rows(3, &["--partitions=4", "--partition-rule==keys", "--replication-factor=1"]);
-    }
-}
-
 fn check_rows(size: usize, flags: &[&str]) {
     let rows: Vec<Row> = [of_keys(), of_members(), of_users()].into_iter().flatten().collect();
     assert_eq!(rows.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), described(), "each call has a row");
@@ -400,4 +392,17 @@ fn check_rows(size: usize, flags: &[&str]) {
             differences.join("\n")
         );
     });
+}
+
+mod slow {
+    use super::*;
+
+    /// Every key is hashed on its own, so most requests need a partition that the serving member lacks.
+    #[test]
+    #[ignore = "slow"]
+    fn permissions_are_the_same_on_a_member_that_lacks_partitions() {
+        if !is_reference() {
+            check_rows(3, &["--partitions=4", "--partition-rule==keys", "--replication-factor=1"]);
+        }
+    }
 }

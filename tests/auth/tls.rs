@@ -23,64 +23,6 @@ fn says(output: &Ran, code: i32, expected: &str) {
 }
 
 #[test]
-fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
-    run(async {
-        let certificates = Certificates::new();
-        let mut cluster = Cluster::prepare(1, &[]);
-        let revoked = certificates.file("revoked");
-        std::fs::write(&revoked, certificates.authority.revoke(&[]).expect("made")).expect("written");
-        with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
-        cluster.nodes[0].flags.extend(certificates.flags(""));
-        cluster.nodes[0].flags.push(format!("--client-crl-file={}", revoked.display()));
-        cluster.restart(0);
-        let address = cluster.nodes[0].endpoint();
-        let verb = |words: &[&str], name: &str| certificates.verb(words, &address, name);
-        let client = eventually("a client with a certificate", || certificates.client(&address)).await;
-        eventually("a first write", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
-        says(&verb(&["get", "a", "--print-value-only"], "client"), 0, "1");
-        says(&verb(&["bench", "--endpoints", &address, "--duration=100ms", "--warmup=0s"], "client"), 0, "put");
-
-        let (port, plain) = (cluster.nodes[0].client_port, format!("http://{address}"));
-        let (_, body) = http::get(port, "/health").expect("an answer");
-        assert_eq!(body, "Client sent an HTTP request to an HTTPS server.\n");
-        let message = format!("{plain}: the server requires TLS; use https://");
-        says(&certificates.verb(&["get", "a"], &plain, "client"), 1, &message);
-        // Another one may serve it, as while a cluster changes to TLS.
-        says(&certificates.verb(&["get", "a"], &format!("{plain},https://{address}"), "client"), 0, "1");
-        certificates.issue("expired", -1);
-        says(&verb(&["get", "a"], "expired"), 1, "refuses our certificate: expired");
-        let stranger = Certificates::new();
-        let own = (stranger.pair("client"), certificates.pair("stranger"));
-        std::fs::copy(&own.0.certificate, &own.1.certificate).expect("copied");
-        std::fs::copy(&own.0.key, &own.1.key).expect("copied");
-        says(&verb(&["get", "a"], "stranger"), 1, "does not trust the authority");
-        says(&stranger.verb(&["get", "a"], &address, "client"), 1, "it is not signed by a trusted authority");
-
-        let certificate = ::tls::files::certificates(&certificates.pair("client").certificate).expect("read");
-        let list = certificates.authority.revoke(&certificate).expect("made");
-        std::fs::write(&revoked, list).expect("written");
-        eventually("a revoked client is refused", || async {
-            let output = verb(&["get", "a"], "client");
-            if output.code == Some(0) { Err("it is still served".to_owned()) } else { Ok(()) }
-        })
-        .await;
-        for expected in [
-            "expired (serial",
-            "plaintext to a TLS port",
-            "it expired on",
-            "not signed by a trusted authority",
-            "revocation list",
-        ] {
-            // The client may hear of a refusal before the line is written.
-            let is_logged =
-                || async { cluster.output(0).contains(expected).then_some(()).ok_or("not in the log".to_owned()) };
-            eventually(expected, is_logged).await;
-        }
-        client.put("a", "2").await.expect("a connection outlives what is decided about new ones");
-    });
-}
-
-#[test]
 fn a_client_without_a_token_is_the_user_that_its_certificate_names() {
     run(async {
         let certificates = Certificates::new();
@@ -375,4 +317,68 @@ fn the_demo_serves_tls_and_prints_what_clients_need() {
         let output = Cli::program("sh").args(["-c", &typed]).arg(binary()).run_split();
         says(&output, 0, "OK");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn clients_need_a_valid_certificate_and_both_sides_report_the_reason() {
+        run(async {
+            let certificates = Certificates::new();
+            let mut cluster = Cluster::prepare(1, &[]);
+            let revoked = certificates.file("revoked");
+            std::fs::write(&revoked, certificates.authority.revoke(&[]).expect("made")).expect("written");
+            with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
+            cluster.nodes[0].flags.extend(certificates.flags(""));
+            cluster.nodes[0].flags.push(format!("--client-crl-file={}", revoked.display()));
+            cluster.restart(0);
+            let address = cluster.nodes[0].endpoint();
+            let verb = |words: &[&str], name: &str| certificates.verb(words, &address, name);
+            let client = eventually("a client with a certificate", || certificates.client(&address)).await;
+            eventually("a first write", || async { client.put("a", "1").await.map_err(|status| status.to_string()) })
+                .await;
+            says(&verb(&["get", "a", "--print-value-only"], "client"), 0, "1");
+            says(&verb(&["bench", "--endpoints", &address, "--duration=100ms", "--warmup=0s"], "client"), 0, "put");
+
+            let (port, plain) = (cluster.nodes[0].client_port, format!("http://{address}"));
+            let (_, body) = http::get(port, "/health").expect("an answer");
+            assert_eq!(body, "Client sent an HTTP request to an HTTPS server.\n");
+            let message = format!("{plain}: the server requires TLS; use https://");
+            says(&certificates.verb(&["get", "a"], &plain, "client"), 1, &message);
+            // Another one may serve it, as while a cluster changes to TLS.
+            says(&certificates.verb(&["get", "a"], &format!("{plain},https://{address}"), "client"), 0, "1");
+            certificates.issue("expired", -1);
+            says(&verb(&["get", "a"], "expired"), 1, "refuses our certificate: expired");
+            let stranger = Certificates::new();
+            let own = (stranger.pair("client"), certificates.pair("stranger"));
+            std::fs::copy(&own.0.certificate, &own.1.certificate).expect("copied");
+            std::fs::copy(&own.0.key, &own.1.key).expect("copied");
+            says(&verb(&["get", "a"], "stranger"), 1, "does not trust the authority");
+            says(&stranger.verb(&["get", "a"], &address, "client"), 1, "it is not signed by a trusted authority");
+
+            let certificate = ::tls::files::certificates(&certificates.pair("client").certificate).expect("read");
+            let list = certificates.authority.revoke(&certificate).expect("made");
+            std::fs::write(&revoked, list).expect("written");
+            eventually("a revoked client is refused", || async {
+                let output = verb(&["get", "a"], "client");
+                if output.code == Some(0) { Err("it is still served".to_owned()) } else { Ok(()) }
+            })
+            .await;
+            for expected in [
+                "expired (serial",
+                "plaintext to a TLS port",
+                "it expired on",
+                "not signed by a trusted authority",
+                "revocation list",
+            ] {
+                // The client may hear of a refusal before the line is written.
+                let is_logged =
+                    || async { cluster.output(0).contains(expected).then_some(()).ok_or("not in the log".to_owned()) };
+                eventually(expected, is_logged).await;
+            }
+            client.put("a", "2").await.expect("a connection outlives what is decided about new ones");
+        });
+    }
 }

@@ -17,77 +17,6 @@ async fn logs(cluster: &Cluster, expected: &str) {
 }
 
 #[test]
-fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
-    run(async {
-        let certificates = Certificates::new();
-        let (own, list) = (certificates.issue("renewed", 1), certificates.file("list"));
-        std::fs::write(&list, certificates.authority.revoke(&[]).expect("made")).expect("written");
-        let mut cluster = Cluster::prepare(1, &[&format!("--client-crl-file={}", list.display())]);
-        with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
-        cluster.nodes[0].flags.extend(certificates.flags(""));
-        cluster.restart(0);
-        let address = cluster.nodes[0].endpoint();
-        let put = async |value: &str| {
-            eventually("a put", || async {
-                let client = certificates.client_as("client", &address).await?;
-                client.put("a", value).await.map_err(|status| status.to_string())
-            })
-            .await
-        };
-        let command = |words: &[&str]| {
-            Cli::new(words)
-                .env("ETCDCTL_ENDPOINTS", &address)
-                .env("ETCDCTL_CACERT", certificates.file("ca.crt"))
-                .env("ETCDCTL_CERT", &own.certificate)
-                .env("ETCDCTL_KEY", &own.key)
-                .env("ETCDCTL_DIAL_TIMEOUT", "60s")
-                .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
-        };
-        put("first").await;
-        // The task ends when the file appears, or when the worker is gone.
-        let gate = certificates.file("gate");
-        let script = r#"echo started >&2; until [ -e "$0" ]; do kill -0 $PPID || exit 1; sleep 0.1; done"#;
-        let start_worker = |job: &str, flags: &[&str]| {
-            let submitted = command(&["job", "submit", job, "--from-keys", "a"]).run();
-            assert!(submitted.status.success(), "{}", submitted.output);
-            command(&["job", "work", job]).args(flags).args(["--", "sh", "-c", script]).arg(&gate).spawn()
-        };
-        // With a free slot, the second worker keeps reading while its task runs.
-        let workers = [start_worker("one", &[]), start_worker("two", &["--direct", "--parallel=2", "--ttl=3600"])];
-        let backups = tempfile::tempdir().expect("a temporary folder");
-        // It reports a failure only after the dial timeout.
-        let series = command(&["snapshot", "save", "--every=1s", "--keep=1"])
-            .arg(backups.path())
-            .env("ETCDCTL_DIAL_TIMEOUT", "2s")
-            .spawn();
-        let watch = command(&["watch", "a", "--rev=1"]).spawn();
-        for worker in &workers {
-            worker.prints("started").await;
-        }
-        series.prints("saved a snapshot").await;
-        watch.prints("first").await;
-
-        let old = ::tls::files::certificates(&own.certificate).expect("read");
-        std::fs::write(&list, certificates.authority.revoke(&old).expect("made")).expect("written");
-        cluster.kill(0);
-        cluster.restart(0);
-        for running in workers.iter().chain([&watch, &series]) {
-            running.prints("refuses our certificate: revoked").await;
-        }
-        let before_renewal = series.output().len();
-
-        certificates.issue("renewed", 1);
-        put("second").await;
-        watch.prints("second").await;
-        series.prints_after(before_renewal, "saved a snapshot").await;
-        std::fs::write(&gate, "").expect("written");
-        for worker in workers {
-            worker.succeeds().await;
-        }
-    });
-}
-
-#[test]
 fn flags_that_release_0_1_ignored_only_warn() {
     run(async {
         let metrics = format!("--listen-metrics-urls=ftp://metrics:0,https://127.0.0.1:{}", free_port());
@@ -141,38 +70,6 @@ fn a_member_that_changed_to_tls_is_not_advised_to_change_back() {
     });
 }
 
-#[test]
-fn status_names_an_expired_certificate_and_a_wrong_address_instead_of_lost_partitions() {
-    run(async {
-        let certificates = Certificates::new();
-        let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
-        for at in 0..2 {
-            with_tls(&mut cluster.nodes[at].flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
-            let flags = certificates.flags("peer-").into_iter().map(|flag| flag.replace("/server.", "/client."));
-            cluster.nodes[at].flags.extend(flags);
-        }
-        // Only the first node's outbound connections need the certificate that expires.
-        for (kind, file) in [("cert", "server.crt"), ("key", "server.key")] {
-            cluster.nodes[0].flags.push(format!("--peer-client-{kind}-file={}", certificates.file(file).display()));
-        }
-        (0..2).for_each(|at| cluster.restart(at));
-        cluster.settled().await;
-        // An open connection outlives its certificate.
-        cluster.kill(1);
-        certificates.issue("server", -1);
-        logs(&cluster, "reloaded the certificates").await;
-        cluster.restart(1);
-        reports_a_running_node(&cluster, "server.crt, used for members, expired on").await;
-
-        certificates.issue("server", 1);
-        let (id, url) = (cluster.client(1).id().await, format!("https://127.0.0.1:{}", free_port()));
-        cluster.kill(1);
-        PEER_URLS.iter().for_each(|flag| set_flag(&mut cluster.nodes[1].flags, flag, &url));
-        cluster.restart(1);
-        reports_a_running_node(&cluster, &format!("run: sinew member update {id:x} --peer-urls={url}")).await;
-    });
-}
-
 /// Waits until `status` and `node list` report that the second node runs, and the former has this cause.
 async fn reports_a_running_node(cluster: &Cluster, cause: &str) {
     eventually(cause, || async {
@@ -212,4 +109,113 @@ fn status_reports_a_member_with_a_failed_handshake_as_running() {
             .await;
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn running_commands_report_a_revoked_certificate_and_use_its_replacement() {
+        run(async {
+            let certificates = Certificates::new();
+            let (own, list) = (certificates.issue("renewed", 1), certificates.file("list"));
+            std::fs::write(&list, certificates.authority.revoke(&[]).expect("made")).expect("written");
+            let mut cluster = Cluster::prepare(1, &[&format!("--client-crl-file={}", list.display())]);
+            with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
+            cluster.nodes[0].flags.extend(certificates.flags(""));
+            cluster.restart(0);
+            let address = cluster.nodes[0].endpoint();
+            let put = async |value: &str| {
+                eventually("a put", || async {
+                    let client = certificates.client_as("client", &address).await?;
+                    client.put("a", value).await.map_err(|status| status.to_string())
+                })
+                .await
+            };
+            let command = |words: &[&str]| {
+                Cli::new(words)
+                    .env("ETCDCTL_ENDPOINTS", &address)
+                    .env("ETCDCTL_CACERT", certificates.file("ca.crt"))
+                    .env("ETCDCTL_CERT", &own.certificate)
+                    .env("ETCDCTL_KEY", &own.key)
+                    .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+                    .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
+            };
+            put("first").await;
+            // The task ends when the file appears, or when the worker is gone.
+            let gate = certificates.file("gate");
+            let script = r#"echo started >&2; until [ -e "$0" ]; do kill -0 $PPID || exit 1; sleep 0.1; done"#;
+            let start_worker = |job: &str, flags: &[&str]| {
+                let submitted = command(&["job", "submit", job, "--from-keys", "a"]).run();
+                assert!(submitted.status.success(), "{}", submitted.output);
+                command(&["job", "work", job]).args(flags).args(["--", "sh", "-c", script]).arg(&gate).spawn()
+            };
+            // With a free slot, the second worker keeps reading while its task runs.
+            let workers = [start_worker("one", &[]), start_worker("two", &["--direct", "--parallel=2", "--ttl=3600"])];
+            let backups = tempfile::tempdir().expect("a temporary folder");
+            // It reports a failure only after the dial timeout.
+            let series = command(&["snapshot", "save", "--every=1s", "--keep=1"])
+                .arg(backups.path())
+                .env("ETCDCTL_DIAL_TIMEOUT", "2s")
+                .spawn();
+            let watch = command(&["watch", "a", "--rev=1"]).spawn();
+            for worker in &workers {
+                worker.prints("started").await;
+            }
+            series.prints("saved a snapshot").await;
+            watch.prints("first").await;
+
+            let old = ::tls::files::certificates(&own.certificate).expect("read");
+            std::fs::write(&list, certificates.authority.revoke(&old).expect("made")).expect("written");
+            cluster.kill(0);
+            cluster.restart(0);
+            for running in workers.iter().chain([&watch, &series]) {
+                running.prints("refuses our certificate: revoked").await;
+            }
+            let before_renewal = series.output().len();
+
+            certificates.issue("renewed", 1);
+            put("second").await;
+            watch.prints("second").await;
+            series.prints_after(before_renewal, "saved a snapshot").await;
+            std::fs::write(&gate, "").expect("written");
+            for worker in workers {
+                worker.succeeds().await;
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn status_names_an_expired_certificate_and_a_wrong_address_instead_of_lost_partitions() {
+        run(async {
+            let certificates = Certificates::new();
+            let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
+            for at in 0..2 {
+                with_tls(&mut cluster.nodes[at].flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
+                let flags = certificates.flags("peer-").into_iter().map(|flag| flag.replace("/server.", "/client."));
+                cluster.nodes[at].flags.extend(flags);
+            }
+            // Only the first node's outbound connections need the certificate that expires.
+            for (kind, file) in [("cert", "server.crt"), ("key", "server.key")] {
+                cluster.nodes[0].flags.push(format!("--peer-client-{kind}-file={}", certificates.file(file).display()));
+            }
+            (0..2).for_each(|at| cluster.restart(at));
+            cluster.settled().await;
+            // An open connection outlives its certificate.
+            cluster.kill(1);
+            certificates.issue("server", -1);
+            logs(&cluster, "reloaded the certificates").await;
+            cluster.restart(1);
+            reports_a_running_node(&cluster, "server.crt, used for members, expired on").await;
+
+            certificates.issue("server", 1);
+            let (id, url) = (cluster.client(1).id().await, format!("https://127.0.0.1:{}", free_port()));
+            cluster.kill(1);
+            PEER_URLS.iter().for_each(|flag| set_flag(&mut cluster.nodes[1].flags, flag, &url));
+            cluster.restart(1);
+            reports_a_running_node(&cluster, &format!("run: sinew member update {id:x} --peer-urls={url}")).await;
+        });
+    }
 }

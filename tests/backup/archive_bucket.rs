@@ -85,20 +85,6 @@ fn a_download_outlasts_failures_and_keeps_what_it_has_received() {
 }
 
 #[test]
-fn an_upload_outlasts_failures_and_keeps_its_finished_parts() {
-    run(async {
-        let (bucket, cluster) = (Bucket::in_memory(), cluster_with(9).await);
-        let second_part: Filter = |it| it.is("PUT", "partNumber=2&");
-        bucket.inject(3, SLOW_DOWN, second_part);
-        bucket.inject(1, Fault::Reject(400, "RequestTimeout"), second_part);
-        let archive = bucket.archive();
-        stop(archive.start(&cluster, "")).await;
-        assert_eq!([NEW_UPLOAD, FIRST_PART, second_part].map(|filter| bucket.count(filter)), [1, 1, 5]);
-        archive.check(0, "backup verify ARCHIVE", "intact").await;
-    });
-}
-
-#[test]
 fn a_write_whose_response_is_lost_takes_effect_once() {
     run(async {
         let (bucket, cluster) = (Bucket::in_memory(), cluster_with(0).await);
@@ -125,28 +111,6 @@ fn a_full_bucket_is_reported_at_once() {
         backup.prints("the bucket is full").await;
         stop(backup).await;
         assert_eq!(bucket.count(|it| it.is("DELETE", "uploadId")), 1);
-    });
-}
-
-#[test]
-fn no_segment_is_deleted_while_the_deletion_of_a_snapshot_fails() {
-    run(async {
-        let (bucket, cluster) = (Bucket::in_memory(), cluster_with(0).await);
-        let snapshot_deletion: Filter = |it| it.is("DELETE", "/snapshots/");
-        // The first snapshot needs the second segment.
-        let segment_deletion: Filter = |it| it.is("DELETE", "/changes/000000000002");
-        bucket.inject(2, SLOW_DOWN, snapshot_deletion);
-        bucket.inject(ALWAYS, Fault::Reject(403, "AccessDenied"), snapshot_deletion);
-        let archive = bucket.archive();
-        let backup = archive.start(&cluster, "--snapshot-every=1s --retention=1s");
-        backup.prints(RESTORABLE).await;
-        for value in ["1", "2"] {
-            archive.reaches(put(&cluster.client(0), "k", value).await).await;
-        }
-        backup.prints("AccessDenied").await;
-        assert_eq!(bucket.count(segment_deletion), 0);
-        bucket.heal();
-        receives(&bucket, 1, segment_deletion).await;
     });
 }
 
@@ -261,4 +225,46 @@ fn a_private_authority_is_trusted_through_the_variable_that_the_error_names() {
         archive_with(&bucket, &[endpoint, ("AWS_CA_BUNDLE", &file.to_string_lossy())]).check(0, LIST, "").await;
         archive_with(&bucket, &[endpoint]).check(1, LIST, "set AWS_CA_BUNDLE").await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_upload_outlasts_failures_and_keeps_its_finished_parts() {
+        run(async {
+            let (bucket, cluster) = (Bucket::in_memory(), cluster_with(9).await);
+            let second_part: Filter = |it| it.is("PUT", "partNumber=2&");
+            bucket.inject(3, SLOW_DOWN, second_part);
+            bucket.inject(1, Fault::Reject(400, "RequestTimeout"), second_part);
+            let archive = bucket.archive();
+            stop(archive.start(&cluster, "")).await;
+            assert_eq!([NEW_UPLOAD, FIRST_PART, second_part].map(|filter| bucket.count(filter)), [1, 1, 5]);
+            archive.check(0, "backup verify ARCHIVE", "intact").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_segment_is_deleted_while_the_deletion_of_a_snapshot_fails() {
+        run(async {
+            let (bucket, cluster) = (Bucket::in_memory(), cluster_with(0).await);
+            let snapshot_deletion: Filter = |it| it.is("DELETE", "/snapshots/");
+            // The first snapshot needs the second segment.
+            let segment_deletion: Filter = |it| it.is("DELETE", "/changes/000000000002");
+            bucket.inject(2, SLOW_DOWN, snapshot_deletion);
+            bucket.inject(ALWAYS, Fault::Reject(403, "AccessDenied"), snapshot_deletion);
+            let archive = bucket.archive();
+            let backup = archive.start(&cluster, "--snapshot-every=1s --retention=1s");
+            backup.prints(RESTORABLE).await;
+            for value in ["1", "2"] {
+                archive.reaches(put(&cluster.client(0), "k", value).await).await;
+            }
+            backup.prints("AccessDenied").await;
+            assert_eq!(bucket.count(segment_deletion), 0);
+            bucket.heal();
+            receives(&bucket, 1, segment_deletion).await;
+        });
+    }
 }

@@ -135,93 +135,103 @@ async fn compare_random(archive: &TestArchive, cluster: &Cluster, revisions: &[i
     }
 }
 
-#[test]
-fn a_directory_restores_every_revision_and_the_check_finds_planted_defects() {
-    run(async {
-        let archive = TestArchive::in_directory();
-        let (cluster, revisions) = back_up_a_bank(&archive, None).await;
-        compare_random(&archive, &cluster, &revisions, 10).await;
+mod slow {
+    use super::*;
 
-        // Later snapshots would hide the defects.
-        archive.objects("snapshots")[1..].iter().for_each(|path| fs::remove_file(path).expect("a snapshot"));
-        let paths = archive.objects("changes");
-        let read = |(at, path)| Encoded(fs::read(path).expect("a file").into()).decode(at).expect("a segment").segment;
-        let mut segments: Vec<Segment> = (1..).zip(&paths).map(read).collect();
-        let at = segments.iter().rposition(|segment| !segment.events.is_empty()).expect("a transfer");
-        let last = segments[at].through;
-        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_restores_every_revision_and_the_check_finds_planted_defects() {
+        run(async {
+            let archive = TestArchive::in_directory();
+            let (cluster, revisions) = back_up_a_bank(&archive, None).await;
+            compare_random(&archive, &cluster, &revisions, 10).await;
 
-        // The segment is valid, so only the comparison can find the torn transaction.
-        segments[at].events.pop();
-        fs::write(&paths[at], segments[at].encode_object().expect("a segment").0).expect("a file");
-        assert!(archive.compare(&cluster, last).await.is_err_and(|error| error.contains("the keys differ")));
-        fs::remove_file(&paths[at / 2]).expect("a segment");
-        assert!(archive.compare(&cluster, last).await.is_err_and(|error| error.contains("is missing")));
-    });
+            // Later snapshots would hide the defects.
+            archive.objects("snapshots")[1..].iter().for_each(|path| fs::remove_file(path).expect("a snapshot"));
+            let paths = archive.objects("changes");
+            let read =
+                |(at, path)| Encoded(fs::read(path).expect("a file").into()).decode(at).expect("a segment").segment;
+            let mut segments: Vec<Segment> = (1..).zip(&paths).map(read).collect();
+            let at = segments.iter().rposition(|segment| !segment.events.is_empty()).expect("a transfer");
+            let last = segments[at].through;
+            assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+
+            // The segment is valid, so only the comparison can find the torn transaction.
+            segments[at].events.pop();
+            fs::write(&paths[at], segments[at].encode_object().expect("a segment").0).expect("a file");
+            assert!(archive.compare(&cluster, last).await.is_err_and(|error| error.contains("the keys differ")));
+            fs::remove_file(&paths[at / 2]).expect("a segment");
+            assert!(archive.compare(&cluster, last).await.is_err_and(|error| error.contains("is missing")));
+        });
+    }
 }
 
-#[test]
-#[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
-fn a_bucket_restores_every_revision_although_its_server_is_killed() {
-    run(async {
-        let mut store = Minio::start().await;
-        let archive = TestArchive::in_bucket(store.port, SECRET);
-        let (cluster, revisions) = back_up_a_bank(&archive, Some(&mut store)).await;
-        compare_random(&archive, &cluster, &revisions, 100).await;
-    });
-}
+mod minio {
+    use super::*;
 
-#[test]
-#[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
-fn a_bucket_takes_large_snapshots_and_a_retention_and_explains_refusals() {
-    run(async {
-        let (store, cluster, mut prng) = (Minio::start().await, Cluster::start(1).await, seed(511));
-        let line = format!("backup run ARCHIVE {}", endpoints(&cluster));
-        let refused = TestArchive::in_bucket(store.port, "hunter2").check(1, &line, "SignatureDoesNotMatch").await;
-        assert!(!refused.contains("hunter2"), "{refused}");
-        let archive = TestArchive::in_bucket(store.port, SECRET);
-        archive.check(1, &line.replace("ARCHIVE", "s3://absent"), "NoSuchBucket").await;
+    #[test]
+    #[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
+    fn a_bucket_restores_every_revision_although_its_server_is_killed() {
+        run(async {
+            let mut store = Minio::start().await;
+            let archive = TestArchive::in_bucket(store.port, SECRET);
+            let (cluster, revisions) = back_up_a_bank(&archive, Some(&mut store)).await;
+            compare_random(&archive, &cluster, &revisions, 100).await;
+        });
+    }
 
-        // More than one part of an upload.
-        for number in 0..10 {
-            let value: Vec<u8> = (0..1 << 20).map(|_| prng.below(256) as u8).collect();
-            put(&cluster.client(0), &format!("large/{number}"), value).await;
-        }
-        let backup = archive.start(&cluster, "--snapshot-every=2s --retention=1s");
-        backup.prints("deleted the objects").await;
-        let last = put(&cluster.client(0), "small", "v").await;
-        archive.reaches(last).await;
-        stop(backup).await;
-        archive.check(0, "backup verify ARCHIVE", "intact").await;
-        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
-    });
-}
+    #[test]
+    #[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
+    fn a_bucket_takes_large_snapshots_and_a_retention_and_explains_refusals() {
+        run(async {
+            let (store, cluster, mut prng) = (Minio::start().await, Cluster::start(1).await, seed(511));
+            let line = format!("backup run ARCHIVE {}", endpoints(&cluster));
+            let refused = TestArchive::in_bucket(store.port, "hunter2").check(1, &line, "SignatureDoesNotMatch").await;
+            assert!(!refused.contains("hunter2"), "{refused}");
+            let archive = TestArchive::in_bucket(store.port, SECRET);
+            archive.check(1, &line.replace("ARCHIVE", "s3://absent"), "NoSuchBucket").await;
 
-#[test]
-#[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
-fn a_slow_and_failing_link_repeats_no_finished_piece() {
-    run(async {
-        let (store, cluster, mut prng) = (Minio::start().await, Cluster::start(1).await, seed(512));
-        for number in 0..9 {
-            let value: Vec<u8> = (0..1 << 20).map(|_| prng.below(256) as u8).collect();
-            put(&cluster.client(0), &format!("large/{number}"), value).await;
-        }
-        let (relay, slow_down) = (Bucket::relay_to(store.port), Fault::Reject(503, "SlowDown"));
-        let first_part: Filter = |it| it.is("PUT", "partNumber=1&");
-        // This is 250 kB/s, at which a part takes longer than the default timeout.
-        relay.inject(ALWAYS, Fault::SlowRequest(Duration::from_secs(34)), first_part);
-        relay.inject(4, slow_down, |it| it.is("PUT", "partNumber=2&"));
-        relay.inject(1, Fault::LoseResponse, |it| it.is("PUT", "/changes/"));
-        relay.inject(1, Fault::LoseResponse, |it| it.is("POST", "uploadId"));
-        relay.inject(1, slow_down, |it| it.is("HEAD", ""));
-        relay.inject(5, slow_down, |it| it.header("range").is_some());
-        relay.inject(ALWAYS, Fault::CutResponse(3 << 20), |it| it.is("GET", "/snapshots/"));
-        let archive = relay.archive();
-        let backup = archive.start(&cluster, "");
-        backup.prints("stored a snapshot").await;
-        let last = put(&cluster.client(0), "small", "v").await;
-        stop(backup).await;
-        assert_eq!(relay.count(first_part), 1);
-        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
-    });
+            // More than one part of an upload.
+            for number in 0..10 {
+                let value: Vec<u8> = (0..1 << 20).map(|_| prng.below(256) as u8).collect();
+                put(&cluster.client(0), &format!("large/{number}"), value).await;
+            }
+            let backup = archive.start(&cluster, "--snapshot-every=2s --retention=1s");
+            backup.prints("deleted the objects").await;
+            let last = put(&cluster.client(0), "small", "v").await;
+            archive.reaches(last).await;
+            stop(backup).await;
+            archive.check(0, "backup verify ARCHIVE", "intact").await;
+            assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+        });
+    }
+
+    #[test]
+    #[ignore = "needs MinIO: `cargo xtask conformance --only s3`"]
+    fn a_slow_and_failing_link_repeats_no_finished_piece() {
+        run(async {
+            let (store, cluster, mut prng) = (Minio::start().await, Cluster::start(1).await, seed(512));
+            for number in 0..9 {
+                let value: Vec<u8> = (0..1 << 20).map(|_| prng.below(256) as u8).collect();
+                put(&cluster.client(0), &format!("large/{number}"), value).await;
+            }
+            let (relay, slow_down) = (Bucket::relay_to(store.port), Fault::Reject(503, "SlowDown"));
+            let first_part: Filter = |it| it.is("PUT", "partNumber=1&");
+            // This is 250 kB/s, at which a part takes longer than the default timeout.
+            relay.inject(ALWAYS, Fault::SlowRequest(Duration::from_secs(34)), first_part);
+            relay.inject(4, slow_down, |it| it.is("PUT", "partNumber=2&"));
+            relay.inject(1, Fault::LoseResponse, |it| it.is("PUT", "/changes/"));
+            relay.inject(1, Fault::LoseResponse, |it| it.is("POST", "uploadId"));
+            relay.inject(1, slow_down, |it| it.is("HEAD", ""));
+            relay.inject(5, slow_down, |it| it.header("range").is_some());
+            relay.inject(ALWAYS, Fault::CutResponse(3 << 20), |it| it.is("GET", "/snapshots/"));
+            let archive = relay.archive();
+            let backup = archive.start(&cluster, "");
+            backup.prints("stored a snapshot").await;
+            let last = put(&cluster.client(0), "small", "v").await;
+            stop(backup).await;
+            assert_eq!(relay.count(first_part), 1);
+            assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+        });
+    }
 }

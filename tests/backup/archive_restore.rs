@@ -30,75 +30,6 @@ async fn recorded_time(archive: &TestArchive, cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_deleted_prefix_is_reverted_from_the_archive_and_the_cluster_is_restored_from_it() {
-    run(async {
-        let (archive, mut cluster) =
-            (TestArchive::in_directory(), Cluster::start_with(1, &["--bcrypt-cost", "4"]).await);
-        let (client, to_cluster) = (cluster.client(0), endpoints(&cluster));
-        put(&client, "app/a", "before the snapshot").await;
-        let backup = archive.start(&cluster, "");
-        backup.prints(RESTORABLE).await;
-        put(&client, "app/b", "after the snapshot").await;
-        let lease = client.grant(600).await.expect("a lease");
-        client.put_leased("lock", lease).await;
-        let mut admin = Admin::new(client.channel());
-        admin.add_user("alice", None).await;
-        backup.prints("users or roles have changed").await;
-        let good = recorded_time(&archive, &cluster).await;
-
-        archive.check(0, &format!("del --prefix app/ {to_cluster}"), "2").await;
-        let last = put(&client, "app/c", "after the mistake").await;
-        archive.reaches(last).await;
-        assert_eq!(archive.compare(&cluster, last).await, Ok(()));
-        compact(&client, last).await;
-        let revert = format!("revert --prefix app/ --yes {to_cluster}");
-        archive.check(1, &format!("{revert} --to-revision={}", last - 2), "use --archive").await;
-        archive.check(2, &format!("{revert} --to-time=10m"), "needs --archive").await;
-        archive
-            .check(0, &format!("{revert} --archive=ARCHIVE --to-time={good}"), "recreate 2, change 0, delete 1")
-            .await;
-        archive.check(0, &format!("get app/b {to_cluster}"), "after the snapshot").await;
-
-        // A stop stores everything that was acknowledged, but the users only once they have been polled.
-        let newest = put(&client, "app/d", "last").await;
-        eventually("the users are stored", || async {
-            let has_users = |path: &std::path::PathBuf| {
-                let sequence = path.file_name()?.to_str()?.parse().ok()?;
-                archive::Encoded(fs::read(path).ok()?.into()).decode(sequence).ok()?.segment.users
-            };
-            archive.objects("changes").iter().find_map(has_users).ok_or_else(|| backup.output())
-        })
-        .await;
-        stop(backup).await;
-        archive.check(0, "backup verify ARCHIVE", "Every object was read, and is intact.").await;
-        let objects = [archive.objects("changes"), archive.objects("snapshots")].concat();
-        assert!(objects.iter().all(|path| path.metadata().expect("an object").permissions().mode() & 0o077 == 0));
-        archive.check(0, "backup extract ARCHIVE latest.snap", &format!("The state is revision {newest}, from")).await;
-        archive.check(2, "backup extract ARCHIVE latest.snap", "already exists").await;
-        archive.check(0, &format!("backup extract ARCHIVE good.snap --to-time={good}"), "Extracted 4 keys").await;
-
-        cluster.kill(0);
-        fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("a data directory");
-        let restore = restore_words("good.snap", &cluster.nodes[0]).join(" ");
-        archive.check(0, &format!("{restore} --bump-revision=1"), "Restored").await;
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        let client = cluster.client(0);
-        assert!(put(&client, "app/e", "new").await > newest, "a revision of the old cluster is used again");
-        assert_eq!(client.get("app/d").await.expect("a get").count, 0);
-        assert_eq!(client.keep_alive(lease).await.expect("a renewal"), 600);
-        admin = Admin::new(client.channel());
-        admin.enable().await;
-        sign_in(client.channel(), "alice").await.expect("the password is restored");
-
-        // With the same members it has the same ID, but another history.
-        archive.check(1, &format!("backup run ARCHIVE {to_cluster}"), "add --user root").await;
-        stop(archive.start(&cluster, "--user=root:root --adopt")).await;
-        archive.check(0, "backup list ARCHIVE", "adopted the archive").await;
-    });
-}
-
-#[test]
 fn an_archive_in_the_first_format_is_read() {
     run(async {
         let url = xtask::root().join("tests/data/archive").display().to_string();
@@ -176,4 +107,80 @@ fn the_retention_deletes_only_old_objects_of_its_own_and_only_for_an_intact_snap
         assert_eq!(archive.compare(&cluster, last).await, Ok(()));
         archive.check(1, "backup extract ARCHIVE old.snap --to-revision=2", "Restorable are:").await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_deleted_prefix_is_reverted_from_the_archive_and_the_cluster_is_restored_from_it() {
+        run(async {
+            let (archive, mut cluster) =
+                (TestArchive::in_directory(), Cluster::start_with(1, &["--bcrypt-cost", "4"]).await);
+            let (client, to_cluster) = (cluster.client(0), endpoints(&cluster));
+            put(&client, "app/a", "before the snapshot").await;
+            let backup = archive.start(&cluster, "");
+            backup.prints(RESTORABLE).await;
+            put(&client, "app/b", "after the snapshot").await;
+            let lease = client.grant(600).await.expect("a lease");
+            client.put_leased("lock", lease).await;
+            let mut admin = Admin::new(client.channel());
+            admin.add_user("alice", None).await;
+            backup.prints("users or roles have changed").await;
+            let good = recorded_time(&archive, &cluster).await;
+
+            archive.check(0, &format!("del --prefix app/ {to_cluster}"), "2").await;
+            let last = put(&client, "app/c", "after the mistake").await;
+            archive.reaches(last).await;
+            assert_eq!(archive.compare(&cluster, last).await, Ok(()));
+            compact(&client, last).await;
+            let revert = format!("revert --prefix app/ --yes {to_cluster}");
+            archive.check(1, &format!("{revert} --to-revision={}", last - 2), "use --archive").await;
+            archive.check(2, &format!("{revert} --to-time=10m"), "needs --archive").await;
+            archive
+                .check(0, &format!("{revert} --archive=ARCHIVE --to-time={good}"), "recreate 2, change 0, delete 1")
+                .await;
+            archive.check(0, &format!("get app/b {to_cluster}"), "after the snapshot").await;
+
+            // A stop stores everything that was acknowledged, but the users only once they have been polled.
+            let newest = put(&client, "app/d", "last").await;
+            eventually("the users are stored", || async {
+                let has_users = |path: &std::path::PathBuf| {
+                    let sequence = path.file_name()?.to_str()?.parse().ok()?;
+                    archive::Encoded(fs::read(path).ok()?.into()).decode(sequence).ok()?.segment.users
+                };
+                archive.objects("changes").iter().find_map(has_users).ok_or_else(|| backup.output())
+            })
+            .await;
+            stop(backup).await;
+            archive.check(0, "backup verify ARCHIVE", "Every object was read, and is intact.").await;
+            let objects = [archive.objects("changes"), archive.objects("snapshots")].concat();
+            assert!(objects.iter().all(|path| path.metadata().expect("an object").permissions().mode() & 0o077 == 0));
+            archive
+                .check(0, "backup extract ARCHIVE latest.snap", &format!("The state is revision {newest}, from"))
+                .await;
+            archive.check(2, "backup extract ARCHIVE latest.snap", "already exists").await;
+            archive.check(0, &format!("backup extract ARCHIVE good.snap --to-time={good}"), "Extracted 4 keys").await;
+
+            cluster.kill(0);
+            fs::remove_dir_all(&cluster.nodes[0].data_dir).expect("a data directory");
+            let restore = restore_words("good.snap", &cluster.nodes[0]).join(" ");
+            archive.check(0, &format!("{restore} --bump-revision=1"), "Restored").await;
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            let client = cluster.client(0);
+            assert!(put(&client, "app/e", "new").await > newest, "a revision of the old cluster is used again");
+            assert_eq!(client.get("app/d").await.expect("a get").count, 0);
+            assert_eq!(client.keep_alive(lease).await.expect("a renewal"), 600);
+            admin = Admin::new(client.channel());
+            admin.enable().await;
+            sign_in(client.channel(), "alice").await.expect("the password is restored");
+
+            // With the same members it has the same ID, but another history.
+            archive.check(1, &format!("backup run ARCHIVE {to_cluster}"), "add --user root").await;
+            stop(archive.start(&cluster, "--user=root:root --adopt")).await;
+            archive.check(0, "backup list ARCHIVE", "adopted the archive").await;
+        });
+    }
 }

@@ -106,28 +106,6 @@ impl Site {
 }
 
 #[test]
-fn the_archive_remembers_its_retention_and_adopting_deletes_nothing() {
-    run(async {
-        let mut site = Site::new("--retention=720h").await;
-        let oldest = site.redate([-9, -8, -2], true).await;
-        let log = site.back_up(2, "").await;
-        assert!(oldest.exists() && log.contains("the retention is 30 days"), "{log}");
-
-        site.replace(None).await;
-        site.back_up(2, "--adopt --retention=7d").await;
-        site.archive.check(0, "backup list ARCHIVE", "The retention is 7 days, but nothing is deleted until").await;
-        for line in ["backup prune ARCHIVE", "backup prune ARCHIVE --retention=6d12h"] {
-            site.archive.check(1, line, "adopted recently").await;
-        }
-        site.archive.check(0, "backup extract ARCHIVE old.snap --to-revision=2", "Extracted 1 key").await;
-        assert!(oldest.exists());
-
-        site.archive.start(&site.cluster, "--retention=6d12h").prints(DELETED).await;
-        assert!(!oldest.exists());
-    });
-}
-
-#[test]
 fn a_reinstalled_cluster_is_refused_even_after_a_compaction() {
     run(async {
         let mut site = Site::new("").await;
@@ -136,47 +114,6 @@ fn a_reinstalled_cluster_is_refused_even_after_a_compaction() {
         site.is_refused("--retention=1s --snapshot-every=1s").await;
         status_shows(&site.cluster, "has stopped").await;
         assert_eq!(site.archive.objects("snapshots"), objects);
-    });
-}
-
-#[test]
-fn a_restored_cluster_must_adopt_the_archive_and_a_history_id_does_so_only_once() {
-    run(async {
-        let mut site = Site::new("").await;
-        site.archive.check(0, "backup extract ARCHIVE latest.snap", "Extracted 1 key").await;
-        site.replace(Some("latest.snap")).await;
-        let adopt = site.is_refused("").await;
-        status_shows(&site.cluster, &adopt).await;
-        site.back_up(1, &adopt).await;
-        status_shows(&site.cluster, "Trouble         none").await;
-        assert!(!site.back_up(1, &adopt).await.contains("gap"));
-
-        // The flag is left in the configuration, and another cluster takes over while this one keeps running.
-        let restored = std::mem::replace(&mut site.cluster, Cluster::start_with(1, &["--partitions=1"]).await);
-        site.back_up(1, &site.is_refused(&adopt).await).await;
-        site.cluster = restored;
-        assert_eq!(site.is_refused(&adopt).await, "--adopt");
-        let other_id = format!("backup run ARCHIVE --adopt=0123456789abcdef {}", endpoints(&site.cluster));
-        site.archive.check(2, &other_id, "the given 0123456789abcdef is not this cluster's history ID").await;
-        site.archive.check(2, "backup run ARCHIVE --adopt=yes", "16 hexadecimal digits").await;
-    });
-}
-
-#[test]
-fn an_archive_of_release_0_4_keeps_its_span_and_everything_if_continuity_is_unproven() {
-    run(async {
-        let mut site = Site::new("--retention=720h").await;
-        let oldest = site.redate([-9, -8, -2], false).await;
-        let log = site.back_up(2, "").await;
-        assert!(oldest.exists() && !log.contains("gap"), "{log}");
-        site.archive.check(0, "backup list ARCHIVE", "The retention is 217h0m0s (until --retention sets one).").await;
-
-        site.redate([0; 3], false).await;
-        site.replace(None).await;
-        site.back_up(2, "--retention=100ms").await;
-        status_shows(&site.cluster, "could not prove that the earlier backups are its own").await;
-        assert!(oldest.exists());
-        site.archive.start(&site.cluster, "--adopt --snapshot-every=1s").prints(DELETED).await;
     });
 }
 
@@ -236,39 +173,113 @@ fn a_mistyped_retention_is_ignored_and_prune_deletes_only_what_it_announces() {
     });
 }
 
-#[test]
-fn a_full_archive_is_pruned_and_continues() {
-    run(async {
-        let archive = TestArchive::in_directory();
-        let Some(disk) = SmallDisk::with_size(Path::new(&archive.url), "1m") else { return };
-        let site = Site::with(archive, "").await;
-        site.back_up(3, "").await;
-        disk.fill();
-        site.archive.check(1, &format!("backup run ARCHIVE {}", endpoints(&site.cluster)), "No space left").await;
-        site.back_up(1, "--retention=100ms").await;
-        site.archive.check(0, "backup verify ARCHIVE", "intact").await;
-    });
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn snapshots_that_keep_failing_are_trouble_and_do_not_stop_the_retention() {
-    run(async {
-        let (mut site, port) = (Site::new("").await, free_port());
-        let temporary = site.archive.folder.path().join("small");
-        let Some(disk) = SmallDisk::with_size(&temporary, "1m") else { return };
-        let ballast = disk.fill();
-        site.archive.variables.push(("TMPDIR", temporary.display().to_string()));
-        let flags = format!("--snapshot-every=1s --retention=1s --listen-metrics-urls=http://127.0.0.1:{port}");
-        let backup = site.archive.start(&site.cluster, &flags);
-        status_shows(&site.cluster, "cannot store a snapshot").await;
-        backup.prints(DELETED).await;
-        assert_eq!(metrics(&site.cluster, 0).await.sum("sinew_backup_failing"), 1.0);
-        eventually("the metric of the process", || async {
-            let (_, scraped) = http::get(port, "/metrics").expect("a response");
-            scraped.contains("\nsinew_backup_failing_duties 1\n").then_some(()).ok_or(scraped)
-        })
-        .await;
-        fs::remove_file(ballast).expect("a file");
-        status_shows(&site.cluster, "Trouble         none").await;
-    });
+    #[test]
+    #[ignore = "slow"]
+    fn the_archive_remembers_its_retention_and_adopting_deletes_nothing() {
+        run(async {
+            let mut site = Site::new("--retention=720h").await;
+            let oldest = site.redate([-9, -8, -2], true).await;
+            let log = site.back_up(2, "").await;
+            assert!(oldest.exists() && log.contains("the retention is 30 days"), "{log}");
+
+            site.replace(None).await;
+            site.back_up(2, "--adopt --retention=7d").await;
+            site.archive.check(0, "backup list ARCHIVE", "The retention is 7 days, but nothing is deleted until").await;
+            for line in ["backup prune ARCHIVE", "backup prune ARCHIVE --retention=6d12h"] {
+                site.archive.check(1, line, "adopted recently").await;
+            }
+            site.archive.check(0, "backup extract ARCHIVE old.snap --to-revision=2", "Extracted 1 key").await;
+            assert!(oldest.exists());
+
+            site.archive.start(&site.cluster, "--retention=6d12h").prints(DELETED).await;
+            assert!(!oldest.exists());
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_restored_cluster_must_adopt_the_archive_and_a_history_id_does_so_only_once() {
+        run(async {
+            let mut site = Site::new("").await;
+            site.archive.check(0, "backup extract ARCHIVE latest.snap", "Extracted 1 key").await;
+            site.replace(Some("latest.snap")).await;
+            let adopt = site.is_refused("").await;
+            status_shows(&site.cluster, &adopt).await;
+            site.back_up(1, &adopt).await;
+            status_shows(&site.cluster, "Trouble         none").await;
+            assert!(!site.back_up(1, &adopt).await.contains("gap"));
+
+            // The flag is left in the configuration, and another cluster takes over while this one keeps running.
+            let restored = std::mem::replace(&mut site.cluster, Cluster::start_with(1, &["--partitions=1"]).await);
+            site.back_up(1, &site.is_refused(&adopt).await).await;
+            site.cluster = restored;
+            assert_eq!(site.is_refused(&adopt).await, "--adopt");
+            let other_id = format!("backup run ARCHIVE --adopt=0123456789abcdef {}", endpoints(&site.cluster));
+            site.archive.check(2, &other_id, "the given 0123456789abcdef is not this cluster's history ID").await;
+            site.archive.check(2, "backup run ARCHIVE --adopt=yes", "16 hexadecimal digits").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_archive_of_release_0_4_keeps_its_span_and_everything_if_continuity_is_unproven() {
+        run(async {
+            let mut site = Site::new("--retention=720h").await;
+            let oldest = site.redate([-9, -8, -2], false).await;
+            let log = site.back_up(2, "").await;
+            assert!(oldest.exists() && !log.contains("gap"), "{log}");
+            site.archive
+                .check(0, "backup list ARCHIVE", "The retention is 217h0m0s (until --retention sets one).")
+                .await;
+
+            site.redate([0; 3], false).await;
+            site.replace(None).await;
+            site.back_up(2, "--retention=100ms").await;
+            status_shows(&site.cluster, "could not prove that the earlier backups are its own").await;
+            assert!(oldest.exists());
+            site.archive.start(&site.cluster, "--adopt --snapshot-every=1s").prints(DELETED).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_full_archive_is_pruned_and_continues() {
+        run(async {
+            let archive = TestArchive::in_directory();
+            let Some(disk) = SmallDisk::with_size(Path::new(&archive.url), "1m") else { return };
+            let site = Site::with(archive, "").await;
+            site.back_up(3, "").await;
+            disk.fill();
+            site.archive.check(1, &format!("backup run ARCHIVE {}", endpoints(&site.cluster)), "No space left").await;
+            site.back_up(1, "--retention=100ms").await;
+            site.archive.check(0, "backup verify ARCHIVE", "intact").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn snapshots_that_keep_failing_are_trouble_and_do_not_stop_the_retention() {
+        run(async {
+            let (mut site, port) = (Site::new("").await, free_port());
+            let temporary = site.archive.folder.path().join("small");
+            let Some(disk) = SmallDisk::with_size(&temporary, "1m") else { return };
+            let ballast = disk.fill();
+            site.archive.variables.push(("TMPDIR", temporary.display().to_string()));
+            let flags = format!("--snapshot-every=1s --retention=1s --listen-metrics-urls=http://127.0.0.1:{port}");
+            let backup = site.archive.start(&site.cluster, &flags);
+            status_shows(&site.cluster, "cannot store a snapshot").await;
+            backup.prints(DELETED).await;
+            assert_eq!(metrics(&site.cluster, 0).await.sum("sinew_backup_failing"), 1.0);
+            eventually("the metric of the process", || async {
+                let (_, scraped) = http::get(port, "/metrics").expect("a response");
+                scraped.contains("\nsinew_backup_failing_duties 1\n").then_some(()).ok_or(scraped)
+            })
+            .await;
+            fs::remove_file(ballast).expect("a file");
+            status_shows(&site.cluster, "Trouble         none").await;
+        });
+    }
 }

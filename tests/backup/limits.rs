@@ -58,32 +58,6 @@ async fn damage(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn no_limit_stops_a_backup_or_a_standby() {
-    run(async {
-        let (archive, source) = (TestArchive::in_directory(), Cluster::start(1).await);
-        let client = source.client(0);
-        let backup = archive.start(&source, "");
-        backup.prints(RESTORABLE).await;
-        archive.reaches(put(&client, "events/1", "v").await).await;
-        stop(backup).await;
-        as_root(&source, &format!("limit set incident --prefix=events/ {NO_READS}")).await;
-        let target = standby_of(&source, 1, &[]).await;
-        as_root(&source, &format!("limit set host --client-address=127.0.0.0/8 {NO_READS}")).await;
-
-        let backup = archive.start(&source, "");
-        // A byte rate would delay only the second response of a watch.
-        for key in ["orders/1", "orders/2"] {
-            archive.reaches(put(&client, key, "v").await).await;
-        }
-        stop(backup).await;
-        let empty = TestArchive::in_directory();
-        stop(empty.start(&source, "")).await;
-        exits(0, &format!("{} --finish --fence-source", migrate(&source, &target))).await;
-        exits(0, &verify(&source, &target)).await;
-    });
-}
-
-#[test]
 fn only_the_claim_of_a_user_with_the_root_role_exempts_from_limits() {
     run(async {
         let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
@@ -138,24 +112,56 @@ fn a_watch_loses_its_exemption_with_the_root_role() {
     });
 }
 
-#[test]
-fn an_ordinary_user_reverts_within_a_quota_and_rates() {
-    run(async {
-        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
-        let revert = format!("{} --user=app:app", damage(&cluster).await);
-        secure(&cluster).await;
-        // The first read takes so long to pay for that the second one is refused.
-        as_root(&cluster, "limit set slow --prefix=app/ --read-bytes-per-second=1000").await;
-        check(0, &revert, "Reverted 6 keys in 2 transactions.").await;
+mod slow {
+    use super::*;
 
-        as_root(&cluster, "del app/config").await;
-        as_root(&cluster, "limit set slow --prefix=app/ --write-bytes-per-second=1000").await;
-        as_root(&cluster, &format!("put app/large {}", "x".repeat(3500))).await;
-        check(0, &revert, "Reverted 2 keys in 1 transaction.").await;
+    #[test]
+    #[ignore = "slow"]
+    fn no_limit_stops_a_backup_or_a_standby() {
+        run(async {
+            let (archive, source) = (TestArchive::in_directory(), Cluster::start(1).await);
+            let client = source.client(0);
+            let backup = archive.start(&source, "");
+            backup.prints(RESTORABLE).await;
+            archive.reaches(put(&client, "events/1", "v").await).await;
+            stop(backup).await;
+            as_root(&source, &format!("limit set incident --prefix=events/ {NO_READS}")).await;
+            let target = standby_of(&source, 1, &[]).await;
+            as_root(&source, &format!("limit set host --client-address=127.0.0.0/8 {NO_READS}")).await;
 
-        as_root(&cluster, "limit remove slow").await;
-        as_root(&cluster, "del app/config").await;
-        as_root(&cluster, "role grant-permission app read app/ app0").await;
-        check(1, &revert, "permission denied. The last transaction, with 1 key, was not applied").await;
-    });
+            let backup = archive.start(&source, "");
+            // A byte rate would delay only the second response of a watch.
+            for key in ["orders/1", "orders/2"] {
+                archive.reaches(put(&client, key, "v").await).await;
+            }
+            stop(backup).await;
+            let empty = TestArchive::in_directory();
+            stop(empty.start(&source, "")).await;
+            exits(0, &format!("{} --finish --fence-source", migrate(&source, &target))).await;
+            exits(0, &verify(&source, &target)).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_ordinary_user_reverts_within_a_quota_and_rates() {
+        run(async {
+            let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+            let revert = format!("{} --user=app:app", damage(&cluster).await);
+            secure(&cluster).await;
+            // The first read takes so long to pay for that the second one is refused.
+            as_root(&cluster, "limit set slow --prefix=app/ --read-bytes-per-second=1000").await;
+            check(0, &revert, "Reverted 6 keys in 2 transactions.").await;
+
+            as_root(&cluster, "del app/config").await;
+            as_root(&cluster, "limit set slow --prefix=app/ --write-bytes-per-second=1000").await;
+            as_root(&cluster, &format!("put app/large {}", "x".repeat(3500))).await;
+            check(0, &revert, "Reverted 2 keys in 1 transaction.").await;
+
+            as_root(&cluster, "limit remove slow").await;
+            as_root(&cluster, "del app/config").await;
+            as_root(&cluster, "role grant-permission app read app/ app0").await;
+            check(1, &revert, "permission denied. The last transaction, with 1 key, was not applied").await;
+        });
+    }
 }

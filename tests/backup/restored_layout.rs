@@ -48,43 +48,6 @@ async fn check(cluster: &mut Cluster, expected: &[Value], seen: i64) {
 }
 
 #[test]
-fn partitions_rules_and_revisions_survive_a_restore() {
-    if has_partitions() {
-        return skip("it starts members without partition flags");
-    }
-    run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let file = folder.path().join("backup.snap").to_str().expect("a path in UTF-8").to_owned();
-        let old = Cluster::start_with(1, &FLAGS).await;
-        done_at(&old, &["partition", "rule", "add", "events/=keys"]);
-        let (seen, expected) = (write(&old).await, places(&old));
-        done_at(&old, &["snapshot", "save", &file]);
-        let status: Value = serde_json::from_str(&done(&["snapshot", "status", &file, "-w", "json"])).expect("JSON");
-        assert_eq!((&status["partitions"], &status["rules"]), (&json!(4), &json!(["events/=keys", "users/=keys"])));
-        let status = done(&["snapshot", "status", &file]);
-        assert!(status.trim_end().ends_with(", 4, events/=keys users/=keys"), "{status}");
-
-        // As the manual says: restore without flags for partitions, then start with the flags of the old member.
-        let mut new = Cluster::prepare(1, &[]);
-        let restored = done(&[&restore_words(&file, &new.nodes[0])[..], &["--bump-revision", "0"]].concat());
-        assert!(restored.contains("4 partitions with the rules events/=keys, users/=keys"), "{restored}");
-        new.nodes[0].flags.extend(FLAGS.map(str::to_owned));
-        // Even without a margin it starts above all that the old clock could give out at the time.
-        check(&mut new, &expected, seen.max(GAP)).await;
-
-        // From a pipe, as after decompression.
-        let mut piped = Cluster::prepare(1, &[]);
-        let ended = Cli::program("sh")
-            .args(["-c", r#"cat "$0" | "$@""#, file.as_str()])
-            .arg(binary())
-            .args(restore_words("/dev/stdin", &piped.nodes[0]))
-            .run();
-        assert!(ended.status.success(), "{}", ended.output);
-        check(&mut piped, &expected, seen).await;
-    });
-}
-
-#[test]
 fn rules_and_revisions_survive_a_recovery() {
     run(async {
         let mut old = Cluster::start_with(1, &FLAGS).await;
@@ -114,4 +77,47 @@ fn the_gap_at_an_election_does_not_grow_with_the_number_of_leases() {
             before = after;
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn partitions_rules_and_revisions_survive_a_restore() {
+        if has_partitions() {
+            return skip("it starts members without partition flags");
+        }
+        run(async {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let file = folder.path().join("backup.snap").to_str().expect("a path in UTF-8").to_owned();
+            let old = Cluster::start_with(1, &FLAGS).await;
+            done_at(&old, &["partition", "rule", "add", "events/=keys"]);
+            let (seen, expected) = (write(&old).await, places(&old));
+            done_at(&old, &["snapshot", "save", &file]);
+            let status: Value =
+                serde_json::from_str(&done(&["snapshot", "status", &file, "-w", "json"])).expect("JSON");
+            assert_eq!((&status["partitions"], &status["rules"]), (&json!(4), &json!(["events/=keys", "users/=keys"])));
+            let status = done(&["snapshot", "status", &file]);
+            assert!(status.trim_end().ends_with(", 4, events/=keys users/=keys"), "{status}");
+
+            // As the manual says: restore without flags for partitions, then start with the flags of the old member.
+            let mut new = Cluster::prepare(1, &[]);
+            let restored = done(&[&restore_words(&file, &new.nodes[0])[..], &["--bump-revision", "0"]].concat());
+            assert!(restored.contains("4 partitions with the rules events/=keys, users/=keys"), "{restored}");
+            new.nodes[0].flags.extend(FLAGS.map(str::to_owned));
+            // Even without a margin it starts above all that the old clock could give out at the time.
+            check(&mut new, &expected, seen.max(GAP)).await;
+
+            // From a pipe, as after decompression.
+            let mut piped = Cluster::prepare(1, &[]);
+            let ended = Cli::program("sh")
+                .args(["-c", r#"cat "$0" | "$@""#, file.as_str()])
+                .arg(binary())
+                .args(restore_words("/dev/stdin", &piped.nodes[0]))
+                .run();
+            assert!(ended.status.success(), "{}", ended.output);
+            check(&mut piped, &expected, seen).await;
+        });
+    }
 }

@@ -97,39 +97,44 @@ fn a_deleted_prefix_is_reverted_except_for_locks_and_concurrent_changes() {
     });
 }
 
-#[test]
-fn a_restricted_user_reverts_from_a_snapshot_and_repeats_after_a_refusal() {
-    run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let file = folder.path().join("good.snap");
-        let file = file.to_str().expect("a path in UTF-8");
-        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
-        let (client, endpoint) = (cluster.client(0), &cluster.endpoints()[0]);
-        let good = fill(&client).await;
-        check(&cluster, &format!("snapshot save {file}"), 0, "");
-        check(&cluster, "del --prefix app/", 0, "300");
-        let last = revision(client.put("app/007", "later").await.expect("a put").header.as_ref());
-        check(&cluster, &format!("compaction {last}"), 0, "");
-        check(&cluster, &format!("revert --prefix app/ --to-revision={good}"), 1, "is compacted; use --archive");
-        check(&cluster, "get --prefix app/ --history", 0, &format!("before revision {last} has been compacted"));
+mod slow {
+    use super::*;
 
-        let mut admin = Admin::new(client.channel());
-        admin.add_user("app", Some((Type::Readwrite, "app/", "app0"))).await;
-        admin.enable().await;
-        let run_as = |user, line: &str| ctl(endpoint, user, &line.split(' ').collect::<Vec<_>>());
-        let revert = format!("revert --prefix app/ --snapshot={file} --only-deleted --yes -w json");
-        says(run_as("app:app", &format!("revert --all --snapshot={file} --yes")), false, DENIED);
-        says(run_as("root:root", "limit set stop --prefix app/2 --writes-per-second 0"), true, "");
-        says(run_as("app:app", &revert), false, "was not applied. Raise the limit, run `sinew limit remove stop`");
-        says(run_as("root:root", "limit remove stop"), true, "");
-        let report: Value = eventually("the limit is lifted", || async {
-            let ended = run_as("app:app", &revert);
-            let report = ended.output.lines().find_map(|line| serde_json::from_str(line).ok());
-            report.filter(|_| ended.status.success()).ok_or(ended.output)
-        })
-        .await;
-        assert_eq!([&report["recreate"], &report["reverted"], &report["change"]], [171, 171, 0], "{report}");
-        says(run_as("app:app", "get --prefix app/ --count-only -w fields"), true, "\"Count\" : 300");
-        says(run_as("app:app", "get app/007"), true, "later");
-    });
+    #[test]
+    #[ignore = "slow"]
+    fn a_restricted_user_reverts_from_a_snapshot_and_repeats_after_a_refusal() {
+        run(async {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let file = folder.path().join("good.snap");
+            let file = file.to_str().expect("a path in UTF-8");
+            let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+            let (client, endpoint) = (cluster.client(0), &cluster.endpoints()[0]);
+            let good = fill(&client).await;
+            check(&cluster, &format!("snapshot save {file}"), 0, "");
+            check(&cluster, "del --prefix app/", 0, "300");
+            let last = revision(client.put("app/007", "later").await.expect("a put").header.as_ref());
+            check(&cluster, &format!("compaction {last}"), 0, "");
+            check(&cluster, &format!("revert --prefix app/ --to-revision={good}"), 1, "is compacted; use --archive");
+            check(&cluster, "get --prefix app/ --history", 0, &format!("before revision {last} has been compacted"));
+
+            let mut admin = Admin::new(client.channel());
+            admin.add_user("app", Some((Type::Readwrite, "app/", "app0"))).await;
+            admin.enable().await;
+            let run_as = |user, line: &str| ctl(endpoint, user, &line.split(' ').collect::<Vec<_>>());
+            let revert = format!("revert --prefix app/ --snapshot={file} --only-deleted --yes -w json");
+            says(run_as("app:app", &format!("revert --all --snapshot={file} --yes")), false, DENIED);
+            says(run_as("root:root", "limit set stop --prefix app/2 --writes-per-second 0"), true, "");
+            says(run_as("app:app", &revert), false, "was not applied. Raise the limit, run `sinew limit remove stop`");
+            says(run_as("root:root", "limit remove stop"), true, "");
+            let report: Value = eventually("the limit is lifted", || async {
+                let ended = run_as("app:app", &revert);
+                let report = ended.output.lines().find_map(|line| serde_json::from_str(line).ok());
+                report.filter(|_| ended.status.success()).ok_or(ended.output)
+            })
+            .await;
+            assert_eq!([&report["recreate"], &report["reverted"], &report["change"]], [171, 171, 0], "{report}");
+            says(run_as("app:app", "get --prefix app/ --count-only -w fields"), true, "\"Count\" : 300");
+            says(run_as("app:app", "get app/007"), true, "later");
+        });
+    }
 }

@@ -56,41 +56,6 @@ impl Release {
 }
 
 #[test]
-fn nodes_restore_one_state_despite_crashes_and_a_source_that_changes() {
-    run(async {
-        let mut release = Release::new(3);
-        let source = release.serve("archive --to-revision=99", 1);
-        release.pods.start(&[0, 1]);
-        let flags = std::mem::take(&mut release.pods.flags);
-        release.pods.start(&[2]);
-        release.pods.running[&0].prints("cannot restore revision 99").await;
-        release.pods.running[&2].prints("--restore-from").await;
-
-        // Node 2 lacks the flag, so the others can only store each state.
-        drop(source);
-        let source = release.serve("archive", 1);
-        release.pods.running[&0].prints(STORED).await;
-        release.pods.running[&1].prints(STORED).await;
-        drop(source);
-        let source = release.serve("archive --to-revision=3", 1);
-        release.pods.flags = flags;
-        release.pods.start(&[2]);
-        release.pods.check_keys("a", &["a"]).await;
-        release.pods.run(0, "put a2 v").await;
-
-        // With the flag in place, a restart keeps its data, and a replaced node joins.
-        release.pods.start(ALL);
-        release.pods.wait_ready().await;
-        release.pods.lose_volumes(&[0]);
-        release.pods.run(1, "node remove n0").await;
-        release.pods.check_keys("a", &["a", "a2"]).await;
-        assert_eq!(source.output().matches("extracted").count(), 1, "{}", source.output());
-        source.signal(Signal::TERM);
-        source.succeeds().await;
-    });
-}
-
-#[test]
 fn a_node_whose_restore_was_interrupted_follows_the_others_without_the_source() {
     run(async {
         let mut release = Release::new(3);
@@ -182,4 +147,44 @@ fn a_snapshot_file_is_sent_only_to_a_node_with_a_peer_certificate() {
         release.pods.start(&[0]);
         release.pods.check_keys("a", &["a"]).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn nodes_restore_one_state_despite_crashes_and_a_source_that_changes() {
+        run(async {
+            let mut release = Release::new(3);
+            let source = release.serve("archive --to-revision=99", 1);
+            release.pods.start(&[0, 1]);
+            let flags = std::mem::take(&mut release.pods.flags);
+            release.pods.start(&[2]);
+            release.pods.running[&0].prints("cannot restore revision 99").await;
+            release.pods.running[&2].prints("--restore-from").await;
+
+            // Node 2 lacks the flag, so the others can only store each state.
+            drop(source);
+            let source = release.serve("archive", 1);
+            release.pods.running[&0].prints(STORED).await;
+            release.pods.running[&1].prints(STORED).await;
+            drop(source);
+            let source = release.serve("archive --to-revision=3", 1);
+            release.pods.flags = flags;
+            release.pods.start(&[2]);
+            release.pods.check_keys("a", &["a"]).await;
+            release.pods.run(0, "put a2 v").await;
+
+            // With the flag in place, a restart keeps its data, and a replaced node joins.
+            release.pods.start(ALL);
+            release.pods.wait_ready().await;
+            release.pods.lose_volumes(&[0]);
+            release.pods.run(1, "node remove n0").await;
+            release.pods.check_keys("a", &["a", "a2"]).await;
+            assert_eq!(source.output().matches("extracted").count(), 1, "{}", source.output());
+            source.signal(Signal::TERM);
+            source.succeeds().await;
+        });
+    }
 }

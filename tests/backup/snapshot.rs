@@ -212,42 +212,49 @@ fn an_incomplete_file_is_never_restored() {
     });
 }
 
-#[test]
-fn stalled_snapshot_readers_block_only_other_snapshots_and_for_a_bounded_time() {
-    run(async {
-        let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
-        for number in 0..24 {
-            client.put(&format!("stalled/{number}"), vec![7; 1_000_000]).await.expect("a put");
-        }
-        // As many as may run at a time.
-        let mut stalled = Vec::new();
-        for _ in 0..4 {
-            let channel = cluster.client(0).channel();
-            let mut maintenance = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
-            stalled.push(maintenance.snapshot(SnapshotRequest {}).await.expect("a stream").into_inner());
-        }
-        assert_eq!(client.range(prefix_request("stalled/")).await.expect("a large read").count, 24);
-        let another = async || MaintenanceClient::new(client.channel()).snapshot(SnapshotRequest {}).await.map(drop);
-        let refused = another().await.expect_err("no permit is left");
-        assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-        eventually("another snapshot starts", || async { another().await.map_err(|status| status.to_string()) }).await;
-        // Who reads on too late is told; who does just in time gets the whole.
-        let mut received = 0;
-        for mut pieces in stalled {
-            let mut bytes = 0;
-            loop {
-                match pieces.message().await {
-                    Ok(Some(piece)) => bytes += piece.blob.len(),
-                    Ok(None) => break assert_eq!(bytes % 512, 32, "a part was taken for the whole"),
-                    Err(status) => {
-                        assert_eq!(status.code(), Code::Aborted, "{status}");
-                        received += 1;
-                        break;
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn stalled_snapshot_readers_block_only_other_snapshots_and_for_a_bounded_time() {
+        run(async {
+            let cluster = Cluster::start(1).await;
+            let client = cluster.client(0);
+            for number in 0..24 {
+                client.put(&format!("stalled/{number}"), vec![7; 1_000_000]).await.expect("a put");
+            }
+            // As many as may run at a time.
+            let mut stalled = Vec::new();
+            for _ in 0..4 {
+                let channel = cluster.client(0).channel();
+                let mut maintenance = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
+                stalled.push(maintenance.snapshot(SnapshotRequest {}).await.expect("a stream").into_inner());
+            }
+            assert_eq!(client.range(prefix_request("stalled/")).await.expect("a large read").count, 24);
+            let another =
+                async || MaintenanceClient::new(client.channel()).snapshot(SnapshotRequest {}).await.map(drop);
+            let refused = another().await.expect_err("no permit is left");
+            assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+            eventually("another snapshot starts", || async { another().await.map_err(|status| status.to_string()) })
+                .await;
+            // Who reads on too late is told; who does just in time gets the whole.
+            let mut received = 0;
+            for mut pieces in stalled {
+                let mut bytes = 0;
+                loop {
+                    match pieces.message().await {
+                        Ok(Some(piece)) => bytes += piece.blob.len(),
+                        Ok(None) => break assert_eq!(bytes % 512, 32, "a part was taken for the whole"),
+                        Err(status) => {
+                            assert_eq!(status.code(), Code::Aborted, "{status}");
+                            received += 1;
+                            break;
+                        }
                     }
                 }
             }
-        }
-        assert!(received > 0, "nobody was told");
-    });
+            assert!(received > 0, "nobody was told");
+        });
+    }
 }

@@ -147,87 +147,6 @@ fn without_a_verdict_the_exit_code_is_not_that_of_a_violation() {
     });
 }
 
-#[test]
-fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
-    run(async {
-        let mut cluster = Cluster::start(3).await;
-        let endpoints = cluster.endpoints();
-        cluster.client(0).put("other/key", "stays").await.expect("a put");
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let record = folder.path().join("history.jsonl");
-        // The test ends the load as soon as the history is long enough.
-        // A request to a node that was killed must not hold its client until the end.
-        let process = Cli::new(["check", "cluster", "--duration", "1h", "--rate", "300", "-w", "json", "--seed", "7"])
-            .args(["--command-timeout", "2s", "--dial-timeout", "1s"])
-            .args(["--endpoints", &endpoints.join(",")])
-            .arg("--record")
-            .arg(&record)
-            .timeout(SCENARIO_TIMEOUT)
-            .spawn_split();
-        eventually("the check writes", || async {
-            let found = cluster.client(0).range(prefix_request("sinew-check")).await;
-            let count = found.map_err(|status| status.to_string())?.count;
-            if count > 0 { Ok(()) } else { Err(String::from("no keys")) }
-        })
-        .await;
-        let leader = cluster.leader().await;
-        cluster.kill(leader);
-        assert_ne!(cluster.leader().await, leader, "the others elect a leader");
-        cluster.restart(leader);
-        cluster.wait_ready().await;
-        let before = recorded(&record).lines().count();
-        eventually("the history is long enough", || async { is_long_enough(&recorded(&record), before) }).await;
-        process.signal(Signal::INT);
-        let output = process.ended_split().await;
-        let Ran { out, err, .. } = &output;
-        assert_eq!(output.code, Some(0), "{out}\n{err}");
-        let json: serde_json::Value = serde_json::from_str(out).expect("JSON");
-        assert_eq!(json["verdict"], "possible", "{out}");
-        assert!(json["run"]["writes"].as_u64() > Some(100), "{out}");
-        assert_eq!(json["run"]["came_back"], true, "{out}");
-        for count in ["watches", "events", "leases", "locks"] {
-            assert!(json["run"][count].as_u64() > Some(1), "{count}: {out}");
-        }
-        let judged = ["revision-order", "linearizable", "list-append", "bank", "long-fork", "session", "snapshot"];
-        for property in judged.into_iter().chain(["staleness", "watch", "lease", "lock"]) {
-            let found = json["properties"].as_array().expect("a list").iter().find(|one| one["property"] == property);
-            assert!(found.expect("the property")["judged"].as_u64() > Some(0), "{property} judged nothing: {out}");
-        }
-        cluster.wait_ready().await;
-        let everything = api::etcdserverpb::RangeRequest {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            ..api::etcdserverpb::RangeRequest::default()
-        };
-        let left = cluster.client(0).range(everything).await.expect("a range");
-        assert_eq!(left.kvs.iter().map(|pair| &pair.key[..]).collect::<Vec<_>>(), [b"other/key"]);
-        // The same history, judged again from the file, and no more once an acknowledged write is taken out of it.
-        let check_record = || Cli::new(["check"]).arg(&record).timeout(SCENARIO_TIMEOUT).run_split();
-        let again = check_record();
-        assert_eq!(again.code, Some(0), "{}", again.out);
-        let text = std::fs::read_to_string(&record).expect("the history");
-        // One event that a watch delivered is taken out of it: somebody lies, and it is said who.
-        let (least, most) = lying_watch(&text).expect("a watch that delivered three revisions");
-        std::fs::write(&record, text.replace(&least, &most)).expect("a file");
-        let broken = check_record();
-        let Ran { out, err, .. } = &broken;
-        assert_eq!(broken.code, Some(1), "{out}{err}");
-        assert!(out.contains("was not delivered") && out.contains("watch            IMPOSSIBLE"), "{out}{err}");
-        // Somebody is told a token that another holder of the lock was told before.
-        let (true_line, lying_line) = lying_lock(&text).expect("a lock that was granted twice");
-        std::fs::write(&record, text.replace(&true_line, &lying_line)).expect("a file");
-        let broken = check_record();
-        let Ran { out, err, .. } = &broken;
-        assert_eq!(broken.code, Some(1), "{out}{err}");
-        assert!(out.contains("lock             IMPOSSIBLE") && out.contains("is granted to"), "{out}{err}");
-        let is_seen = |line: &&str| line.contains("{\"put\":{\"key\":\"sinew-check/") && line.contains("\"done\"");
-        let lost = text.lines().filter(is_seen).find(|line| is_read_later(&text, line)).expect("a put that was read");
-        std::fs::write(&record, text.replace(&format!("{lost}\n"), "")).expect("a file");
-        let broken = check_record();
-        assert_eq!(broken.code, Some(1), "{}", broken.out);
-    });
-}
-
 /// The complete lines of a history that is still being written.
 fn recorded(path: &std::path::Path) -> String {
     let mut bytes = std::fs::read(path).expect("the history");
@@ -336,4 +255,93 @@ fn check_perf_runs_an_etcdctl_load_and_deletes_its_keys() {
         assert!(err.contains("has keys"), "{err}");
         assert_eq!(client.get("perf/old").await.expect("a get").count, 1);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_that_loses_a_node_meanwhile_passes_and_is_left_clean() {
+        run(async {
+            let mut cluster = Cluster::start(3).await;
+            let endpoints = cluster.endpoints();
+            cluster.client(0).put("other/key", "stays").await.expect("a put");
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let record = folder.path().join("history.jsonl");
+            // The test ends the load as soon as the history is long enough.
+            // A request to a node that was killed must not hold its client until the end.
+            let process =
+                Cli::new(["check", "cluster", "--duration", "1h", "--rate", "300", "-w", "json", "--seed", "7"])
+                    .args(["--command-timeout", "2s", "--dial-timeout", "1s"])
+                    .args(["--endpoints", &endpoints.join(",")])
+                    .arg("--record")
+                    .arg(&record)
+                    .timeout(SCENARIO_TIMEOUT)
+                    .spawn_split();
+            eventually("the check writes", || async {
+                let found = cluster.client(0).range(prefix_request("sinew-check")).await;
+                let count = found.map_err(|status| status.to_string())?.count;
+                if count > 0 { Ok(()) } else { Err(String::from("no keys")) }
+            })
+            .await;
+            let leader = cluster.leader().await;
+            cluster.kill(leader);
+            assert_ne!(cluster.leader().await, leader, "the others elect a leader");
+            cluster.restart(leader);
+            cluster.wait_ready().await;
+            let before = recorded(&record).lines().count();
+            eventually("the history is long enough", || async { is_long_enough(&recorded(&record), before) }).await;
+            process.signal(Signal::INT);
+            let output = process.ended_split().await;
+            let Ran { out, err, .. } = &output;
+            assert_eq!(output.code, Some(0), "{out}\n{err}");
+            let json: serde_json::Value = serde_json::from_str(out).expect("JSON");
+            assert_eq!(json["verdict"], "possible", "{out}");
+            assert!(json["run"]["writes"].as_u64() > Some(100), "{out}");
+            assert_eq!(json["run"]["came_back"], true, "{out}");
+            for count in ["watches", "events", "leases", "locks"] {
+                assert!(json["run"][count].as_u64() > Some(1), "{count}: {out}");
+            }
+            let judged = ["revision-order", "linearizable", "list-append", "bank", "long-fork", "session", "snapshot"];
+            for property in judged.into_iter().chain(["staleness", "watch", "lease", "lock"]) {
+                let found =
+                    json["properties"].as_array().expect("a list").iter().find(|one| one["property"] == property);
+                assert!(found.expect("the property")["judged"].as_u64() > Some(0), "{property} judged nothing: {out}");
+            }
+            cluster.wait_ready().await;
+            let everything = api::etcdserverpb::RangeRequest {
+                key: vec![0].into(),
+                range_end: vec![0].into(),
+                ..api::etcdserverpb::RangeRequest::default()
+            };
+            let left = cluster.client(0).range(everything).await.expect("a range");
+            assert_eq!(left.kvs.iter().map(|pair| &pair.key[..]).collect::<Vec<_>>(), [b"other/key"]);
+            // The same history, judged again from the file, and no more once an acknowledged write is taken out of it.
+            let check_record = || Cli::new(["check"]).arg(&record).timeout(SCENARIO_TIMEOUT).run_split();
+            let again = check_record();
+            assert_eq!(again.code, Some(0), "{}", again.out);
+            let text = std::fs::read_to_string(&record).expect("the history");
+            // One event that a watch delivered is taken out of it: somebody lies, and it is said who.
+            let (least, most) = lying_watch(&text).expect("a watch that delivered three revisions");
+            std::fs::write(&record, text.replace(&least, &most)).expect("a file");
+            let broken = check_record();
+            let Ran { out, err, .. } = &broken;
+            assert_eq!(broken.code, Some(1), "{out}{err}");
+            assert!(out.contains("was not delivered") && out.contains("watch            IMPOSSIBLE"), "{out}{err}");
+            // Somebody is told a token that another holder of the lock was told before.
+            let (true_line, lying_line) = lying_lock(&text).expect("a lock that was granted twice");
+            std::fs::write(&record, text.replace(&true_line, &lying_line)).expect("a file");
+            let broken = check_record();
+            let Ran { out, err, .. } = &broken;
+            assert_eq!(broken.code, Some(1), "{out}{err}");
+            assert!(out.contains("lock             IMPOSSIBLE") && out.contains("is granted to"), "{out}{err}");
+            let is_seen = |line: &&str| line.contains("{\"put\":{\"key\":\"sinew-check/") && line.contains("\"done\"");
+            let lost =
+                text.lines().filter(is_seen).find(|line| is_read_later(&text, line)).expect("a put that was read");
+            std::fs::write(&record, text.replace(&format!("{lost}\n"), "")).expect("a file");
+            let broken = check_record();
+            assert_eq!(broken.code, Some(1), "{}", broken.out);
+        });
+    }
 }

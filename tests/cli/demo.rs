@@ -43,24 +43,29 @@ impl Demo {
     }
 }
 
-#[test]
-fn the_demo_shows_partitions_moving_and_resumes_with_its_new_nodes() {
-    run(async {
-        let (folder, base_port) = (tempfile::tempdir().expect("a temporary folder"), free_ports(8));
-        let mut demo = Demo::start(folder.path(), base_port);
-        demo.check("dance", &["A cluster of 3 is running", "unknown command \"dance\""]).await;
-        prints(&format!("127.0.0.1:{base_port}"), &["put", "greeting", "hello"], "");
-        demo.check("drain node7", &["error: sinew: no node has the name"]).await;
-        demo.check("add", &["added node4", " to node4\n", "all moves have finished", "\nnode4 "]).await;
-        demo.check("kill node2", &["node2 is dead", "moved from node2 to "]).await;
-        demo.check("start node2", &["node2 is serving"]).await;
-        demo.check("drain node2", &["node2 is drained"]).await;
-        demo.check("remove node2", &["node2 is removed"]).await;
-        demo.interrupt().await;
+mod slow {
+    use super::*;
 
-        let mut demo = Demo::start(folder.path(), base_port);
-        demo.check("list", &["A cluster of 3 is running", "node1", "node3", "node4", "replication factor 3"]).await;
-        assert_eq!(prints(&format!("127.0.0.1:{}", base_port + 6), &["get", "greeting"], ""), "greeting\nhello\n");
-        demo.interrupt().await;
-    });
+    #[test]
+    #[ignore = "slow"]
+    fn the_demo_shows_partitions_moving_and_resumes_with_its_new_nodes() {
+        run(async {
+            let (folder, base_port) = (tempfile::tempdir().expect("a temporary folder"), free_ports(8));
+            let mut demo = Demo::start(folder.path(), base_port);
+            demo.check("dance", &["A cluster of 3 is running", "unknown command \"dance\""]).await;
+            prints(&format!("127.0.0.1:{base_port}"), &["put", "greeting", "hello"], "");
+            demo.check("drain node7", &["error: sinew: no node has the name"]).await;
+            demo.check("add", &["added node4", " to node4\n", "all moves have finished", "\nnode4 "]).await;
+            demo.check("kill node2", &["node2 is dead", "moved from node2 to "]).await;
+            demo.check("start node2", &["node2 is serving"]).await;
+            demo.check("drain node2", &["node2 is drained"]).await;
+            demo.check("remove node2", &["node2 is removed"]).await;
+            demo.interrupt().await;
+
+            let mut demo = Demo::start(folder.path(), base_port);
+            demo.check("list", &["A cluster of 3 is running", "node1", "node3", "node4", "replication factor 3"]).await;
+            assert_eq!(prints(&format!("127.0.0.1:{}", base_port + 6), &["get", "greeting"], ""), "greeting\nhello\n");
+            demo.interrupt().await;
+        });
+    }
 }

@@ -17,22 +17,6 @@ fn trace(ended: &Ended) -> &str {
 }
 
 #[test]
-fn a_seed_is_the_same_run_each_time() {
-    run(async {
-        for protocol in ["raft", "multi-paxos", "zab", "paxos-raft"] {
-            let words = ["sim", "--seed", "3", "--duration", "10s", "--protocol", protocol];
-            let (one, two) = (sinew(&words), sinew(&words));
-            assert!(one.status.success(), "{}", one.output);
-            assert!(one.output.contains("every check held"), "{}", one.output);
-            assert_eq!(deterministic_lines(&one), deterministic_lines(&two));
-            assert_eq!(trace(&one), trace(&two));
-            let other = sinew(&["sim", "--seed", "4", "--duration", "10s", "--protocol", protocol]);
-            assert_ne!(trace(&one), trace(&other), "another seed is another run");
-        }
-    });
-}
-
-#[test]
 fn a_run_can_be_kept_as_a_page_and_as_a_history() {
     run(async {
         let directory = tempfile::tempdir().expect("a directory");
@@ -44,27 +28,6 @@ fn a_run_can_be_kept_as_a_page_and_as_a_history() {
         assert!(text.contains("<svg") && !text.contains("http://") && !text.contains("https://"), "it stands alone");
         let lines = std::fs::read_to_string(&history).expect("the history").lines().count();
         assert!(lines > 50, "{lines} lines");
-    });
-}
-
-#[test]
-fn protocols_are_compared_under_the_same_fault() {
-    run(async {
-        let directory = tempfile::tempdir().expect("a directory");
-        let page = directory.path().join("page.html").to_str().expect("a path in UTF-8").to_owned();
-        let words = ["compare-protocols", "--faults", "constrained-election", "--seeds", "1", "--report", &page];
-        // The duration of these long simulations depends only on the speed of the machine.
-        let ended = Cli::new(words).timeout(SCENARIO_TIMEOUT).run();
-        assert!(ended.status.success(), "{}", ended.output);
-        let row = |protocol: &str| {
-            let line = ended.output.lines().find(|line| line.trim_start().starts_with(&format!("{protocol} ")));
-            line.unwrap_or_else(|| panic!("no row of {protocol}:\n{}", ended.output)).to_owned()
-        };
-        assert!(row("raft").contains(" 0/1 "), "{}", ended.output);
-        for protocol in ["multi-paxos", "zab", "paxos-raft"] {
-            assert!(row(protocol).contains(" 1/1 "), "{}", ended.output);
-        }
-        assert_eq!(std::fs::read_to_string(&page).expect("the page").matches("<svg").count(), 4);
     });
 }
 
@@ -93,4 +56,51 @@ fn unknown_names_are_refused_with_the_valid_ones() {
             assert!(ended.output.contains(said), "{words:?}: no `{said}` in {}", ended.output);
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_seed_is_the_same_run_each_time() {
+        run(async {
+            for protocol in ["raft", "multi-paxos", "zab", "paxos-raft"] {
+                let words = ["sim", "--seed", "3", "--duration", "10s", "--protocol", protocol];
+                let (one, two) = (sinew(&words), sinew(&words));
+                assert!(one.status.success(), "{}", one.output);
+                assert!(one.output.contains("every check held"), "{}", one.output);
+                assert_eq!(deterministic_lines(&one), deterministic_lines(&two));
+                assert_eq!(trace(&one), trace(&two));
+                let other = sinew(&["sim", "--seed", "4", "--duration", "10s", "--protocol", protocol]);
+                assert_ne!(trace(&one), trace(&other), "another seed is another run");
+            }
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn protocols_are_compared_under_the_same_fault() {
+        run(async {
+            let directory = tempfile::tempdir().expect("a directory");
+            let page = directory.path().join("page.html").to_str().expect("a path in UTF-8").to_owned();
+            let words = ["compare-protocols", "--faults", "constrained-election", "--seeds", "1", "--report", &page];
+            // The duration of these long simulations depends only on the speed of the machine.
+            let ended = Cli::new(words).timeout(SCENARIO_TIMEOUT).run();
+            assert!(ended.status.success(), "{}", ended.output);
+            let row = |protocol: &str| {
+                let line = ended.output.lines().find(|line| line.trim_start().starts_with(&format!("{protocol} ")));
+                line.unwrap_or_else(|| panic!("no row of {protocol}:\n{}", ended.output)).to_owned()
+            };
+            assert!(row("raft").contains(" 0/1 "), "{}", ended.output);
+            for protocol in ["multi-paxos", "zab", "paxos-raft"] {
+                assert!(row(protocol).contains(" 1/1 "), "{}", ended.output);
+            }
+            assert_eq!(std::fs::read_to_string(&page).expect("the page").matches("<svg").count(), 4);
+        });
+    }
 }

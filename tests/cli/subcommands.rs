@@ -53,25 +53,6 @@ fn subcommands_print_what_etcdctl_prints_and_exit_with_a_code_that_scripts_can_u
 }
 
 #[test]
-fn a_range_too_large_for_one_request_is_deleted_in_parts() {
-    run(async {
-        let cluster = Cluster::start(1).await;
-        let endpoint = cluster.endpoints().remove(0);
-        let client = cluster.client(0);
-        let pairs = 130;
-        for number in 0..pairs {
-            client.put(&format!("large/{number:03}"), vec![b'v'; 1 << 20]).await.expect("a put");
-        }
-        fails(&endpoint, &["del", "large/", "--prefix"], 1, "delete smaller ranges, or add --in-parts");
-        let counted = || prints(&endpoint, &["get", "large/", "--prefix", "--count-only", "-w", "fields"], "");
-        assert!(counted().contains("\"Count\" : 130"), "{}", counted());
-        assert_eq!(prints(&endpoint, &["del", "large/", "--prefix", "--in-parts"], ""), "130\n");
-        assert!(counted().contains("\"Count\" : 0"), "{}", counted());
-        assert_eq!(prints(&endpoint, &["del", "large/", "--prefix", "--in-parts"], ""), "0\n");
-    });
-}
-
-#[test]
 fn demo_says_where_it_listens_works_at_once_and_leaves_nothing_behind() {
     run(async {
         let command = Cli::new(["demo", "--base-port", &free_ports(6).to_string()]);
@@ -118,4 +99,28 @@ fn the_flags_of_a_subcommand_may_precede_its_name() {
         sinew("--prefix get del").fails(2, "--prefix");
         assert_eq!(sinew("--print-value-only get get").succeeds().trim(), "kept");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_range_too_large_for_one_request_is_deleted_in_parts() {
+        run(async {
+            let cluster = Cluster::start(1).await;
+            let endpoint = cluster.endpoints().remove(0);
+            let client = cluster.client(0);
+            let pairs = 130;
+            for number in 0..pairs {
+                client.put(&format!("large/{number:03}"), vec![b'v'; 1 << 20]).await.expect("a put");
+            }
+            fails(&endpoint, &["del", "large/", "--prefix"], 1, "delete smaller ranges, or add --in-parts");
+            let counted = || prints(&endpoint, &["get", "large/", "--prefix", "--count-only", "-w", "fields"], "");
+            assert!(counted().contains("\"Count\" : 130"), "{}", counted());
+            assert_eq!(prints(&endpoint, &["del", "large/", "--prefix", "--in-parts"], ""), "130\n");
+            assert!(counted().contains("\"Count\" : 0"), "{}", counted());
+            assert_eq!(prints(&endpoint, &["del", "large/", "--prefix", "--in-parts"], ""), "0\n");
+        });
+    }
 }

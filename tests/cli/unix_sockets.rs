@@ -107,46 +107,54 @@ fn socket_files_are_replaced_only_if_stale_and_removed_at_shutdown() {
     });
 }
 
-#[test]
-fn a_cluster_grows_over_unix_sockets_with_and_without_tls() {
-    run(async {
-        let (directory, certificates) = (Directory::new(), Certificates::new());
-        let subject = Subject { common_name: "server".to_owned(), hosts: vec!["localhost".to_owned()], days: 1 };
-        let issued = certificates.authority.issue(&subject).expect("a certificate");
-        write(&certificates.pair("server"), &issued.certificate, &issued.key).expect("files");
-        let server_tls = [certificates.flags(""), certificates.flags("peer-")].concat().join(" ");
-        let start = |name, client: &str, peer: &str, more: &str| {
-            let timing = "--heartbeat-interval=50 --election-timeout=500 --unsafe-no-fsync";
-            let urls = format!("--listen-client-urls={client} --listen-peer-urls={peer}");
-            directory.start(name, &format!("{urls} {server_tls} {timing} {more}"))
-        };
-        let _one = start("one", "unix://one", "unixs://localhost:1", "--partitions=4");
-        directory.until("--endpoints=unix://one put k first", "OK").await;
+mod slow {
+    use super::*;
 
-        directory.until("--endpoints=unix://one member add two --peer-urls=unix://$DIR/two.peer", "added").await;
-        directory
-            .fails("--endpoints=unix://one member add x --peer-urls=unix:$DIR/two.peer --learner", "already exists");
-        let existing =
-            "--initial-cluster-state=existing --initial-cluster=one=unixs://localhost:1,two=unix://$DIR/two.peer";
-        let _two = start("two", "unix://two", "unix://$DIR/two.peer", existing);
-        directory.until("--endpoints=unix://two get k", "first").await;
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_grows_over_unix_sockets_with_and_without_tls() {
+        run(async {
+            let (directory, certificates) = (Directory::new(), Certificates::new());
+            let subject = Subject { common_name: "server".to_owned(), hosts: vec!["localhost".to_owned()], days: 1 };
+            let issued = certificates.authority.issue(&subject).expect("a certificate");
+            write(&certificates.pair("server"), &issued.certificate, &issued.key).expect("files");
+            let server_tls = [certificates.flags(""), certificates.flags("peer-")].concat().join(" ");
+            let start = |name, client: &str, peer: &str, more: &str| {
+                let timing = "--heartbeat-interval=50 --election-timeout=500 --unsafe-no-fsync";
+                let urls = format!("--listen-client-urls={client} --listen-peer-urls={peer}");
+                directory.start(name, &format!("{urls} {server_tls} {timing} {more}"))
+            };
+            let _one = start("one", "unix://one", "unixs://localhost:1", "--partitions=4");
+            directory.until("--endpoints=unix://one put k first", "OK").await;
 
-        let three = "unixs://$DIR/localhost:3,unixs://other.example:3";
-        let _three = start("three", three, "unixs://$DIR/localhost:2", "--join=unixs://localhost:1");
-        let [ca, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(|name| certificates.file(name));
-        let tls = format!("--cacert={} --cert={} --key={}", ca.display(), certificate.display(), key.display());
-        directory.until(&format!("--endpoints=unixs://localhost:3 {tls} get k"), "first").await;
-        // As with etcdctl, certificate flags turn TLS on for `unix://` too.
-        directory.until(&format!("--endpoints=unix://localhost:3 {tls} put k second"), "OK").await;
-        directory.fails(&format!("--endpoints=unixs://other.example:3 {tls} --dial-timeout=1s get k"), "other.example");
-        directory.until("--endpoints=unix://two get k", "second").await;
+            directory.until("--endpoints=unix://one member add two --peer-urls=unix://$DIR/two.peer", "added").await;
+            directory.fails(
+                "--endpoints=unix://one member add x --peer-urls=unix:$DIR/two.peer --learner",
+                "already exists",
+            );
+            let existing =
+                "--initial-cluster-state=existing --initial-cluster=one=unixs://localhost:1,two=unix://$DIR/two.peer";
+            let _two = start("two", "unix://two", "unix://$DIR/two.peer", existing);
+            directory.until("--endpoints=unix://two get k", "first").await;
 
-        // Now each member reaches the partitions of the others through remote calls.
-        directory.until("--endpoints=unix://one node set --replication-factor=1", "").await;
-        for key in ["a", "b", "c", "d", "e", "f"] {
-            directory.until(&format!("--endpoints=unix://two put {key} remote"), "OK").await;
-        }
-        let all = directory.until("--endpoints=unix://one get a z", "second").await;
-        assert_eq!(all.matches("remote").count(), 6, "{all}");
-    });
+            let three = "unixs://$DIR/localhost:3,unixs://other.example:3";
+            let _three = start("three", three, "unixs://$DIR/localhost:2", "--join=unixs://localhost:1");
+            let [ca, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(|name| certificates.file(name));
+            let tls = format!("--cacert={} --cert={} --key={}", ca.display(), certificate.display(), key.display());
+            directory.until(&format!("--endpoints=unixs://localhost:3 {tls} get k"), "first").await;
+            // As with etcdctl, certificate flags turn TLS on for `unix://` too.
+            directory.until(&format!("--endpoints=unix://localhost:3 {tls} put k second"), "OK").await;
+            directory
+                .fails(&format!("--endpoints=unixs://other.example:3 {tls} --dial-timeout=1s get k"), "other.example");
+            directory.until("--endpoints=unix://two get k", "second").await;
+
+            // Now each member reaches the partitions of the others through remote calls.
+            directory.until("--endpoints=unix://one node set --replication-factor=1", "").await;
+            for key in ["a", "b", "c", "d", "e", "f"] {
+                directory.until(&format!("--endpoints=unix://two put {key} remote"), "OK").await;
+            }
+            let all = directory.until("--endpoints=unix://one get a z", "second").await;
+            assert_eq!(all.matches("remote").count(), 6, "{all}");
+        });
+    }
 }

@@ -56,87 +56,6 @@ async fn assert_cut_off(edge: &Edge, cut: Instant, value: &str, written: i64) {
     assert_eq!(statuses, [ServingStatus::Serving, ServingStatus::NotServing]);
 }
 
-#[test]
-fn a_chain_of_two_edges_survives_cuts_restarts_and_compactions() {
-    run(async {
-        let cluster = Cluster::start_with(1, &["--partitions=4"]).await;
-        let (direct, relay) = (cluster.client(0), Relay::to(cluster.nodes[0].endpoint()).await);
-        put(&direct, "a/gone", "0").await;
-        let mut near = Edge::start(&relay.endpoint, &["--prefix=a"]).await;
-        let mut far = Edge::start(&near.endpoint(), &["--prefix=a/"]).await;
-        let (client, mut stream) = (far.client(), Stream::open(&far.client()).await);
-        stream.created(prefix("a/")).await;
-
-        for round in 0..20 {
-            put(&direct, &format!("a/{round}/key"), "x").await;
-            let elsewhere = put(&direct, &format!("b/{round}/key"), "y").await;
-            let level = if round % 2 == 0 { "strong".to_owned() } else { format!("session={elsewhere}") };
-            let found = read(&client, &level, &format!("a/{round}/key")).await.expect("a read");
-            assert!(found.value == "x" && found.revision >= elsewhere && found.staleness.is_some(), "{found:?}");
-        }
-        let written = put(&client, "a/1", "one").await;
-        assert_eq!(revisions(&stream.events(21).await).last(), Some(&written));
-        assert_eq!(read(&client, "strong", "a/1").await.expect("a read").value, "one");
-        assert_eq!(metric(cluster.nodes[0].client_port, "etcd_debugging_mvcc_watcher_total").await, Ok(1.0));
-
-        // A cut, which the second edge notices only through the first.
-        let mut needs_leader = Stream::try_open(&client, true).await.expect("a stream");
-        needs_leader.created(prefix("a/")).await;
-        relay.set(Mode::Cut);
-        let cut = Instant::now();
-        assert_cut_off(&near, cut, "one", written).await;
-        assert_cut_off(&far, cut, "one", written).await;
-        assert_eq!(read(&client, "bounded=1h", "a/1").await.expect("a bounded read").value, "one");
-        near.kill();
-        near.restart();
-        assert_cut_off(&near, cut, "one", written).await;
-        assert_eq!(read(&near.client(), "bounded=1h", "a/1").await.expect_err("unknown age").code(), Code::Unavailable);
-        assert_eq!(needs_leader.try_next().await.expect_err("no leader").message(), "etcdserver: no leader");
-
-        // Both continue from their cursors, and so does the watch.
-        let missed = put(&direct, "a/1", "two").await;
-        relay.set(Mode::Open);
-        assert_eq!(shorts(&stream.events(1).await), [format!("a/1=two@{missed}")]);
-        assert_eq!([near.metric(LOADS).await, far.metric(LOADS).await], [0.0, 1.0]);
-
-        // One revision in several fragments and batches.
-        let keys = (0..110).map(|number| format!("a/long/{number:030000}"));
-        for keys in keys.collect::<Vec<_>>().chunks(40) {
-            let success = keys.iter().map(|key| put_op(key, "")).collect();
-            direct.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("a transaction");
-        }
-        let pb::RangeRequest { key, range_end, .. } = prefix_request("a/long/");
-        direct.kv().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await.expect("deleted");
-        assert!(revisions(&stream.events(220).await).is_sorted());
-        assert_same(&client, &direct, "a/").await;
-
-        // The cluster compacts changes that they lack.
-        relay.set(Mode::Cut);
-        direct.delete("a/gone").await.expect("a deletion");
-        put(&direct, "a/large", vec![7; 1_200_000]).await;
-        let last = put(&direct, "a/1", "three").await;
-        compact(&direct, last).await;
-        relay.set(Mode::Open);
-        let ended = stream.next().await;
-        assert!(ended.canceled && ended.compact_revision >= last, "{ended:?}");
-        far.wait_status("/readyz", 200).await;
-        assert_same(&client, &direct, "a/").await;
-        stream.created(prefix("a/")).await;
-        let next = put(&direct, "a/2", "next").await;
-        assert_eq!(revisions(&stream.events(1).await), [next]);
-        let old_copy = far.data_dir().join("copy-1");
-        eventually("the removal of the old copy", || async {
-            (!old_copy.exists()).then_some(()).ok_or_else(String::new)
-        })
-        .await;
-
-        relay.set(Mode::Cut);
-        far.kill();
-        far.restart();
-        assert_cut_off(&far, Instant::now(), "three", next).await;
-    });
-}
-
 /// Deletes large values outside the prefix and a key within it at once, while one stream watches both.
 async fn assert_fragments_are_contiguous(client: &Client, direct: &Client) {
     for number in 0..4 {
@@ -398,4 +317,93 @@ fn wrong_directories_flags_and_loops_are_reported() {
         other.wait_status("/readyz?consistency=eventual", 503).await;
         assert_eq!(read(&other.client(), "eventual", "k").await.expect_err("no copy").code(), Code::Unavailable);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_chain_of_two_edges_survives_cuts_restarts_and_compactions() {
+        run(async {
+            let cluster = Cluster::start_with(1, &["--partitions=4"]).await;
+            let (direct, relay) = (cluster.client(0), Relay::to(cluster.nodes[0].endpoint()).await);
+            put(&direct, "a/gone", "0").await;
+            let mut near = Edge::start(&relay.endpoint, &["--prefix=a"]).await;
+            let mut far = Edge::start(&near.endpoint(), &["--prefix=a/"]).await;
+            let (client, mut stream) = (far.client(), Stream::open(&far.client()).await);
+            stream.created(prefix("a/")).await;
+
+            for round in 0..20 {
+                put(&direct, &format!("a/{round}/key"), "x").await;
+                let elsewhere = put(&direct, &format!("b/{round}/key"), "y").await;
+                let level = if round % 2 == 0 { "strong".to_owned() } else { format!("session={elsewhere}") };
+                let found = read(&client, &level, &format!("a/{round}/key")).await.expect("a read");
+                assert!(found.value == "x" && found.revision >= elsewhere && found.staleness.is_some(), "{found:?}");
+            }
+            let written = put(&client, "a/1", "one").await;
+            assert_eq!(revisions(&stream.events(21).await).last(), Some(&written));
+            assert_eq!(read(&client, "strong", "a/1").await.expect("a read").value, "one");
+            assert_eq!(metric(cluster.nodes[0].client_port, "etcd_debugging_mvcc_watcher_total").await, Ok(1.0));
+
+            // A cut, which the second edge notices only through the first.
+            let mut needs_leader = Stream::try_open(&client, true).await.expect("a stream");
+            needs_leader.created(prefix("a/")).await;
+            relay.set(Mode::Cut);
+            let cut = Instant::now();
+            assert_cut_off(&near, cut, "one", written).await;
+            assert_cut_off(&far, cut, "one", written).await;
+            assert_eq!(read(&client, "bounded=1h", "a/1").await.expect("a bounded read").value, "one");
+            near.kill();
+            near.restart();
+            assert_cut_off(&near, cut, "one", written).await;
+            assert_eq!(
+                read(&near.client(), "bounded=1h", "a/1").await.expect_err("unknown age").code(),
+                Code::Unavailable
+            );
+            assert_eq!(needs_leader.try_next().await.expect_err("no leader").message(), "etcdserver: no leader");
+
+            // Both continue from their cursors, and so does the watch.
+            let missed = put(&direct, "a/1", "two").await;
+            relay.set(Mode::Open);
+            assert_eq!(shorts(&stream.events(1).await), [format!("a/1=two@{missed}")]);
+            assert_eq!([near.metric(LOADS).await, far.metric(LOADS).await], [0.0, 1.0]);
+
+            // One revision in several fragments and batches.
+            let keys = (0..110).map(|number| format!("a/long/{number:030000}"));
+            for keys in keys.collect::<Vec<_>>().chunks(40) {
+                let success = keys.iter().map(|key| put_op(key, "")).collect();
+                direct.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("a transaction");
+            }
+            let pb::RangeRequest { key, range_end, .. } = prefix_request("a/long/");
+            direct.kv().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await.expect("deleted");
+            assert!(revisions(&stream.events(220).await).is_sorted());
+            assert_same(&client, &direct, "a/").await;
+
+            // The cluster compacts changes that they lack.
+            relay.set(Mode::Cut);
+            direct.delete("a/gone").await.expect("a deletion");
+            put(&direct, "a/large", vec![7; 1_200_000]).await;
+            let last = put(&direct, "a/1", "three").await;
+            compact(&direct, last).await;
+            relay.set(Mode::Open);
+            let ended = stream.next().await;
+            assert!(ended.canceled && ended.compact_revision >= last, "{ended:?}");
+            far.wait_status("/readyz", 200).await;
+            assert_same(&client, &direct, "a/").await;
+            stream.created(prefix("a/")).await;
+            let next = put(&direct, "a/2", "next").await;
+            assert_eq!(revisions(&stream.events(1).await), [next]);
+            let old_copy = far.data_dir().join("copy-1");
+            eventually("the removal of the old copy", || async {
+                (!old_copy.exists()).then_some(()).ok_or_else(String::new)
+            })
+            .await;
+
+            relay.set(Mode::Cut);
+            far.kill();
+            far.restart();
+            assert_cut_off(&far, Instant::now(), "three", next).await;
+        });
+    }
 }

@@ -46,22 +46,6 @@ async fn a_moment(prng: &mut base::Prng) {
     tokio::time::sleep(between(prng, 100, 900)).await;
 }
 
-#[test]
-fn nodes_killed_and_frozen_at_random_stay_consistent() {
-    kill_and_freeze(Duration::ZERO, 3, &[]);
-}
-
-#[test]
-fn members_that_lack_partitions_stay_consistent_when_killed_frozen_and_cut_off() {
-    kill_and_freeze(Duration::ZERO, 6, &["--replication-factor=3"]);
-}
-
-#[test]
-#[ignore = "takes three minutes"]
-fn transfers_survive_minutes_of_killed_and_frozen_nodes() {
-    kill_and_freeze(Duration::from_secs(180), 3, &[]);
-}
-
 /// Four rounds of faults, and more until this time has passed. Each member coordinates by another commit protocol.
 fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
     run(async {
@@ -154,105 +138,6 @@ fn bad_weather(protocol: &str, scenario: u64) {
     });
 }
 
-#[test]
-fn raft_survives_network_faults() {
-    bad_weather("raft", 38);
-}
-
-#[test]
-fn multi_paxos_survives_network_faults() {
-    bad_weather("multi-paxos", 39);
-}
-
-#[test]
-fn zab_survives_network_faults() {
-    bad_weather("zab", 40);
-}
-
-#[test]
-fn paxos_raft_survives_network_faults() {
-    bad_weather("paxos-raft", 41);
-}
-
-/// Whoever waits for a frame that seems to be megabytes long hears nothing of what follows; not for ever.
-#[test]
-fn a_frame_with_a_damaged_length_does_not_block_the_connection_forever() {
-    run(async {
-        let mut prng = seed(37);
-        let mut cluster = Cluster::prepare(3, &[]);
-        let network = Network::between(&mut cluster, &mut prng).await;
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let leader = cluster.leader().await;
-        let lost = |cluster: &Cluster| cluster.output(leader).matches("lost connection to peer").count();
-        let before = lost(&cluster);
-        network.stretch_a_frame(leader, (leader + 1) % 3);
-        eventually("a connection made anew", || async {
-            if lost(&cluster) > before { Ok(()) } else { Err("the damage went unnoticed".to_owned()) }
-        })
-        .await;
-        all_work(&cluster).await;
-    });
-}
-
-/// The leader alone, deaf, or dumb; and two nodes that do not hear each other.
-#[test]
-fn links_cut_one_by_one_leave_a_majority_that_works() {
-    run(async {
-        let mut prng = seed(33);
-        let mut cluster = Cluster::prepare(3, &[]);
-        let network = Network::between(&mut cluster, &mut prng).await;
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let judge = judge(&cluster, &mut prng).await;
-        for case in ["alone", "deaf", "dumb", "without one follower"] {
-            let leader = cluster.leader().await;
-            let others = [(leader + 1) % 3, (leader + 2) % 3];
-            match case {
-                "alone" => others.iter().for_each(|other| network.cut_both_ways(leader, *other)),
-                "deaf" => others.iter().for_each(|other| network.cut(*other, leader)),
-                "dumb" => others.iter().for_each(|other| network.cut(leader, *other)),
-                _ => network.cut_both_ways(leader, others[0]),
-            }
-            // Somebody who hears a majority leads, and the others find it.
-            works(&cluster, others[1]).await;
-            a_moment(&mut prng).await;
-            if case != "without one follower" {
-                works(&cluster, others[0]).await;
-            }
-            network.heal();
-            all_work(&cluster).await;
-        }
-        judge.verdict().await;
-        assert!(network.counts().cut.load(Ordering::Relaxed) > 20, "nothing was cut");
-    });
-}
-
-/// Silence as of a pulled cable: nothing is refused or reset, and what was under way may arrive much later.
-#[test]
-fn silent_network_partitions_lose_nothing() {
-    run(async {
-        let mut prng = seed(34);
-        let mut cluster = Cluster::prepare(3, &[]);
-        let Some(cables) = Namespaces::around(&mut cluster) else { return };
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let judge = judge(&cluster, &mut prng).await;
-        for _ in 0..2 {
-            let leader = cluster.leader().await;
-            let others = [(leader + 1) % 3, (leader + 2) % 3];
-            others.iter().for_each(|other| cables.cut(leader, *other));
-            works(&cluster, others[0]).await;
-            works(&cluster, others[1]).await;
-            let alone = cluster.client(leader).with_timeout(Duration::from_secs(1));
-            alone.put("chaos/alone", "1").await.expect_err("a leader without a majority must not acknowledge");
-            others.iter().for_each(|other| cables.reconnect(leader, *other));
-            all_work(&cluster).await;
-        }
-        judge.verdict().await;
-    });
-}
-
 /// The system refuses an fsync of the log: the node stops and says why, and nothing rests on what was not synced.
 #[test]
 fn failing_fsync_stops_the_node_and_loses_nothing() {
@@ -286,32 +171,166 @@ fn failing_fsync_stops_the_node_and_loses_nothing() {
     });
 }
 
-#[test]
-fn full_disk_of_one_node_does_not_stop_the_others() {
-    run(async {
-        let mut prng = seed(36);
-        let mut cluster = Cluster::prepare(3, &[]);
-        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let judge = judge(&cluster, &mut prng).await;
-        let ballast = disk.fill();
-        // Fills what is left in files that exist already. The node that fills up may have led, so some get no answer.
-        let client = cluster.client(1).with_timeout(ATTEMPT);
-        let is_refused = |status: &tonic::Status| status.code() == tonic::Code::ResourceExhausted;
-        let mut written = 0;
-        while !client.put("chaos/large", vec![b'x'; 1_000_000]).await.is_err_and(|status| is_refused(&status)) {
-            written += 1;
-            assert!(written < 1_000, "a full disk is not noticed");
-        }
-        works(&cluster, 1).await;
-        works(&cluster, 2).await;
-        assert_eq!(cluster.exited(0), None, "a full disk is no reason to stop");
-        cluster.kill(0);
-        cluster.restart(0);
-        works(&cluster, 1).await;
-        std::fs::remove_file(ballast).expect("giving the space back");
-        all_work(&cluster).await;
-        judge.verdict().await;
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn nodes_killed_and_frozen_at_random_stay_consistent() {
+        kill_and_freeze(Duration::ZERO, 3, &[]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn raft_survives_network_faults() {
+        bad_weather("raft", 38);
+    }
+
+    /// Whoever waits for a frame that seems to be megabytes long hears nothing of what follows; not for ever.
+    #[test]
+    #[ignore = "slow"]
+    fn a_frame_with_a_damaged_length_does_not_block_the_connection_forever() {
+        run(async {
+            let mut prng = seed(37);
+            let mut cluster = Cluster::prepare(3, &[]);
+            let network = Network::between(&mut cluster, &mut prng).await;
+            (0..3).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            let leader = cluster.leader().await;
+            let lost = |cluster: &Cluster| cluster.output(leader).matches("lost connection to peer").count();
+            let before = lost(&cluster);
+            network.stretch_a_frame(leader, (leader + 1) % 3);
+            eventually("a connection made anew", || async {
+                if lost(&cluster) > before { Ok(()) } else { Err("the damage went unnoticed".to_owned()) }
+            })
+            .await;
+            all_work(&cluster).await;
+        });
+    }
+
+    /// The leader alone, deaf, or dumb; and two nodes that do not hear each other.
+    #[test]
+    #[ignore = "slow"]
+    fn links_cut_one_by_one_leave_a_majority_that_works() {
+        run(async {
+            let mut prng = seed(33);
+            let mut cluster = Cluster::prepare(3, &[]);
+            let network = Network::between(&mut cluster, &mut prng).await;
+            (0..3).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            let judge = judge(&cluster, &mut prng).await;
+            for case in ["alone", "deaf", "dumb", "without one follower"] {
+                let leader = cluster.leader().await;
+                let others = [(leader + 1) % 3, (leader + 2) % 3];
+                match case {
+                    "alone" => others.iter().for_each(|other| network.cut_both_ways(leader, *other)),
+                    "deaf" => others.iter().for_each(|other| network.cut(*other, leader)),
+                    "dumb" => others.iter().for_each(|other| network.cut(leader, *other)),
+                    _ => network.cut_both_ways(leader, others[0]),
+                }
+                // Somebody who hears a majority leads, and the others find it.
+                works(&cluster, others[1]).await;
+                a_moment(&mut prng).await;
+                if case != "without one follower" {
+                    works(&cluster, others[0]).await;
+                }
+                network.heal();
+                all_work(&cluster).await;
+            }
+            judge.verdict().await;
+            assert!(network.counts().cut.load(Ordering::Relaxed) > 20, "nothing was cut");
+        });
+    }
+
+    /// Silence as of a pulled cable: nothing is refused or reset, and what was under way may arrive much later.
+    #[test]
+    #[ignore = "slow"]
+    fn silent_network_partitions_lose_nothing() {
+        run(async {
+            let mut prng = seed(34);
+            let mut cluster = Cluster::prepare(3, &[]);
+            let Some(cables) = Namespaces::around(&mut cluster) else { return };
+            (0..3).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            let judge = judge(&cluster, &mut prng).await;
+            for _ in 0..2 {
+                let leader = cluster.leader().await;
+                let others = [(leader + 1) % 3, (leader + 2) % 3];
+                others.iter().for_each(|other| cables.cut(leader, *other));
+                works(&cluster, others[0]).await;
+                works(&cluster, others[1]).await;
+                let alone = cluster.client(leader).with_timeout(Duration::from_secs(1));
+                alone.put("chaos/alone", "1").await.expect_err("a leader without a majority must not acknowledge");
+                others.iter().for_each(|other| cables.reconnect(leader, *other));
+                all_work(&cluster).await;
+            }
+            judge.verdict().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn full_disk_of_one_node_does_not_stop_the_others() {
+        run(async {
+            let mut prng = seed(36);
+            let mut cluster = Cluster::prepare(3, &[]);
+            let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
+            (0..3).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            let judge = judge(&cluster, &mut prng).await;
+            let ballast = disk.fill();
+            // Fills what is left in files that exist already. The node that fills up may have led, so some get no
+            // answer.
+            let client = cluster.client(1).with_timeout(ATTEMPT);
+            let is_refused = |status: &tonic::Status| status.code() == tonic::Code::ResourceExhausted;
+            let mut written = 0;
+            while !client.put("chaos/large", vec![b'x'; 1_000_000]).await.is_err_and(|status| is_refused(&status)) {
+                written += 1;
+                assert!(written < 1_000, "a full disk is not noticed");
+            }
+            works(&cluster, 1).await;
+            works(&cluster, 2).await;
+            assert_eq!(cluster.exited(0), None, "a full disk is no reason to stop");
+            cluster.kill(0);
+            cluster.restart(0);
+            works(&cluster, 1).await;
+            std::fs::remove_file(ballast).expect("giving the space back");
+            all_work(&cluster).await;
+            judge.verdict().await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn members_that_lack_partitions_stay_consistent_when_killed_frozen_and_cut_off() {
+        kill_and_freeze(Duration::ZERO, 6, &["--replication-factor=3"]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn transfers_survive_minutes_of_killed_and_frozen_nodes() {
+        kill_and_freeze(Duration::from_secs(180), 3, &[]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn multi_paxos_survives_network_faults() {
+        bad_weather("multi-paxos", 39);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn zab_survives_network_faults() {
+        bad_weather("zab", 40);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn paxos_raft_survives_network_faults() {
+        bad_weather("paxos-raft", 41);
+    }
 }

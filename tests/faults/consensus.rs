@@ -36,21 +36,6 @@ fn survives(protocol: &str, scenario: u64) {
 }
 
 #[test]
-fn multi_paxos_survives_kills_under_load() {
-    survives("multi-paxos", 21);
-}
-
-#[test]
-fn zab_survives_kills_under_load() {
-    survives("zab", 22);
-}
-
-#[test]
-fn paxos_raft_survives_kills_under_load() {
-    survives("paxos-raft", 23);
-}
-
-#[test]
 fn a_cluster_keeps_the_protocol_it_was_created_with() {
     run(async {
         let mut cluster = Cluster::start_with(1, &["--consensus", "zab"]).await;
@@ -84,4 +69,26 @@ fn members_that_disagree_on_the_protocol_refuse_each_other() {
         .await;
         assert!(cluster.client(2).get("k").await.is_err(), "a stranger serves reads");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn multi_paxos_survives_kills_under_load() {
+        survives("multi-paxos", 21);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn zab_survives_kills_under_load() {
+        survives("zab", 22);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn paxos_raft_survives_kills_under_load() {
+        survives("paxos-raft", 23);
+    }
 }

@@ -135,25 +135,6 @@ async fn repair_under_load(size: usize, flags: &[&str], rounds: usize, prng: &mu
 }
 
 #[test]
-fn damage_of_each_kind_is_repaired_under_load() {
-    run(async { repair_under_load(3, &[], 4, &mut seed(661)).await });
-}
-
-#[test]
-fn a_node_with_several_partitions_is_repaired_under_load() {
-    run(async { repair_under_load(4, &["--partitions=4", "--replication-factor=3"], 3, &mut seed(662)).await });
-}
-
-#[test]
-#[ignore = "takes five minutes"]
-fn a_hundred_flipped_bytes_are_repaired_under_load() {
-    for cluster in 0..5 {
-        let flags = ["--partitions=8", "--replication-factor=3"];
-        run(async { repair_under_load(5, &flags, 20, &mut seed(6630 + cluster)).await });
-    }
-}
-
-#[test]
 fn a_read_of_damaged_data_sends_the_client_to_another_member_and_starts_the_repair() {
     run(async {
         let cluster = filled(3, &["--partitions=1"], &mut seed(664)).await;
@@ -163,67 +144,6 @@ fn a_read_of_damaged_data_sends_the_client_to_another_member_and_starts_the_repa
         repaired(&cluster, 1, 1).await;
         let events = cluster.succeeds(0, &["events"]).await;
         assert!(events.contains(&format!("{} found damaged data", cluster.nodes[1].name)), "{events}");
-    });
-}
-
-#[test]
-fn damage_that_a_compaction_or_a_write_meets_is_repaired() {
-    run(async {
-        let cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
-        damage(&cluster, 1, "tables", |size| size / 2);
-        put(&cluster.client(0), "warm", "v").await;
-        // It fails if it meets the damage itself.
-        cluster.command(1, &["defrag"]).await;
-        repaired(&cluster, 1, 1).await;
-
-        flush(&cluster, 2).await;
-        damage(&cluster, 2, "large", |size| size / 2);
-        // Each replica reads the old values to keep them as history.
-        for number in 0..KEYS {
-            let attempt = || async { cluster.client(1).put(&format!("cold/{number}/key"), "v").await };
-            eventually("a put", || async { attempt().await.map_err(|status| status.to_string()) }).await;
-        }
-        repaired(&cluster, 2, 1).await;
-    });
-}
-
-#[test]
-fn a_leader_that_cannot_read_its_snapshot_does_not_stop_a_replacement() {
-    run(async {
-        let mut cluster = filled(3, &["--partitions=1"], &mut seed(665)).await;
-        let leader = cluster.leader().await;
-        let (client, replaced) = (cluster.client(leader), (leader + 1) % 3);
-        compact_log(&cluster, leader).await;
-        damage(&cluster, leader, "large", |size| size / 2);
-        client.remove(cluster.client(replaced).id().await).await.expect("removed");
-        cluster.wait_exit(replaced).await;
-        let url = peer_url(&cluster, replaced);
-        let added = eventually("the addition", || async { client.add(&url, false).await.map_err(|it| it.to_string()) });
-        let added = added.await;
-        renew(&mut cluster, replaced, &added);
-        cluster.restart(replaced);
-        repaired(&cluster, leader, 1).await;
-        repaired(&cluster, replaced, 0).await;
-    });
-}
-
-#[test]
-fn a_member_keeps_its_damaged_data_while_the_intact_one_is_behind_its_log() {
-    run(async {
-        let mut cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
-        let leader = cluster.leader().await;
-        let (behind, current) = ((leader + 1) % 3, (leader + 2) % 3);
-        cluster.kill(behind);
-        compact_log(&cluster, leader).await;
-        cluster.kill(current);
-        damage(&cluster, leader, "large", |size| size / 2);
-        cluster.restart(behind);
-        // Only the snapshot for that member reads the damage, so it is running when the damage is found.
-        reports(&cluster, leader, "no other running member has an intact and current copy").await;
-        assert!(!cluster.nodes[leader].data_dir.join("damaged").exists());
-        cluster.restart(current);
-        repaired(&cluster, leader, 1).await;
-        repaired(&cluster, behind, 0).await;
     });
 }
 
@@ -244,36 +164,6 @@ fn the_only_member_reports_its_damage_and_keeps_its_data() {
 }
 
 #[test]
-fn a_repair_waits_for_an_intact_copy_and_serves_no_client_meanwhile() {
-    run(async {
-        let mut cluster = filled(3, &["--partitions=1"], &mut seed(667)).await;
-        (1..3).for_each(|at| cluster.kill(at));
-        damage(&cluster, 0, "large", |size| size / 2);
-        cluster.command(0, &["scrub"]).await;
-        reports(&cluster, 0, "no other running member has an intact and current copy of its data").await;
-        assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
-
-        invert(&tree(&cluster, 1).join("current"), 10, 1);
-        cluster.restart(1);
-        reports(&cluster, 1, "serves no clients until it has received 1 of its replicas").await;
-        let stale = cluster.command(1, &["get", "cold/0/key", "--consistency=s", "--command-timeout=1s"]).await;
-        assert!(stale.code == Some(1) && stale.out.is_empty(), "{stale:?}");
-        assert_eq!(cluster.client(1).members().await.expect_err("no state").code(), Code::Unavailable);
-        let mut http = Http::connect(&cluster.nodes[1].endpoint()).await;
-        for (path, body) in [("/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#), ("/console/api/keys", "{}")] {
-            let reply = http.post(path, body).await;
-            assert!(reply.status == 503 && reply.body.contains("is repairing its data"), "{path}: {}", reply.body);
-        }
-        cluster.kill(1);
-        refused(&["recover", cluster.nodes[1].data_dir.to_str().expect("UTF-8")], "was repairing");
-
-        (1..3).for_each(|at| cluster.restart(at));
-        repaired(&cluster, 0, 1).await;
-        repaired(&cluster, 1, 1).await;
-    });
-}
-
-#[test]
 fn a_scrub_finds_damage_in_the_log() {
     run(async {
         let cluster = filled(1, &["--partitions=1"], &mut seed(668)).await;
@@ -282,4 +172,130 @@ fn a_scrub_finds_damage_in_the_log() {
         assert_eq!(cluster.command(0, &["scrub"]).await.code, Some(1));
         reports(&cluster, 0, "the log cannot be repaired").await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn damage_of_each_kind_is_repaired_under_load() {
+        run(async { repair_under_load(3, &[], 4, &mut seed(661)).await });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_with_several_partitions_is_repaired_under_load() {
+        run(async { repair_under_load(4, &["--partitions=4", "--replication-factor=3"], 3, &mut seed(662)).await });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn damage_that_a_compaction_or_a_write_meets_is_repaired() {
+        run(async {
+            let cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
+            damage(&cluster, 1, "tables", |size| size / 2);
+            put(&cluster.client(0), "warm", "v").await;
+            // It fails if it meets the damage itself.
+            cluster.command(1, &["defrag"]).await;
+            repaired(&cluster, 1, 1).await;
+
+            flush(&cluster, 2).await;
+            damage(&cluster, 2, "large", |size| size / 2);
+            // Each replica reads the old values to keep them as history.
+            for number in 0..KEYS {
+                let attempt = || async { cluster.client(1).put(&format!("cold/{number}/key"), "v").await };
+                eventually("a put", || async { attempt().await.map_err(|status| status.to_string()) }).await;
+            }
+            repaired(&cluster, 2, 1).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_that_cannot_read_its_snapshot_does_not_stop_a_replacement() {
+        run(async {
+            let mut cluster = filled(3, &["--partitions=1"], &mut seed(665)).await;
+            let leader = cluster.leader().await;
+            let (client, replaced) = (cluster.client(leader), (leader + 1) % 3);
+            compact_log(&cluster, leader).await;
+            damage(&cluster, leader, "large", |size| size / 2);
+            client.remove(cluster.client(replaced).id().await).await.expect("removed");
+            cluster.wait_exit(replaced).await;
+            let url = peer_url(&cluster, replaced);
+            let added =
+                eventually("the addition", || async { client.add(&url, false).await.map_err(|it| it.to_string()) });
+            let added = added.await;
+            renew(&mut cluster, replaced, &added);
+            cluster.restart(replaced);
+            repaired(&cluster, leader, 1).await;
+            repaired(&cluster, replaced, 0).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_keeps_its_damaged_data_while_the_intact_one_is_behind_its_log() {
+        run(async {
+            let mut cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
+            let leader = cluster.leader().await;
+            let (behind, current) = ((leader + 1) % 3, (leader + 2) % 3);
+            cluster.kill(behind);
+            compact_log(&cluster, leader).await;
+            cluster.kill(current);
+            damage(&cluster, leader, "large", |size| size / 2);
+            cluster.restart(behind);
+            // Only the snapshot for that member reads the damage, so it is running when the damage is found.
+            reports(&cluster, leader, "no other running member has an intact and current copy").await;
+            assert!(!cluster.nodes[leader].data_dir.join("damaged").exists());
+            cluster.restart(current);
+            repaired(&cluster, leader, 1).await;
+            repaired(&cluster, behind, 0).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repair_waits_for_an_intact_copy_and_serves_no_client_meanwhile() {
+        run(async {
+            let mut cluster = filled(3, &["--partitions=1"], &mut seed(667)).await;
+            (1..3).for_each(|at| cluster.kill(at));
+            damage(&cluster, 0, "large", |size| size / 2);
+            cluster.command(0, &["scrub"]).await;
+            reports(&cluster, 0, "no other running member has an intact and current copy of its data").await;
+            assert!(!cluster.nodes[0].data_dir.join("damaged").exists());
+
+            invert(&tree(&cluster, 1).join("current"), 10, 1);
+            cluster.restart(1);
+            reports(&cluster, 1, "serves no clients until it has received 1 of its replicas").await;
+            let stale = cluster.command(1, &["get", "cold/0/key", "--consistency=s", "--command-timeout=1s"]).await;
+            assert!(stale.code == Some(1) && stale.out.is_empty(), "{stale:?}");
+            assert_eq!(cluster.client(1).members().await.expect_err("no state").code(), Code::Unavailable);
+            let mut http = Http::connect(&cluster.nodes[1].endpoint()).await;
+            for (path, body) in [("/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#), ("/console/api/keys", "{}")]
+            {
+                let reply = http.post(path, body).await;
+                assert!(reply.status == 503 && reply.body.contains("is repairing its data"), "{path}: {}", reply.body);
+            }
+            cluster.kill(1);
+            refused(&["recover", cluster.nodes[1].data_dir.to_str().expect("UTF-8")], "was repairing");
+
+            (1..3).for_each(|at| cluster.restart(at));
+            repaired(&cluster, 0, 1).await;
+            repaired(&cluster, 1, 1).await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_hundred_flipped_bytes_are_repaired_under_load() {
+        for cluster in 0..5 {
+            let flags = ["--partitions=8", "--replication-factor=3"];
+            run(async { repair_under_load(5, &flags, 20, &mut seed(6630 + cluster)).await });
+        }
+    }
 }

@@ -81,48 +81,6 @@ fn full_disk_is_reported_loses_nothing_and_recovers_when_space_is_freed() {
 }
 
 #[test]
-fn damaged_log_is_refused_by_name_and_the_undamaged_one_starts() {
-    run_also_on_etcd(async {
-        let mut cluster = Cluster::start(1).await;
-        for at in 0..200 {
-            cluster.client(0).put(&format!("rot/{at:03}"), vec![b'v'; 500]).await.expect("a put");
-        }
-        cluster.kill(0);
-
-        let segment = segments(&cluster.nodes[0].data_dir).remove(0);
-        let offset = written(&segment) / 2 / BLOCK * BLOCK;
-        assert!(offset >= BLOCK, "the log is too short for this test");
-        let good = invert(&segment, offset, 256);
-        cluster.restart(0);
-        let status = cluster.wait_exit(0).await;
-        assert!(!status.success(), "a node with a damaged log must not start: {status}");
-        if !is_reference() {
-            let output = cluster.output(0);
-            let file = segment.file_name().and_then(OsStr::to_str).expect("a file name");
-            let complaint = output.lines().find(|line| line.contains(file) && line.contains("damaged"));
-            let complaint = complaint.unwrap_or_else(|| panic!("no complaint names {file}:\n{output}"));
-            let named = complaint.split("at byte ").nth(1).and_then(|rest| {
-                let digits = rest.chars().take_while(char::is_ascii_digit).collect::<String>();
-                digits.parse::<u64>().ok()
-            });
-            let named = named.unwrap_or_else(|| panic!("no offset in {complaint}"));
-            assert!(
-                named <= offset + 256 && offset <= named + (4 << 20),
-                "damage at {offset}, complaint about {named}"
-            );
-            assert!(complaint.contains("data directory"), "no advice in {complaint}");
-        }
-
-        let handle = OpenOptions::new().write(true).open(&segment).expect("a segment");
-        handle.write_all_at(&good, offset).expect("the segment as it was");
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        let response = cluster.client(0).range(prefix_request("rot/")).await.expect("a range");
-        assert_eq!(response.count, 200, "refusing to start must not have changed anything");
-    });
-}
-
-#[test]
 fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
     // etcd takes a half-written record for damage.
     run(async {
@@ -172,4 +130,51 @@ fn garbage_behind_the_end_of_the_log_is_ignored() {
         let response = cluster.client(0).range(prefix_request("tail/")).await.expect("a range");
         assert_eq!(response.count, 50);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn damaged_log_is_refused_by_name_and_the_undamaged_one_starts() {
+        run_also_on_etcd(async {
+            let mut cluster = Cluster::start(1).await;
+            for at in 0..200 {
+                cluster.client(0).put(&format!("rot/{at:03}"), vec![b'v'; 500]).await.expect("a put");
+            }
+            cluster.kill(0);
+
+            let segment = segments(&cluster.nodes[0].data_dir).remove(0);
+            let offset = written(&segment) / 2 / BLOCK * BLOCK;
+            assert!(offset >= BLOCK, "the log is too short for this test");
+            let good = invert(&segment, offset, 256);
+            cluster.restart(0);
+            let status = cluster.wait_exit(0).await;
+            assert!(!status.success(), "a node with a damaged log must not start: {status}");
+            if !is_reference() {
+                let output = cluster.output(0);
+                let file = segment.file_name().and_then(OsStr::to_str).expect("a file name");
+                let complaint = output.lines().find(|line| line.contains(file) && line.contains("damaged"));
+                let complaint = complaint.unwrap_or_else(|| panic!("no complaint names {file}:\n{output}"));
+                let named = complaint.split("at byte ").nth(1).and_then(|rest| {
+                    let digits = rest.chars().take_while(char::is_ascii_digit).collect::<String>();
+                    digits.parse::<u64>().ok()
+                });
+                let named = named.unwrap_or_else(|| panic!("no offset in {complaint}"));
+                assert!(
+                    named <= offset + 256 && offset <= named + (4 << 20),
+                    "damage at {offset}, complaint about {named}"
+                );
+                assert!(complaint.contains("data directory"), "no advice in {complaint}");
+            }
+
+            let handle = OpenOptions::new().write(true).open(&segment).expect("a segment");
+            handle.write_all_at(&good, offset).expect("the segment as it was");
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            let response = cluster.client(0).range(prefix_request("rot/")).await.expect("a range");
+            assert_eq!(response.count, 200, "refusing to start must not have changed anything");
+        });
+    }
 }

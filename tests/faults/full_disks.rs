@@ -109,140 +109,6 @@ async fn check_reports_reads_only(cluster: &Cluster) -> Result<(), String> {
 }
 
 #[test]
-fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
-    // Not on etcd, which stops when its disk is full.
-    run(async {
-        let mut cluster = Cluster::prepare(3, &[]);
-        let disks: Vec<_> = cluster.nodes.iter().filter_map(|node| SmallDisk::mount(&node.data_dir)).collect();
-        if disks.len() < 3 {
-            return skip("mounting a tmpfs is not permitted here, so no disk can be filled");
-        }
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        let acknowledged = fill_until_reported(&cluster, "one").await;
-        assert_serves_reads(&mut cluster, "one", acknowledged).await;
-
-        // Another program uses the remaining space, and all members restart.
-        let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
-        (0..3).for_each(|at| cluster.kill(at));
-        (0..3).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        assert_serves_reads(&mut cluster, "one", acknowledged).await;
-
-        // Recovery by deleting keys.
-        let revision = delete_all(&cluster, "one").await;
-        let compaction = CompactionRequest { revision, physical: false };
-        cluster.client(1).kv().compact(compaction).await.expect("a compaction");
-        takes_large_writes_again(&cluster).await;
-
-        // Recovery by enlarging the disks.
-        let acknowledged = fill(&cluster, "two", 0).await;
-        assert_serves_reads(&mut cluster, "two", acknowledged).await;
-        disks.iter().for_each(SmallDisk::enlarge);
-        takes_large_writes_again(&cluster).await;
-        assert_serves_reads(&mut cluster, "two", acknowledged).await;
-        drop(ballast);
-    });
-}
-
-#[test]
-fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
-    // Not on etcd, which stops when its disk is full.
-    run(async {
-        let mut cluster = Cluster::prepare(1, &["--partitions=2"]);
-        let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        let client = cluster.client(0);
-        client.put("kept", "1").await.expect("a put");
-        // Writes that fail their compare fill only the log. A node keeps the entries from before its start until it has
-        // as many new ones as it retains.
-        for at in 0..250 {
-            if at == 130 {
-                cluster.terminate(0);
-                cluster.wait_exit(0).await;
-                cluster.restart(0);
-                cluster.wait_ready().await;
-            }
-            let response = cluster.client(0).txn(create_request("kept", vec![7; LARGE])).await;
-            assert!(!response.expect("a transaction").succeeded);
-        }
-        let directory = cluster.nodes[0].data_dir.join("wal");
-        let log_mib = || {
-            let files = fs::read_dir(&directory).expect("the log");
-            files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
-        };
-        // The next segment is allocated in the background. Without it, the log could not free enough to end the alarm.
-        let is_large = || async { if log_mib() >= 130 { Ok(()) } else { Err(format!("{} MiB", log_mib())) } };
-        eventually("a log of 130 MiB", is_large).await;
-        // After a restart, the node does not know how much log it retains.
-        cluster.terminate(0);
-        cluster.wait_exit(0).await;
-        let ballast = fs::OpenOptions::new().append(true).open(disk.fill()).expect("the ballast");
-        let leave_free = |bytes: u64| {
-            while (&ballast).write_all(&vec![1; 1 << 20]).is_ok() {}
-            ballast.set_len(ballast.metadata().expect("a size").len() - bytes).expect("less ballast");
-        };
-        leave_free(2 << 20);
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        eventually("the disk is short, and then has space again", || async {
-            let output = cluster.output(0);
-            if output.contains("disk space is available again") { Ok(()) } else { Err(output) }
-        })
-        .await;
-        let write = || async { client.put("again", vec![7; LARGE]).await.map_err(|status| status.to_string()) };
-        eventually("large writes again", write).await;
-
-        // While the disk stays short, the log also gives up the entries that it has retained.
-        eventually("a log of three segments", || async {
-            leave_free(40 << 20);
-            if log_mib() < 36 { Ok(()) } else { Err(format!("{} MiB", log_mib())) }
-        })
-        .await;
-        cluster.kill(0);
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        assert_eq!(cluster.client(0).get("kept").await.expect("a read").kvs[0].value, "1");
-    });
-}
-
-#[test]
-fn a_node_with_a_full_disk_gives_up_its_replicas_and_its_alarm_leaves_with_it() {
-    run(async {
-        let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
-        let Some(disk) = SmallDisk::mount(&cluster.nodes[1].data_dir) else { return };
-        (0..2).for_each(|at| cluster.restart(at));
-        cluster.wait_ready().await;
-        // This leaves half of the space at which the alarm is raised.
-        let ballast = fs::OpenOptions::new().write(true).open(disk.fill()).expect("the ballast");
-        ballast.set_len(ballast.metadata().expect("a size").len() - (32 << 20)).expect("less ballast");
-        cluster.wait_placement("n1 has no replica", |list| list.settled && listed(list, 1).replicas == 0).await;
-        eventually("status reports a full node in an available cluster", || async {
-            let status = cluster.command(0, &["status"]).await;
-            let parts = ["n1 has a disk that is nearly full", "waiting: node n1 has too little disk space"];
-            let is_expected = status.code == Some(0) && parts.iter().all(|part| status.out.contains(part));
-            if is_expected { Ok(()) } else { Err(status.out) }
-        })
-        .await;
-        for (at, expected) in [(0, 200), (1, 503)] {
-            eventually("the health of a node", || async {
-                let (code, body) = http::get(cluster.nodes[at].client_port, "/health").expect("a response");
-                if code == expected { Ok(()) } else { Err(body) }
-            })
-            .await;
-        }
-
-        cluster.succeeds(0, &["node", "remove", "n1"]).await;
-        eventually("the alarm is cleared", || async {
-            let errors = cluster.client(0).status().await.map_err(|status| status.to_string())?.errors;
-            if errors.is_empty() { Ok(()) } else { Err(errors.join(", ")) }
-        })
-        .await;
-    });
-}
-
-#[test]
 fn a_member_whose_data_directory_is_deleted_stops_and_says_so() {
     // etcd goes on without its data.
     run(async {
@@ -256,4 +122,150 @@ fn a_member_whose_data_directory_is_deleted_stops_and_says_so() {
         assert!(said.contains("deleted, moved or replaced while this member was running"), "{said}");
         cluster.client(0).put("still/there", "1").await.expect("the others go on");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_disk_that_the_log_has_filled_takes_writes_again_by_itself() {
+        // Not on etcd, which stops when its disk is full.
+        run(async {
+            let mut cluster = Cluster::prepare(1, &["--partitions=2"]);
+            let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            let client = cluster.client(0);
+            client.put("kept", "1").await.expect("a put");
+            // Writes that fail their compare fill only the log. A node keeps the entries from before its start until it
+            // has as many new ones as it retains.
+            for at in 0..250 {
+                if at == 130 {
+                    cluster.terminate(0);
+                    cluster.wait_exit(0).await;
+                    cluster.restart(0);
+                    cluster.wait_ready().await;
+                }
+                let response = cluster.client(0).txn(create_request("kept", vec![7; LARGE])).await;
+                assert!(!response.expect("a transaction").succeeded);
+            }
+            let directory = cluster.nodes[0].data_dir.join("wal");
+            let log_mib = || {
+                let files = fs::read_dir(&directory).expect("the log");
+                files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
+            };
+            // The next segment is allocated in the background. Without it, the log could not free enough to end the
+            // alarm.
+            let is_large = || async { if log_mib() >= 130 { Ok(()) } else { Err(format!("{} MiB", log_mib())) } };
+            eventually("a log of 130 MiB", is_large).await;
+            // After a restart, the node does not know how much log it retains.
+            cluster.terminate(0);
+            cluster.wait_exit(0).await;
+            let ballast = fs::OpenOptions::new().append(true).open(disk.fill()).expect("the ballast");
+            let leave_free = |bytes: u64| {
+                while (&ballast).write_all(&vec![1; 1 << 20]).is_ok() {}
+                ballast.set_len(ballast.metadata().expect("a size").len() - bytes).expect("less ballast");
+            };
+            leave_free(2 << 20);
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            eventually("the disk is short, and then has space again", || async {
+                let output = cluster.output(0);
+                if output.contains("disk space is available again") { Ok(()) } else { Err(output) }
+            })
+            .await;
+            let write = || async { client.put("again", vec![7; LARGE]).await.map_err(|status| status.to_string()) };
+            eventually("large writes again", write).await;
+
+            // While the disk stays short, the log also gives up the entries that it has retained.
+            eventually("a log of three segments", || async {
+                leave_free(40 << 20);
+                if log_mib() < 36 { Ok(()) } else { Err(format!("{} MiB", log_mib())) }
+            })
+            .await;
+            cluster.kill(0);
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            assert_eq!(cluster.client(0).get("kept").await.expect("a read").kvs[0].value, "1");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_with_a_full_disk_gives_up_its_replicas_and_its_alarm_leaves_with_it() {
+        run(async {
+            let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
+            let Some(disk) = SmallDisk::mount(&cluster.nodes[1].data_dir) else { return };
+            (0..2).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            // This leaves half of the space at which the alarm is raised.
+            let ballast = fs::OpenOptions::new().write(true).open(disk.fill()).expect("the ballast");
+            ballast.set_len(ballast.metadata().expect("a size").len() - (32 << 20)).expect("less ballast");
+            cluster.wait_placement("n1 has no replica", |list| list.settled && listed(list, 1).replicas == 0).await;
+            eventually("status reports a full node in an available cluster", || async {
+                let status = cluster.command(0, &["status"]).await;
+                let parts = ["n1 has a disk that is nearly full", "waiting: node n1 has too little disk space"];
+                let is_expected = status.code == Some(0) && parts.iter().all(|part| status.out.contains(part));
+                if is_expected { Ok(()) } else { Err(status.out) }
+            })
+            .await;
+            for (at, expected) in [(0, 200), (1, 503)] {
+                eventually("the health of a node", || async {
+                    let (code, body) = http::get(cluster.nodes[at].client_port, "/health").expect("a response");
+                    if code == expected { Ok(()) } else { Err(body) }
+                })
+                .await;
+            }
+
+            cluster.succeeds(0, &["node", "remove", "n1"]).await;
+            eventually("the alarm is cleared", || async {
+                let errors = cluster.client(0).status().await.map_err(|status| status.to_string())?.errors;
+                if errors.is_empty() { Ok(()) } else { Err(errors.join(", ")) }
+            })
+            .await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_cluster_whose_disks_are_full_serves_reads_restarts_and_recovers() {
+        // Not on etcd, which stops when its disk is full.
+        run(async {
+            let mut cluster = Cluster::prepare(3, &[]);
+            let disks: Vec<_> = cluster.nodes.iter().filter_map(|node| SmallDisk::mount(&node.data_dir)).collect();
+            if disks.len() < 3 {
+                return skip("mounting a tmpfs is not permitted here, so no disk can be filled");
+            }
+            (0..3).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            let acknowledged = fill_until_reported(&cluster, "one").await;
+            assert_serves_reads(&mut cluster, "one", acknowledged).await;
+
+            // Another program uses the remaining space, and all members restart.
+            let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
+            (0..3).for_each(|at| cluster.kill(at));
+            (0..3).for_each(|at| cluster.restart(at));
+            cluster.wait_ready().await;
+            assert_serves_reads(&mut cluster, "one", acknowledged).await;
+
+            // Recovery by deleting keys.
+            let revision = delete_all(&cluster, "one").await;
+            let compaction = CompactionRequest { revision, physical: false };
+            cluster.client(1).kv().compact(compaction).await.expect("a compaction");
+            takes_large_writes_again(&cluster).await;
+
+            // Recovery by enlarging the disks.
+            let acknowledged = fill(&cluster, "two", 0).await;
+            assert_serves_reads(&mut cluster, "two", acknowledged).await;
+            disks.iter().for_each(SmallDisk::enlarge);
+            takes_large_writes_again(&cluster).await;
+            assert_serves_reads(&mut cluster, "two", acknowledged).await;
+            drop(ballast);
+        });
+    }
 }

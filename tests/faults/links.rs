@@ -29,16 +29,6 @@ async fn transacts(cluster: &Cluster, at: usize) {
     .await;
 }
 
-#[test]
-fn broken_links_are_named_and_the_connected_nodes_reach_all_partitions() {
-    check_broken_links("--partitions=8");
-}
-
-#[test]
-fn broken_links_are_named_and_the_connected_nodes_serve_one_partition() {
-    check_broken_links("--partitions=1");
-}
-
 fn check_broken_links(partitions: &str) {
     run(async {
         let mut cluster = Cluster::prepare(5, &[partitions, "--replication-factor=3"]);
@@ -88,31 +78,48 @@ async fn relay(from: u16, to: u16) -> JoinSet<()> {
     task
 }
 
-#[test]
-fn the_restart_of_a_proxy_deposes_no_leader() {
-    run(async {
-        // Only a refused connection can cause an election within this timeout.
-        let mut cluster = Cluster::prepare(3, &["--partitions=1", "--election-timeout=4000"]);
-        let ports = [free_port(), free_port(), free_port()];
-        let url = |at: usize| format!("http://127.0.0.1:{}", ports[at]);
-        let members: Vec<_> = (0..3).map(|at| format!("{}={}", cluster.nodes[at].name, url(at))).collect();
-        let mut relays = Vec::new();
-        for (at, port) in ports.into_iter().enumerate() {
-            relays.push(relay(port, cluster.nodes[at].peer_port).await);
-            set_flag(&mut cluster.nodes[at].flags, "--initial-cluster", &members.join(","));
-            set_flag(&mut cluster.nodes[at].flags, "--initial-advertise-peer-urls", &url(at));
-            cluster.restart(at);
-        }
-        cluster.wait_ready().await;
-        let leader = cluster.leader().await;
-        let term = async || cluster.client(leader).status().await.expect("a status").raft_term;
-        let before = term().await;
-        for _ in 0..6 {
-            tokio::time::sleep(Duration::from_millis(1200)).await;
-            relays[leader].shutdown().await;
-            tokio::time::sleep(Duration::from_millis(150)).await;
-            relays[leader] = relay(ports[leader], cluster.nodes[leader].peer_port).await;
-        }
-        assert_eq!(term().await, before);
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn broken_links_are_named_and_the_connected_nodes_reach_all_partitions() {
+        check_broken_links("--partitions=8");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn broken_links_are_named_and_the_connected_nodes_serve_one_partition() {
+        check_broken_links("--partitions=1");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_restart_of_a_proxy_deposes_no_leader() {
+        run(async {
+            // Only a refused connection can cause an election within this timeout.
+            let mut cluster = Cluster::prepare(3, &["--partitions=1", "--election-timeout=4000"]);
+            let ports = [free_port(), free_port(), free_port()];
+            let url = |at: usize| format!("http://127.0.0.1:{}", ports[at]);
+            let members: Vec<_> = (0..3).map(|at| format!("{}={}", cluster.nodes[at].name, url(at))).collect();
+            let mut relays = Vec::new();
+            for (at, port) in ports.into_iter().enumerate() {
+                relays.push(relay(port, cluster.nodes[at].peer_port).await);
+                set_flag(&mut cluster.nodes[at].flags, "--initial-cluster", &members.join(","));
+                set_flag(&mut cluster.nodes[at].flags, "--initial-advertise-peer-urls", &url(at));
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            let leader = cluster.leader().await;
+            let term = async || cluster.client(leader).status().await.expect("a status").raft_term;
+            let before = term().await;
+            for _ in 0..6 {
+                tokio::time::sleep(Duration::from_millis(1200)).await;
+                relays[leader].shutdown().await;
+                tokio::time::sleep(Duration::from_millis(150)).await;
+                relays[leader] = relay(ports[leader], cluster.nodes[leader].peer_port).await;
+            }
+            assert_eq!(term().await, before);
+        });
+    }
 }

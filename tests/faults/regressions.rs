@@ -43,33 +43,6 @@ async fn defragment(client: &Client) -> Result<(), Status> {
     client.maintenance().defragment(DefragmentRequest {}).await.map(drop)
 }
 
-/// #13766, #14685. The place in the log up to which the state had been written was not stored together with the state:
-/// in one case by a refactoring, in the other only while the file was being defragmented. A member killed in between
-/// carried out some entries twice or never, and its revision was another than everybody's from then on.
-#[test]
-fn members_killed_while_they_write_or_defragment_hold_what_the_others_hold() {
-    run_also_on_etcd(async {
-        let mut prng = seed(131);
-        let mut cluster = Cluster::start(3).await;
-        let load = Load::start(&cluster, 4, &mut prng);
-        for round in 0..4 {
-            load.progress(60).await;
-            let victim = (cluster.leader().await + round) % 3;
-            let client = cluster.client(victim);
-            // Its answer may never come.
-            let defragmentation = tokio::task::spawn_local(async move { defragment(&client).await });
-            tokio::time::sleep(between(&mut prng, 0, 60)).await;
-            cluster.kill(victim);
-            defragmentation.abort();
-            load.progress(20).await;
-            cluster.restart(victim);
-            cluster.wait_ready().await;
-        }
-        load.finish_and_check(&mut cluster).await;
-        all_agree(&cluster).await;
-    });
-}
-
 /// #14370. With nobody else to wait for, a lone member acknowledged what it had not yet written to its log.
 #[test]
 fn a_lone_member_that_is_killed_keeps_what_it_acknowledged() {
@@ -85,122 +58,6 @@ fn a_lone_member_that_is_killed_keeps_what_it_acknowledged() {
             cluster.wait_ready().await;
         }
         load.finish_and_check(&mut cluster).await;
-    });
-}
-
-/// #15220. The answer to a request for progress overtook events on their way, above all those of a watch that starts in
-/// the past: a client that went on elsewhere behind that revision missed them.
-#[test]
-fn progress_does_not_overtake_the_events_that_it_covers() {
-    run_also_on_etcd(async {
-        let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
-        let first = put(&client, "p/0", "x").await;
-        // Each round trip of the writer waits for a page of history on this thread, so it sends several puts at once.
-        let keys = ["p/0", "p/1", "p/2", "p/3", "p/4"];
-        for _ in 0..300 {
-            join_all(keys.map(|key| put(&client, key, "x"))).await;
-        }
-        let writer = {
-            let client = cluster.client(0);
-            tokio::spawn(async move {
-                for _ in 0..120 {
-                    join_all(keys.map(|key| put(&client, key, "y"))).await;
-                }
-            })
-        };
-        let mut received = 0;
-        while received < 12 || !writer.is_finished() {
-            let mut stream = Stream::open(&client).await;
-            stream.create(from(first, prefix("p/")));
-            let mut sent = first - 1;
-            // What is asked before the watch stands need not be answered.
-            assert!(stream.next().await.created);
-            stream.request_progress();
-            loop {
-                let response = stream.next().await;
-                // All writes are to keys of the watch: the revisions alone show what is missing.
-                for found in revisions(&response.events) {
-                    assert_eq!(found, sent + 1, "a gap, or again");
-                    sent = found;
-                }
-                if response.events.is_empty() {
-                    assert_eq!(response.watch_id, -1, "{response:?}");
-                    assert_eq!(revision(response.header.as_ref()), sent, "progress apart from its events");
-                    break;
-                }
-                if is_reference() {
-                    stream.request_progress(); // It does not answer while a watch is behind.
-                }
-            }
-            received += 1;
-        }
-        writer.await.expect("the writer");
-    });
-}
-
-/// #15271, #20221 (and #19487), #20271. A member that had fallen behind got a snapshot. Its watches were set back to
-/// where they had once been, and sent again what they had sent; one that waited for a revision of the future was
-/// started at the present, and got events, and progress, from before. And a defragmentation that ran meanwhile closed
-/// the file that the snapshot was being read into: the member fell over.
-#[test]
-fn watches_of_a_member_that_gets_a_snapshot_go_neither_back_nor_ahead() {
-    /// Written while the member is stopped, in values of [`VALUE`] bytes: well beyond what the log keeps.
-    const MISSED: usize = 120;
-    const VALUE: usize = 1_400_000;
-    if has_partitions() {
-        return skip("it predicts revisions, which have gaps with several partitions");
-    }
-    // etcd keeps its log by entries, not bytes.
-    run(async {
-        let flag = "--experimental-watch-progress-notify-interval=100ms";
-        let mut cluster = Cluster::start_with(3, &[flag]).await;
-        let leader = cluster.leader().await;
-        let behind = (leader + 1) % 3;
-        let (client, slow) = (cluster.client(leader), cluster.client(behind));
-        let notified = || WatchCreateRequest { progress_notify: true, ..prefix("w/") };
-        let mut ongoing = Stream::open(&slow).await;
-        ongoing.created(notified()).await;
-        let before = put(&client, "w/before", "x").await;
-        assert_eq!(revisions(&ongoing.events(1).await), [before]);
-        // The snapshot will be at `before + MISSED + 10`: one start is before that, the other one after.
-        let (inside, beyond) = (before + MISSED as i64 + 5, before + MISSED as i64 + 15);
-        let mut futures = Vec::new();
-        for start in [inside, beyond] {
-            let mut stream = Stream::open(&slow).await;
-            stream.created(from(start, notified())).await;
-            futures.push((start, stream));
-        }
-        cluster.pause(behind);
-        for at in 0..MISSED {
-            client.put(&format!("missed/{at:03}"), vec![b'x'; VALUE]).await.expect("a put");
-        }
-        for at in 0..10 {
-            put(&client, &format!("w/{at}"), "x").await;
-        }
-        defragment(&client).await.expect("the log is cut behind what was flushed");
-        wait_log_compacted(&cluster, leader).await;
-        cluster.resume(behind);
-        let defragments = tokio::spawn(async move {
-            loop {
-                defragment(&slow).await.expect("nothing stands in its way");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        });
-        let watched: Vec<i64> = (before + MISSED as i64 + 1..=before + MISSED as i64 + 10).collect();
-        assert_eq!(events_only(&mut ongoing, watched.len(), before).await, watched);
-        assert!(cluster.output(behind).contains("installing a snapshot"), "it found the way without a snapshot");
-        for at in 10..20 {
-            put(&client, &format!("w/{at}"), "x").await;
-        }
-        let last = before + MISSED as i64 + 20;
-        for (start, stream) in &mut futures {
-            let expected: Vec<i64> = (*start..=last).collect();
-            assert_eq!(events_only(stream, expected.len(), *start).await, expected);
-        }
-        defragments.abort();
-        cluster.wait_ready().await;
-        assert_eq!(all_agree(&cluster).await, last);
     });
 }
 
@@ -419,4 +276,155 @@ fn a_learner_that_gets_another_address_stays_a_learner() {
         assert_eq!(early.message(), "etcdserver: can only promote a learner member which is in sync with leader");
         cluster.client(2).put("k", "v").await.expect("three of three vote");
     });
+}
+
+mod slow {
+    use super::*;
+
+    /// #13766, #14685. The place in the log up to which the state had been written was not stored together with the
+    /// state: in one case by a refactoring, in the other only while the file was being defragmented. A member killed in
+    /// between carried out some entries twice or never, and its revision was another than everybody's from then on.
+    #[test]
+    #[ignore = "slow"]
+    fn members_killed_while_they_write_or_defragment_hold_what_the_others_hold() {
+        run_also_on_etcd(async {
+            let mut prng = seed(131);
+            let mut cluster = Cluster::start(3).await;
+            let load = Load::start(&cluster, 4, &mut prng);
+            for round in 0..4 {
+                load.progress(60).await;
+                let victim = (cluster.leader().await + round) % 3;
+                let client = cluster.client(victim);
+                // Its answer may never come.
+                let defragmentation = tokio::task::spawn_local(async move { defragment(&client).await });
+                tokio::time::sleep(between(&mut prng, 0, 60)).await;
+                cluster.kill(victim);
+                defragmentation.abort();
+                load.progress(20).await;
+                cluster.restart(victim);
+                cluster.wait_ready().await;
+            }
+            load.finish_and_check(&mut cluster).await;
+            all_agree(&cluster).await;
+        });
+    }
+
+    /// #15220. The answer to a request for progress overtook events on their way, above all those of a watch that
+    /// starts in the past: a client that went on elsewhere behind that revision missed them.
+    #[test]
+    #[ignore = "slow"]
+    fn progress_does_not_overtake_the_events_that_it_covers() {
+        run_also_on_etcd(async {
+            let cluster = Cluster::start(1).await;
+            let client = cluster.client(0);
+            let first = put(&client, "p/0", "x").await;
+            // Each round trip of the writer waits for a page of history on this thread, so it sends several puts at
+            // once.
+            let keys = ["p/0", "p/1", "p/2", "p/3", "p/4"];
+            for _ in 0..300 {
+                join_all(keys.map(|key| put(&client, key, "x"))).await;
+            }
+            let writer = {
+                let client = cluster.client(0);
+                tokio::spawn(async move {
+                    for _ in 0..120 {
+                        join_all(keys.map(|key| put(&client, key, "y"))).await;
+                    }
+                })
+            };
+            let mut received = 0;
+            while received < 12 || !writer.is_finished() {
+                let mut stream = Stream::open(&client).await;
+                stream.create(from(first, prefix("p/")));
+                let mut sent = first - 1;
+                // What is asked before the watch stands need not be answered.
+                assert!(stream.next().await.created);
+                stream.request_progress();
+                loop {
+                    let response = stream.next().await;
+                    // All writes are to keys of the watch: the revisions alone show what is missing.
+                    for found in revisions(&response.events) {
+                        assert_eq!(found, sent + 1, "a gap, or again");
+                        sent = found;
+                    }
+                    if response.events.is_empty() {
+                        assert_eq!(response.watch_id, -1, "{response:?}");
+                        assert_eq!(revision(response.header.as_ref()), sent, "progress apart from its events");
+                        break;
+                    }
+                    if is_reference() {
+                        stream.request_progress(); // It does not answer while a watch is behind.
+                    }
+                }
+                received += 1;
+            }
+            writer.await.expect("the writer");
+        });
+    }
+
+    /// #15271, #20221 (and #19487), #20271. A member that had fallen behind got a snapshot. Its watches were set back
+    /// to where they had once been, and sent again what they had sent; one that waited for a revision of the future was
+    /// started at the present, and got events, and progress, from before. And a defragmentation that ran meanwhile
+    /// closed the file that the snapshot was being read into: the member fell over.
+    #[test]
+    #[ignore = "slow"]
+    fn watches_of_a_member_that_gets_a_snapshot_go_neither_back_nor_ahead() {
+        /// Written while the member is stopped, in values of [`VALUE`] bytes: well beyond what the log keeps.
+        const MISSED: usize = 120;
+        const VALUE: usize = 1_400_000;
+        if has_partitions() {
+            return skip("it predicts revisions, which have gaps with several partitions");
+        }
+        // etcd keeps its log by entries, not bytes.
+        run(async {
+            let flag = "--experimental-watch-progress-notify-interval=100ms";
+            let mut cluster = Cluster::start_with(3, &[flag]).await;
+            let leader = cluster.leader().await;
+            let behind = (leader + 1) % 3;
+            let (client, slow) = (cluster.client(leader), cluster.client(behind));
+            let notified = || WatchCreateRequest { progress_notify: true, ..prefix("w/") };
+            let mut ongoing = Stream::open(&slow).await;
+            ongoing.created(notified()).await;
+            let before = put(&client, "w/before", "x").await;
+            assert_eq!(revisions(&ongoing.events(1).await), [before]);
+            // The snapshot will be at `before + MISSED + 10`: one start is before that, the other one after.
+            let (inside, beyond) = (before + MISSED as i64 + 5, before + MISSED as i64 + 15);
+            let mut futures = Vec::new();
+            for start in [inside, beyond] {
+                let mut stream = Stream::open(&slow).await;
+                stream.created(from(start, notified())).await;
+                futures.push((start, stream));
+            }
+            cluster.pause(behind);
+            for at in 0..MISSED {
+                client.put(&format!("missed/{at:03}"), vec![b'x'; VALUE]).await.expect("a put");
+            }
+            for at in 0..10 {
+                put(&client, &format!("w/{at}"), "x").await;
+            }
+            defragment(&client).await.expect("the log is cut behind what was flushed");
+            wait_log_compacted(&cluster, leader).await;
+            cluster.resume(behind);
+            let defragments = tokio::spawn(async move {
+                loop {
+                    defragment(&slow).await.expect("nothing stands in its way");
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            });
+            let watched: Vec<i64> = (before + MISSED as i64 + 1..=before + MISSED as i64 + 10).collect();
+            assert_eq!(events_only(&mut ongoing, watched.len(), before).await, watched);
+            assert!(cluster.output(behind).contains("installing a snapshot"), "it found the way without a snapshot");
+            for at in 10..20 {
+                put(&client, &format!("w/{at}"), "x").await;
+            }
+            let last = before + MISSED as i64 + 20;
+            for (start, stream) in &mut futures {
+                let expected: Vec<i64> = (*start..=last).collect();
+                assert_eq!(events_only(stream, expected.len(), *start).await, expected);
+            }
+            defragments.abort();
+            cluster.wait_ready().await;
+            assert_eq!(all_agree(&cluster).await, last);
+        });
+    }
 }

@@ -124,66 +124,6 @@ fn only_its_own_pages_reach_the_console_and_cannot_write() {
 }
 
 #[test]
-fn the_overview_agrees_with_status_and_needs_no_quorum() {
-    run(async {
-        let mut cluster = Cluster::start(3).await;
-        // Until then, the console does not fetch the resources of other members.
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        let console = Console::at(cluster.nodes[0].endpoint());
-        // The test has no control over the free space of its machine.
-        let is_about_disk = |finding: &Value| finding.to_string().contains("The disk is nearly full");
-        let is_quiet = |now: &Value| now["findings"].as_array().expect("a list").iter().all(is_about_disk);
-        let healthy = console.overview_when(|now| now["failures_tolerated"] == 1 && is_quiet(now)).await;
-        assert_eq!(healthy["availability"], "available");
-        let writer = cluster.client(2);
-        eventually("the writes through another member are counted", || async {
-            writer.put("a", "1").await.map_err(|status| status.to_string())?;
-            let load = console.call("overview", json!({})).await.ok()["load"].take();
-            if load["write_p99_ms"].as_f64() > Some(0.0) { Ok(()) } else { Err(load.to_string()) }
-        })
-        .await;
-        let other = &healthy["nodes"][2];
-        eventually("the sum of all members", || async {
-            let sum = console.call("top", json!({})).await.ok();
-            let is_whole = sum["silent_members"] == 0 && column(&sum["largest"], "/key") == json!([base64("a")]);
-            if is_whole { Ok(()) } else { Err(sum.to_string()) }
-        })
-        .await;
-        let top = console.call("top", json!({"member": other["id"]})).await.ok();
-        assert_eq!(top["member"], other["id"]);
-        assert_eq!(column(&top["largest"], "/key"), json!([base64("a")]));
-        assert!(other["memory_bytes"].as_u64() > Some(0) && other["disk_bytes"].as_u64() > Some(0), "{other}");
-        for name in ["charts", "minutes", "slow"] {
-            eventually("every member sends its records", || async {
-                let missing = console.call(name, json!({})).await.ok()["missing"].take();
-                if missing == json!([]) { Ok(()) } else { Err(missing.to_string()) }
-            })
-            .await;
-        }
-
-        cluster.kill(2);
-        let risky = console
-            .overview_when(|now| now["availability"] == "at_risk" && now["nodes"][2]["reachable"] == false)
-            .await;
-        let finding = format!("{} does not respond", other["name"].as_str().expect("a name"));
-        assert!(risky["findings"].to_string().contains(&finding), "{risky}");
-        assert_eq!(risky["nodes"][2]["memory_bytes"], Value::Null);
-        assert_eq!(console.call("slow", json!({})).await.ok()["missing"], json!([other["id"]]));
-        let status = ctl(&console.endpoint, "", &["status", "-w", "json"]).output;
-        let status: Value = serde_json::from_str(&status).expect("JSON");
-        assert_eq!(risky["failures_tolerated"], status["failures_left"]);
-        assert_eq!(risky["voters_reachable"], status["voters_answering"]);
-
-        cluster.kill(1);
-        let lost = console.overview_when(|now| now["leader"].is_null() && now["voters_reachable"] == 1).await;
-        assert!(lost["stale"] == true && lost["availability"] == "unavailable", "{lost}");
-        assert_eq!(lost["findings"][0]["severity"], "critical");
-        assert_eq!(console.call("keys", json!({})).await.ok()["stale"], true);
-        assert_eq!(console.call("top", json!({})).await.status, 503, "its list of users may be out of date");
-    });
-}
-
-#[test]
 fn keys_are_paged_with_bounded_values_and_their_history() {
     run(async {
         let cluster = Cluster::start(1).await;
@@ -324,4 +264,69 @@ fn a_client_certificate_names_the_user_for_the_consoles_own_pages() {
         assert_eq!(session["readable"], json!([{"key": base64("app/"), "end": base64("app0")}]));
         assert_eq!(http.post_with(path, &[origin, "Sec-Fetch-Site: same-site"], "{}").await.status, 403);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_overview_agrees_with_status_and_needs_no_quorum() {
+        run(async {
+            let mut cluster = Cluster::start(3).await;
+            // Until then, the console does not fetch the resources of other members.
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            let console = Console::at(cluster.nodes[0].endpoint());
+            // The test has no control over the free space of its machine.
+            let is_about_disk = |finding: &Value| finding.to_string().contains("The disk is nearly full");
+            let is_quiet = |now: &Value| now["findings"].as_array().expect("a list").iter().all(is_about_disk);
+            let healthy = console.overview_when(|now| now["failures_tolerated"] == 1 && is_quiet(now)).await;
+            assert_eq!(healthy["availability"], "available");
+            let writer = cluster.client(2);
+            eventually("the writes through another member are counted", || async {
+                writer.put("a", "1").await.map_err(|status| status.to_string())?;
+                let load = console.call("overview", json!({})).await.ok()["load"].take();
+                if load["write_p99_ms"].as_f64() > Some(0.0) { Ok(()) } else { Err(load.to_string()) }
+            })
+            .await;
+            let other = &healthy["nodes"][2];
+            eventually("the sum of all members", || async {
+                let sum = console.call("top", json!({})).await.ok();
+                let is_whole = sum["silent_members"] == 0 && column(&sum["largest"], "/key") == json!([base64("a")]);
+                if is_whole { Ok(()) } else { Err(sum.to_string()) }
+            })
+            .await;
+            let top = console.call("top", json!({"member": other["id"]})).await.ok();
+            assert_eq!(top["member"], other["id"]);
+            assert_eq!(column(&top["largest"], "/key"), json!([base64("a")]));
+            assert!(other["memory_bytes"].as_u64() > Some(0) && other["disk_bytes"].as_u64() > Some(0), "{other}");
+            for name in ["charts", "minutes", "slow"] {
+                eventually("every member sends its records", || async {
+                    let missing = console.call(name, json!({})).await.ok()["missing"].take();
+                    if missing == json!([]) { Ok(()) } else { Err(missing.to_string()) }
+                })
+                .await;
+            }
+
+            cluster.kill(2);
+            let risky = console
+                .overview_when(|now| now["availability"] == "at_risk" && now["nodes"][2]["reachable"] == false)
+                .await;
+            let finding = format!("{} does not respond", other["name"].as_str().expect("a name"));
+            assert!(risky["findings"].to_string().contains(&finding), "{risky}");
+            assert_eq!(risky["nodes"][2]["memory_bytes"], Value::Null);
+            assert_eq!(console.call("slow", json!({})).await.ok()["missing"], json!([other["id"]]));
+            let status = ctl(&console.endpoint, "", &["status", "-w", "json"]).output;
+            let status: Value = serde_json::from_str(&status).expect("JSON");
+            assert_eq!(risky["failures_tolerated"], status["failures_left"]);
+            assert_eq!(risky["voters_reachable"], status["voters_answering"]);
+
+            cluster.kill(1);
+            let lost = console.overview_when(|now| now["leader"].is_null() && now["voters_reachable"] == 1).await;
+            assert!(lost["stale"] == true && lost["availability"] == "unavailable", "{lost}");
+            assert_eq!(lost["findings"][0]["severity"], "critical");
+            assert_eq!(console.call("keys", json!({})).await.ok()["stale"], true);
+            assert_eq!(console.call("top", json!({})).await.status, 503, "its list of users may be out of date");
+        });
+    }
 }

@@ -112,26 +112,6 @@ fn a_report_is_not_refused_while_another_stream_can_commit_it() {
 }
 
 #[test]
-fn idle_jobs_are_not_scanned_until_one_of_their_tasks_runs() {
-    run(async {
-        let cluster = Cluster::start(1).await;
-        for name in 'a'..='t' {
-            done(&cluster, &["submit", &name.to_string(), "-f", path(&file("1"))]);
-        }
-        // The rate is an average, which must first rise. A scan of all jobs in each round is 400 reads per second.
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-        eventually("few reads", || async {
-            let top = InsightClient::new(cluster.client(0).channel()).top(pb::TopRequest::default()).await;
-            let reads = top.expect("statistics").into_inner().reads_per_second;
-            if reads < 60.0 { Ok(()) } else { Err(format!("{reads} per second")) }
-        })
-        .await;
-        done(&cluster, &["work", "t", "--", "cat"]);
-        assert!(done(&cluster, &["status", "t", "--watch"]).contains(" ended at "));
-    });
-}
-
-#[test]
 fn a_report_above_the_message_limit_ends_its_stream_with_an_error() {
     run(async {
         let cluster = Cluster::start(1).await;
@@ -142,31 +122,6 @@ fn a_report_above_the_message_limit_ends_its_stream_with_an_error() {
         let responses = JobsClient::new(cluster.client(0).channel()).work(requests).await;
         let error = responses.expect("a stream").into_inner().message().await.expect_err("3 MB");
         assert!(error.message().contains("the limit is: 2097152 bytes"), "{error}");
-    });
-}
-
-#[test]
-fn long_lines_pass_and_deleted_targets_stay_deleted() {
-    run_also_on_etcd(async {
-        let cluster = Cluster::start(1).await;
-        let long = file(format!("\"{}\"", "x".repeat(300_000)));
-        done(&cluster, &["submit", "a", "--task-bytes=400000", "-f", path(&long)]);
-        check_refused(&cluster, "work a --lines -- echo {task}", "cannot contain {task}");
-        done(&cluster, &words("work a --lines -- cat"));
-        check_refused(&cluster, "status a", "more than 65536 bytes");
-        done(&cluster, &["retry", "a"]);
-        done(&cluster, &words("work a --lines --result-bytes=400000 -- cat"));
-        assert_eq!(done(&cluster, &["result", "a"]).len(), 300_001);
-        for line in ["put d/1 a", "job submit d --from-keys d/", "del d/1", "job work d --update -- echo b"] {
-            sinew(&cluster, line);
-        }
-        check_refused(&cluster, "status d", "its target does not exist");
-        done(&cluster, &["submit", "e", "--tries=1", "-f", path(&file("1"))]);
-        done(&cluster, &["work", "e", "--lines", "--", "sh", "-c", "read task; printf 'one\\ntwo\\n'; cat"]);
-        check_refused(&cluster, "status e", "more than one line");
-        done(&cluster, &["retry", "e"]);
-        done(&cluster, &words("work e --update -- cat"));
-        check_refused(&cluster, "status e", "it has no target");
     });
 }
 
@@ -355,4 +310,55 @@ fn a_worker_reconnects_if_the_server_dies_before_it_reports_the_time() {
         let flags = format!("--endpoints {0},{0} --dial-timeout 30s --command-timeout 30s", server.await);
         commands::check(1, &format!("job work {flags} one -- cat"), "the worker has reconnected").await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn idle_jobs_are_not_scanned_until_one_of_their_tasks_runs() {
+        run(async {
+            let cluster = Cluster::start(1).await;
+            for name in 'a'..='t' {
+                done(&cluster, &["submit", &name.to_string(), "-f", path(&file("1"))]);
+            }
+            // The rate is an average, which must first rise. A scan of all jobs in each round is 400 reads per second.
+            tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+            eventually("few reads", || async {
+                let top = InsightClient::new(cluster.client(0).channel()).top(pb::TopRequest::default()).await;
+                let reads = top.expect("statistics").into_inner().reads_per_second;
+                if reads < 60.0 { Ok(()) } else { Err(format!("{reads} per second")) }
+            })
+            .await;
+            done(&cluster, &["work", "t", "--", "cat"]);
+            assert!(done(&cluster, &["status", "t", "--watch"]).contains(" ended at "));
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn long_lines_pass_and_deleted_targets_stay_deleted() {
+        run_also_on_etcd(async {
+            let cluster = Cluster::start(1).await;
+            let long = file(format!("\"{}\"", "x".repeat(300_000)));
+            done(&cluster, &["submit", "a", "--task-bytes=400000", "-f", path(&long)]);
+            check_refused(&cluster, "work a --lines -- echo {task}", "cannot contain {task}");
+            done(&cluster, &words("work a --lines -- cat"));
+            check_refused(&cluster, "status a", "more than 65536 bytes");
+            done(&cluster, &["retry", "a"]);
+            done(&cluster, &words("work a --lines --result-bytes=400000 -- cat"));
+            assert_eq!(done(&cluster, &["result", "a"]).len(), 300_001);
+            for line in ["put d/1 a", "job submit d --from-keys d/", "del d/1", "job work d --update -- echo b"] {
+                sinew(&cluster, line);
+            }
+            check_refused(&cluster, "status d", "its target does not exist");
+            done(&cluster, &["submit", "e", "--tries=1", "-f", path(&file("1"))]);
+            done(&cluster, &["work", "e", "--lines", "--", "sh", "-c", "read task; printf 'one\\ntwo\\n'; cat"]);
+            check_refused(&cluster, "status e", "more than one line");
+            done(&cluster, &["retry", "e"]);
+            done(&cluster, &words("work e --update -- cat"));
+            check_refused(&cluster, "status e", "it has no target");
+        });
+    }
 }

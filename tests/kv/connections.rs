@@ -189,45 +189,6 @@ fn long_metadata_is_accepted() {
     });
 }
 
-#[test]
-fn lock_waiters_leave_capacity_for_the_holder() {
-    run_also_on_etcd(async {
-        // The server's request timeout grows with this flag, and a busy machine needs long for 500 calls at once.
-        let cluster = Cluster::start_with(1, &["--election-timeout", "20000"]).await;
-        let (client, observer) = (cluster.client(0), cluster.client(0));
-        let lock = |number: usize| {
-            let (mut leases, mut locks) = (LeaseClient::new(client.channel()), LockClient::new(client.channel()));
-            async move {
-                // Without a lease of its own, a waiter would expire after a minute.
-                let lease = leases.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }).await.expect("a lease");
-                let request =
-                    LockRequest { name: format!("busy/{}", number % LOCKS).into(), lease: lease.into_inner().id };
-                locks.lock(request).await.expect("the lock").into_inner().key
-            }
-        };
-        let first = lock(0).await;
-        for number in 1..LOCKS {
-            lock(number).await;
-        }
-        let mut waiting = JoinSet::new();
-        // Not all at once, because the test is not about how long a busy machine takes for them.
-        while waiting.len() < WAITING {
-            (0..WAITING / 10).for_each(|number| drop(waiting.spawn(lock(number))));
-            let expected = (LOCKS + waiting.len()) as i64;
-            eventually("all wait", || async {
-                let queue = RangeRequest { count_only: true, ..prefix_request("busy/") };
-                let count = observer.range(queue).await.map_err(|status| status.to_string())?.count;
-                if count == expected { Ok(()) } else { Err(format!("{count} in the queue")) }
-            })
-            .await;
-        }
-        let unlock = UnlockRequest { key: first.clone() };
-        soon("the unlock", LockClient::new(client.channel()).unlock(unlock)).await.expect("unlocked");
-        let next = soon("the next one", waiting.join_next()).await.expect("many wait").expect("no panic");
-        assert_ne!(next, first);
-    });
-}
-
 /// A probe that closes its half when it has asked, as `nc` does.
 #[test]
 fn a_half_closed_connection_still_gets_a_response() {
@@ -241,4 +202,48 @@ fn a_half_closed_connection_still_gets_a_response() {
         stream.read_to_string(&mut response).expect("an answer");
         assert!(response.contains(" 200 ") && response.contains("true"), "{response}");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn lock_waiters_leave_capacity_for_the_holder() {
+        run_also_on_etcd(async {
+            // The server's request timeout grows with this flag, and a busy machine needs long for 500 calls at once.
+            let cluster = Cluster::start_with(1, &["--election-timeout", "20000"]).await;
+            let (client, observer) = (cluster.client(0), cluster.client(0));
+            let lock = |number: usize| {
+                let (mut leases, mut locks) = (LeaseClient::new(client.channel()), LockClient::new(client.channel()));
+                async move {
+                    // Without a lease of its own, a waiter would expire after a minute.
+                    let lease = leases.lease_grant(LeaseGrantRequest { ttl: 3600, id: 0 }).await.expect("a lease");
+                    let request =
+                        LockRequest { name: format!("busy/{}", number % LOCKS).into(), lease: lease.into_inner().id };
+                    locks.lock(request).await.expect("the lock").into_inner().key
+                }
+            };
+            let first = lock(0).await;
+            for number in 1..LOCKS {
+                lock(number).await;
+            }
+            let mut waiting = JoinSet::new();
+            // Not all at once, because the test is not about how long a busy machine takes for them.
+            while waiting.len() < WAITING {
+                (0..WAITING / 10).for_each(|number| drop(waiting.spawn(lock(number))));
+                let expected = (LOCKS + waiting.len()) as i64;
+                eventually("all wait", || async {
+                    let queue = RangeRequest { count_only: true, ..prefix_request("busy/") };
+                    let count = observer.range(queue).await.map_err(|status| status.to_string())?.count;
+                    if count == expected { Ok(()) } else { Err(format!("{count} in the queue")) }
+                })
+                .await;
+            }
+            let unlock = UnlockRequest { key: first.clone() };
+            soon("the unlock", LockClient::new(client.channel()).unlock(unlock)).await.expect("unlocked");
+            let next = soon("the next one", waiting.join_next()).await.expect("many wait").expect("no panic");
+            assert_ne!(next, first);
+        });
+    }
 }

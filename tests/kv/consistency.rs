@@ -96,39 +96,6 @@ fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
 }
 
 #[test]
-fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
-    // Not on etcd, which waits for a majority.
-    run(async {
-        let mut cluster = Cluster::start_with(3, &SPREAD).await;
-        let leader = cluster.leader().await;
-        let (writer, slow) = (cluster.client(leader), (leader + 1) % 3);
-        let missing = format!("member {:x}", cluster.client(slow).id().await);
-        write_to_all(&writer, "1").await;
-
-        cluster.pause(slow);
-        let mut fenced = with_metadata("sinew-ack", "all", put_request("a", "fenced"));
-        fenced.metadata_mut().insert("sinew-fence", "no-lock=5".parse().expect("text"));
-        let lost = writer.kv().put(fenced).await.expect_err("the fence does not hold");
-        assert!(lost.code() == Code::FailedPrecondition && lost.message().contains("fence"), "{lost}");
-        let unconfirmed = write(&writer, "all", "2").await.expect_err("one member stands still");
-        assert_eq!(unconfirmed.code(), Code::Internal, "{unconfirmed}");
-        assert!(unconfirmed.message().contains("was executed") && unconfirmed.message().contains(&missing));
-        let refused = write(&writer, "all", "3").await.expect_err("it is known to be missing");
-        assert!(refused.message().contains("was not applied") && refused.message().contains(&missing), "{refused}");
-        assert_eq!(read(&writer, "strong", all_keys()).await.expect("a read"), "2222");
-
-        // The member has much to catch up on when the next write is decided.
-        for _ in 0..20 {
-            writer.put("0", vec![7; 1_000_000]).await.expect("a majority will do");
-        }
-        cluster.resume(slow);
-        write_to_all(&writer, "4").await;
-        (0..3).filter(|at| *at != slow).for_each(|at| cluster.kill(at));
-        assert_eq!(read(&cluster.client(slow), "eventual", all_keys()).await.expect("its own state"), "4444");
-    });
-}
-
-#[test]
 fn a_write_for_all_members_names_a_peer_port_that_cannot_be_reached() {
     run(async {
         let mut cluster = Cluster::start(3).await;
@@ -212,4 +179,42 @@ fn subcommands_accept_consistency_levels_and_refuse_invalid_ones_with_advice() {
         }
         assert_eq!(read(&client, "strong", all_keys()).await.expect("a read"), "v");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_write_for_all_members_is_visible_everywhere_or_names_the_missing_member() {
+        // Not on etcd, which waits for a majority.
+        run(async {
+            let mut cluster = Cluster::start_with(3, &SPREAD).await;
+            let leader = cluster.leader().await;
+            let (writer, slow) = (cluster.client(leader), (leader + 1) % 3);
+            let missing = format!("member {:x}", cluster.client(slow).id().await);
+            write_to_all(&writer, "1").await;
+
+            cluster.pause(slow);
+            let mut fenced = with_metadata("sinew-ack", "all", put_request("a", "fenced"));
+            fenced.metadata_mut().insert("sinew-fence", "no-lock=5".parse().expect("text"));
+            let lost = writer.kv().put(fenced).await.expect_err("the fence does not hold");
+            assert!(lost.code() == Code::FailedPrecondition && lost.message().contains("fence"), "{lost}");
+            let unconfirmed = write(&writer, "all", "2").await.expect_err("one member stands still");
+            assert_eq!(unconfirmed.code(), Code::Internal, "{unconfirmed}");
+            assert!(unconfirmed.message().contains("was executed") && unconfirmed.message().contains(&missing));
+            let refused = write(&writer, "all", "3").await.expect_err("it is known to be missing");
+            assert!(refused.message().contains("was not applied") && refused.message().contains(&missing), "{refused}");
+            assert_eq!(read(&writer, "strong", all_keys()).await.expect("a read"), "2222");
+
+            // The member has much to catch up on when the next write is decided.
+            for _ in 0..20 {
+                writer.put("0", vec![7; 1_000_000]).await.expect("a majority will do");
+            }
+            cluster.resume(slow);
+            write_to_all(&writer, "4").await;
+            (0..3).filter(|at| *at != slow).for_each(|at| cluster.kill(at));
+            assert_eq!(read(&cluster.client(slow), "eventual", all_keys()).await.expect("its own state"), "4444");
+        });
+    }
 }

@@ -58,7 +58,12 @@ fn the_codes_of_a_standby_reach_grpc_and_json_clients() {
     });
 }
 
-#[test]
-fn the_texts_that_released_tools_match_are_unchanged() {
-    check_error_texts(ClusterVersion::LATEST);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_texts_that_released_tools_match_are_unchanged() {
+        check_error_texts(ClusterVersion::LATEST);
+    }
 }

@@ -33,50 +33,6 @@ fn large_value_round_trips() {
 }
 
 #[test]
-fn small_requests_with_long_scans_take_effect_once() {
-    run_also_on_etcd(async {
-        let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
-        let first = put(&client, "other", "v").await;
-        // One of these puts halves a bucket of key counts, and scans more than the node thread may.
-        const KEYS: i64 = 2100;
-        for number in 1..=KEYS {
-            assert_eq!(put(&client, &format!("k{number}"), vec![7; 990]).await, first + number);
-        }
-        // The response is small enough for the client thread, but the scan is not.
-        let keys = client.range(RangeRequest { keys_only: true, ..prefix_request("k") }).await.expect("a list");
-        assert_eq!((keys.count, keys.kvs.len() as i64), (KEYS, KEYS));
-        assert!(keys.kvs.iter().all(|kv| kv.version == 1));
-    });
-}
-
-#[test]
-fn an_idle_member_frees_the_disk_space_of_compacted_history() {
-    // etcd needs a defragmentation.
-    run(async {
-        let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
-        // Values in the engine's tables, and values in files of their own.
-        for (count, bytes) in [(150, 100_000), (8, 1_000_000)] {
-            for number in 0..count {
-                client.put(&format!("gone/{bytes}/{number}"), vec![number; bytes]).await.expect("a put");
-            }
-        }
-        let range = prefix_request("gone/");
-        let all = DeleteRangeRequest { key: range.key, range_end: range.range_end, prev_kv: false };
-        client.kv().delete_range(all).await.expect("a delete");
-        // A physical compaction would free the space on request.
-        let compaction = CompactionRequest { revision: put(&client, "kept", "v").await, physical: false };
-        client.kv().compact(compaction).await.expect("a compaction");
-        eventually("the space is free", || async {
-            let size = client.status().await.map_err(|status| status.to_string())?.db_size;
-            if size < 4 << 20 { Ok(()) } else { Err(format!("{size} bytes")) }
-        })
-        .await;
-    });
-}
-
-#[test]
 fn the_largest_request_that_may_be_allowed_is_replicated_watched_and_kept() {
     run_also_on_etcd(async {
         let flags = ["--max-request-bytes", "10485760"];
@@ -98,40 +54,6 @@ fn the_largest_request_that_may_be_allowed_is_replicated_watched_and_kept() {
         }
         let refused = writer.put("larger", vec![0; 10 * 1024 * 1024]).await.expect_err("beyond the flag");
         assert_eq!(refused.message(), "etcdserver: request is too large");
-    });
-}
-
-#[test]
-fn streamed_range_merges_to_the_plain_one() {
-    run(async {
-        let cluster = Cluster::start(3).await;
-        let node = cluster.client(1);
-        for at in 0..300 {
-            node.put(&format!("stream/{at:04}"), vec![b'x'; 10_000 + at]).await.expect("a put");
-        }
-        for request in [
-            prefix_request("stream/"),
-            RangeRequest { limit: 7, ..prefix_request("stream/") },
-            RangeRequest { keys_only: true, ..prefix_request("stream/") },
-            RangeRequest { count_only: true, ..prefix_request("stream/") },
-            get_request("stream/missing"),
-        ] {
-            let plain = node.range(request.clone()).await.expect("a range");
-            let mut stream = node.kv().range_stream(request).await.expect("a streamed range").into_inner();
-            let (mut pairs, mut chunks, mut last) = (Vec::new(), 0, None);
-            while let Some(chunk) = stream.message().await.expect("a chunk") {
-                let response = chunk.range_response.expect("a chunk carries a range");
-                pairs.extend(response.kvs.clone());
-                chunks += 1;
-                last = Some(response);
-            }
-            let last = last.expect("at least one chunk");
-            assert!(pairs == plain.kvs, "{} pairs streamed, {} in one answer", pairs.len(), plain.kvs.len());
-            assert_eq!((last.count, last.more), (plain.count, plain.more));
-            assert!(last.header.is_some(), "the last chunk carries the header");
-            let bytes: usize = pairs.iter().map(|pair| pair.value.len()).sum();
-            assert!(chunks > 1 || bytes < 1_000_000, "{bytes} bytes came in one chunk");
-        }
     });
 }
 
@@ -189,4 +111,89 @@ fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
     setrlimit(Resource::Nofile, raised).expect("the limit on open files up to its maximum");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn small_requests_with_long_scans_take_effect_once() {
+        run_also_on_etcd(async {
+            let cluster = Cluster::start(1).await;
+            let client = cluster.client(0);
+            let first = put(&client, "other", "v").await;
+            // One of these puts halves a bucket of key counts, and scans more than the node thread may.
+            const KEYS: i64 = 2100;
+            for number in 1..=KEYS {
+                assert_eq!(put(&client, &format!("k{number}"), vec![7; 990]).await, first + number);
+            }
+            // The response is small enough for the client thread, but the scan is not.
+            let keys = client.range(RangeRequest { keys_only: true, ..prefix_request("k") }).await.expect("a list");
+            assert_eq!((keys.count, keys.kvs.len() as i64), (KEYS, KEYS));
+            assert!(keys.kvs.iter().all(|kv| kv.version == 1));
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_idle_member_frees_the_disk_space_of_compacted_history() {
+        // etcd needs a defragmentation.
+        run(async {
+            let cluster = Cluster::start(1).await;
+            let client = cluster.client(0);
+            // Values in the engine's tables, and values in files of their own.
+            for (count, bytes) in [(150, 100_000), (8, 1_000_000)] {
+                for number in 0..count {
+                    client.put(&format!("gone/{bytes}/{number}"), vec![number; bytes]).await.expect("a put");
+                }
+            }
+            let range = prefix_request("gone/");
+            let all = DeleteRangeRequest { key: range.key, range_end: range.range_end, prev_kv: false };
+            client.kv().delete_range(all).await.expect("a delete");
+            // A physical compaction would free the space on request.
+            let compaction = CompactionRequest { revision: put(&client, "kept", "v").await, physical: false };
+            client.kv().compact(compaction).await.expect("a compaction");
+            eventually("the space is free", || async {
+                let size = client.status().await.map_err(|status| status.to_string())?.db_size;
+                if size < 4 << 20 { Ok(()) } else { Err(format!("{size} bytes")) }
+            })
+            .await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn streamed_range_merges_to_the_plain_one() {
+        run(async {
+            let cluster = Cluster::start(3).await;
+            let node = cluster.client(1);
+            for at in 0..300 {
+                node.put(&format!("stream/{at:04}"), vec![b'x'; 10_000 + at]).await.expect("a put");
+            }
+            for request in [
+                prefix_request("stream/"),
+                RangeRequest { limit: 7, ..prefix_request("stream/") },
+                RangeRequest { keys_only: true, ..prefix_request("stream/") },
+                RangeRequest { count_only: true, ..prefix_request("stream/") },
+                get_request("stream/missing"),
+            ] {
+                let plain = node.range(request.clone()).await.expect("a range");
+                let mut stream = node.kv().range_stream(request).await.expect("a streamed range").into_inner();
+                let (mut pairs, mut chunks, mut last) = (Vec::new(), 0, None);
+                while let Some(chunk) = stream.message().await.expect("a chunk") {
+                    let response = chunk.range_response.expect("a chunk carries a range");
+                    pairs.extend(response.kvs.clone());
+                    chunks += 1;
+                    last = Some(response);
+                }
+                let last = last.expect("at least one chunk");
+                assert!(pairs == plain.kvs, "{} pairs streamed, {} in one answer", pairs.len(), plain.kvs.len());
+                assert_eq!((last.count, last.more), (plain.count, plain.more));
+                assert!(last.header.is_some(), "the last chunk carries the header");
+                let bytes: usize = pairs.iter().map(|pair| pair.value.len()).sum();
+                assert!(chunks > 1 || bytes < 1_000_000, "{bytes} bytes came in one chunk");
+            }
+        });
+    }
 }

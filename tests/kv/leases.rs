@@ -104,37 +104,6 @@ fn lease_requests_are_refused_with_the_errors_of_etcd() {
 }
 
 #[test]
-fn killing_the_leader_ends_no_lease_early() {
-    run_also_on_etcd(async {
-        let mut cluster = Cluster::start(3).await;
-        let leader = cluster.leader().await;
-        let other = cluster.client((leader + 1) % 3);
-        let before = Instant::now();
-        let (kept, left) = (other.grant(6).await.expect("a lease"), other.grant(6).await.expect("a lease"));
-        other.put_leased("kept", kept).await;
-        other.put_leased("left", left).await;
-        tokio::time::sleep(Duration::from_secs(3)).await;
-        cluster.kill(leader);
-        let mut renewed = before;
-        for _ in 0..8 {
-            let requested_at = Instant::now();
-            match other.keep_alive(kept).await {
-                Ok(1..) => renewed = requested_at,
-                Ok(_) => assert!(renewed.elapsed() > at_least(6), "lost while its client renewed it"),
-                Err(_) => {}
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-        assert!(other.has("kept").await || renewed.elapsed() > at_least(6));
-        ends(&other, "left", before + at_least(6)).await;
-        ends(&other, "kept", renewed + at_least(6)).await;
-        cluster.restart(leader);
-        cluster.wait_ready().await;
-        assert!(!cluster.client(leader).has("kept").await);
-    });
-}
-
-#[test]
 fn a_paused_leader_expires_no_lease_when_it_resumes() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(3).await;
@@ -168,22 +137,6 @@ fn a_paused_leader_expires_no_lease_when_it_resumes() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         assert!(other.has("k").await || renewed.elapsed() > at_least(8));
-    });
-}
-
-#[test]
-fn a_restarted_cluster_restores_the_ttl_of_leases() {
-    run_also_on_etcd(async {
-        let mut cluster = Cluster::start(1).await;
-        let lease = cluster.client(0).grant(5).await.expect("a lease");
-        cluster.client(0).put_leased("k", lease).await;
-        cluster.kill(0);
-        tokio::time::sleep(Duration::from_secs(6)).await;
-        let started = Instant::now();
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        assert_eq!(cluster.client(0).time_to_live(lease).await.1, ["k"]);
-        ends(&cluster.client(0), "k", started + at_least(5)).await;
     });
 }
 
@@ -247,48 +200,6 @@ async fn contend(client: &Client, writes: &Mutex<Vec<Write>>) -> Result<(), Stat
         writes.lock().expect("not poisoned").push(Write { token, revision });
     }
     client.unlock(&key).await
-}
-
-#[test]
-fn contended_lock_has_one_holder_at_a_time_under_kill_9() {
-    // Not on etcd: without fences a former holder may write.
-    run(async {
-        let mut cluster = Cluster::start(3).await;
-        let mut prng = seed(41);
-        let writes = Arc::<Mutex<Vec<Write>>>::default();
-        let end = Instant::now() + Duration::from_secs(20);
-        let contenders: Vec<_> = (0..6)
-            .map(|number| {
-                let (clients, writes) = (cluster.clients(), Arc::clone(&writes));
-                tokio::spawn(async move {
-                    let mut turn = number;
-                    let mut failures = 0;
-                    while Instant::now() < end {
-                        turn += 1;
-                        failures += usize::from(contend(&clients[turn % 3], &writes).await.is_err());
-                    }
-                    failures
-                })
-            })
-            .collect();
-        for _ in 0..3 {
-            tokio::time::sleep(between(&mut prng, 2_000, 4_000)).await;
-            let leader = cluster.leader().await;
-            cluster.kill(leader);
-            tokio::time::sleep(between(&mut prng, 500, 1_500)).await;
-            cluster.restart(leader);
-        }
-        for contender in contenders {
-            contender.await.expect("no contender panics");
-        }
-        let mut writes = std::mem::take(&mut *writes.lock().expect("not poisoned"));
-        writes.sort_by_key(|write| write.revision);
-        assert!(writes.len() >= 10, "only {} writes", writes.len());
-        for pair in writes.windows(2) {
-            assert!(pair[0].token <= pair[1].token, "a former holder wrote after the next: {pair:?}");
-            assert!(pair[0].token < pair[0].revision, "{pair:?}");
-        }
-    });
 }
 
 #[test]
@@ -427,4 +338,100 @@ fn an_abandoned_lock_call_spares_the_key_that_a_repeated_call_holds() {
         let (key, token) = repeated.await.expect("no panic").expect("the lock");
         client.kv().put(fenced(put_request("k", "v"), &key, token)).await.expect("the fence holds");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn killing_the_leader_ends_no_lease_early() {
+        run_also_on_etcd(async {
+            let mut cluster = Cluster::start(3).await;
+            let leader = cluster.leader().await;
+            let other = cluster.client((leader + 1) % 3);
+            let before = Instant::now();
+            let (kept, left) = (other.grant(6).await.expect("a lease"), other.grant(6).await.expect("a lease"));
+            other.put_leased("kept", kept).await;
+            other.put_leased("left", left).await;
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            cluster.kill(leader);
+            let mut renewed = before;
+            for _ in 0..8 {
+                let requested_at = Instant::now();
+                match other.keep_alive(kept).await {
+                    Ok(1..) => renewed = requested_at,
+                    Ok(_) => assert!(renewed.elapsed() > at_least(6), "lost while its client renewed it"),
+                    Err(_) => {}
+                }
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            assert!(other.has("kept").await || renewed.elapsed() > at_least(6));
+            ends(&other, "left", before + at_least(6)).await;
+            ends(&other, "kept", renewed + at_least(6)).await;
+            cluster.restart(leader);
+            cluster.wait_ready().await;
+            assert!(!cluster.client(leader).has("kept").await);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_restarted_cluster_restores_the_ttl_of_leases() {
+        run_also_on_etcd(async {
+            let mut cluster = Cluster::start(1).await;
+            let lease = cluster.client(0).grant(5).await.expect("a lease");
+            cluster.client(0).put_leased("k", lease).await;
+            cluster.kill(0);
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            let started = Instant::now();
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            assert_eq!(cluster.client(0).time_to_live(lease).await.1, ["k"]);
+            ends(&cluster.client(0), "k", started + at_least(5)).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn contended_lock_has_one_holder_at_a_time_under_kill_9() {
+        // Not on etcd: without fences a former holder may write.
+        run(async {
+            let mut cluster = Cluster::start(3).await;
+            let mut prng = seed(41);
+            let writes = Arc::<Mutex<Vec<Write>>>::default();
+            let end = Instant::now() + Duration::from_secs(20);
+            let contenders: Vec<_> = (0..6)
+                .map(|number| {
+                    let (clients, writes) = (cluster.clients(), Arc::clone(&writes));
+                    tokio::spawn(async move {
+                        let mut turn = number;
+                        let mut failures = 0;
+                        while Instant::now() < end {
+                            turn += 1;
+                            failures += usize::from(contend(&clients[turn % 3], &writes).await.is_err());
+                        }
+                        failures
+                    })
+                })
+                .collect();
+            for _ in 0..3 {
+                tokio::time::sleep(between(&mut prng, 2_000, 4_000)).await;
+                let leader = cluster.leader().await;
+                cluster.kill(leader);
+                tokio::time::sleep(between(&mut prng, 500, 1_500)).await;
+                cluster.restart(leader);
+            }
+            for contender in contenders {
+                contender.await.expect("no contender panics");
+            }
+            let mut writes = std::mem::take(&mut *writes.lock().expect("not poisoned"));
+            writes.sort_by_key(|write| write.revision);
+            assert!(writes.len() >= 10, "only {} writes", writes.len());
+            for pair in writes.windows(2) {
+                assert!(pair[0].token <= pair[1].token, "a former holder wrote after the next: {pair:?}");
+                assert!(pair[0].token < pair[0].revision, "{pair:?}");
+            }
+        });
+    }
 }

@@ -178,36 +178,6 @@ fn require_leader_fails_fast_without_a_leader_but_waits_for_the_first_election()
 }
 
 #[test]
-fn clients_that_compress_are_served() {
-    const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
-    run_also_on_etcd(async {
-        let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
-        let mut kv = KvClient::new(client.channel()).send_compressed(GZIP).accept_compressed(GZIP);
-        for bytes in [10, 1_000_000] {
-            kv.put(put_request("gzip", vec![7; bytes])).await.expect("a put");
-            let found = kv.range(get_request("gzip")).await.expect("a range").into_inner();
-            assert_eq!(found.kvs[0].value, vec![7; bytes]);
-        }
-        let mut chunks = kv.range_stream(get_request("gzip")).await.expect("a stream").into_inner();
-        assert!(chunks.message().await.expect("a chunk").is_some());
-        let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::key("gzip"))) };
-        let watches = WatchClient::new(client.channel()).send_compressed(GZIP).watch(tokio_stream::once(watch)).await;
-        let created = watches.expect("a stream").into_inner().message().await.expect("an answer");
-        assert!(created.is_some_and(|response| response.created));
-        let lease = client.grant(60).await.expect("a lease");
-        let mut leases = LeaseClient::new(client.channel()).send_compressed(GZIP);
-        let renewed = leases.lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id: lease })).await;
-        assert!(renewed.expect("a stream").into_inner().message().await.expect("an answer").is_some());
-        let mut locks = LockClient::new(client.channel()).send_compressed(GZIP);
-        locks.lock(LockRequest { name: "gzip".into(), lease }).await.expect("the lock");
-        // A few hundred kilobytes on the wire.
-        let large = kv.put(put_request("gzip", vec![0; 256 << 20])).await.expect_err("too large");
-        assert_eq!(large.code(), Code::ResourceExhausted, "{large}");
-    });
-}
-
-#[test]
 fn authenticate_reports_that_authentication_is_not_enabled() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
@@ -275,4 +245,40 @@ fn a_transaction_may_lift_only_the_default_limit_on_operations() {
             }
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn clients_that_compress_are_served() {
+        const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
+        run_also_on_etcd(async {
+            let cluster = Cluster::start(1).await;
+            let client = cluster.client(0);
+            let mut kv = KvClient::new(client.channel()).send_compressed(GZIP).accept_compressed(GZIP);
+            for bytes in [10, 1_000_000] {
+                kv.put(put_request("gzip", vec![7; bytes])).await.expect("a put");
+                let found = kv.range(get_request("gzip")).await.expect("a range").into_inner();
+                assert_eq!(found.kvs[0].value, vec![7; bytes]);
+            }
+            let mut chunks = kv.range_stream(get_request("gzip")).await.expect("a stream").into_inner();
+            assert!(chunks.message().await.expect("a chunk").is_some());
+            let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::key("gzip"))) };
+            let watches =
+                WatchClient::new(client.channel()).send_compressed(GZIP).watch(tokio_stream::once(watch)).await;
+            let created = watches.expect("a stream").into_inner().message().await.expect("an answer");
+            assert!(created.is_some_and(|response| response.created));
+            let lease = client.grant(60).await.expect("a lease");
+            let mut leases = LeaseClient::new(client.channel()).send_compressed(GZIP);
+            let renewed = leases.lease_keep_alive(tokio_stream::once(LeaseKeepAliveRequest { id: lease })).await;
+            assert!(renewed.expect("a stream").into_inner().message().await.expect("an answer").is_some());
+            let mut locks = LockClient::new(client.channel()).send_compressed(GZIP);
+            locks.lock(LockRequest { name: "gzip".into(), lease }).await.expect("the lock");
+            // A few hundred kilobytes on the wire.
+            let large = kv.put(put_request("gzip", vec![0; 256 << 20])).await.expect_err("too large");
+            assert_eq!(large.code(), Code::ResourceExhausted, "{large}");
+        });
+    }
 }

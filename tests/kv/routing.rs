@@ -85,36 +85,41 @@ fn every_response_names_the_cluster_and_the_responding_member() {
     });
 }
 
-#[test]
-fn without_a_quorum_local_reads_work_and_everything_else_is_refused() {
-    run_also_on_etcd(async {
-        let mut cluster = Cluster::start(3).await;
-        let node = cluster.client(0);
-        let written = node.put("quorum/a", "1").await.expect("a put");
-        let at = revision(written.header.as_ref());
-        let local = RangeRequest { serializable: true, ..get_request("quorum/a") };
-        cluster.kill(1);
-        cluster.kill(2);
+mod slow {
+    use super::*;
 
-        let response = node.range(local).await.expect("a local read needs no quorum");
-        assert_eq!(response.kvs[0].mod_revision, at);
-        for outcome in [node.get("quorum/a").await.map(|_| ()), node.put("quorum/b", "1").await.map(|_| ())] {
-            let status = outcome.expect_err("an answer without a quorum");
-            let honest = matches!(status.code(), Code::Unavailable | Code::Internal | Code::DeadlineExceeded);
-            assert!(honest || is_reference(), "{status:?}");
-            assert!(!status.message().is_empty());
-        }
+    #[test]
+    #[ignore = "slow"]
+    fn without_a_quorum_local_reads_work_and_everything_else_is_refused() {
+        run_also_on_etcd(async {
+            let mut cluster = Cluster::start(3).await;
+            let node = cluster.client(0);
+            let written = node.put("quorum/a", "1").await.expect("a put");
+            let at = revision(written.header.as_ref());
+            let local = RangeRequest { serializable: true, ..get_request("quorum/a") };
+            cluster.kill(1);
+            cluster.kill(2);
 
-        cluster.restart(1);
-        eventually("reads after the quorum is back", || async {
-            node.get("quorum/a").await.map(|_| ()).map_err(|status| status.to_string())
-        })
-        .await;
-        eventually("writes after the quorum is back", || async {
-            node.put("quorum/c", "1").await.map(|_| ()).map_err(|status| status.to_string())
-        })
-        .await;
-        let response = node.get("quorum/a").await.expect("a get");
-        assert_eq!((&response.kvs[0].value[..], response.kvs[0].mod_revision), (&b"1"[..], at));
-    });
+            let response = node.range(local).await.expect("a local read needs no quorum");
+            assert_eq!(response.kvs[0].mod_revision, at);
+            for outcome in [node.get("quorum/a").await.map(|_| ()), node.put("quorum/b", "1").await.map(|_| ())] {
+                let status = outcome.expect_err("an answer without a quorum");
+                let honest = matches!(status.code(), Code::Unavailable | Code::Internal | Code::DeadlineExceeded);
+                assert!(honest || is_reference(), "{status:?}");
+                assert!(!status.message().is_empty());
+            }
+
+            cluster.restart(1);
+            eventually("reads after the quorum is back", || async {
+                node.get("quorum/a").await.map(|_| ()).map_err(|status| status.to_string())
+            })
+            .await;
+            eventually("writes after the quorum is back", || async {
+                node.put("quorum/c", "1").await.map(|_| ()).map_err(|status| status.to_string())
+            })
+            .await;
+            let response = node.get("quorum/a").await.expect("a get");
+            assert_eq!((&response.kvs[0].value[..], response.kvs[0].mod_revision), (&b"1"[..], at));
+        });
+    }
 }

@@ -98,21 +98,26 @@ fn a_command_chooses_the_commit_protocol() {
     });
 }
 
-#[test]
-fn a_transaction_reads_ten_thousand_keys_and_commits() {
-    run(async {
-        let cluster = Cluster::start_with(1, &SIXTEEN).await;
-        let (endpoints, puts) = (cluster.endpoints(), (0..10_000).map(|key| format!("put many/{key} 1\n")));
-        check(&endpoints, "txn begin", &(puts.collect::<String>() + "commit\n"), 0, "committed at").await;
-        check(&endpoints, "txn begin", "get many/ --prefix\nput sum 1\ncommit\n", 0, "committed at").await;
-        check(&endpoints, "txn begin", "del many/ --prefix\ncommit\n", 1, "needs 10001 guards").await;
-        let db = connect(&endpoints).await;
-        let held = db.lock("counting").await.expect("a lock");
-        let counted = held.transact(async |tx| {
-            let count = tx.list("many/").await?.len();
-            tx.put("sum", count.to_string());
-            Ok::<_, sinew_client::Error>(count)
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_transaction_reads_ten_thousand_keys_and_commits() {
+        run(async {
+            let cluster = Cluster::start_with(1, &SIXTEEN).await;
+            let (endpoints, puts) = (cluster.endpoints(), (0..10_000).map(|key| format!("put many/{key} 1\n")));
+            check(&endpoints, "txn begin", &(puts.collect::<String>() + "commit\n"), 0, "committed at").await;
+            check(&endpoints, "txn begin", "get many/ --prefix\nput sum 1\ncommit\n", 0, "committed at").await;
+            check(&endpoints, "txn begin", "del many/ --prefix\ncommit\n", 1, "needs 10001 guards").await;
+            let db = connect(&endpoints).await;
+            let held = db.lock("counting").await.expect("a lock");
+            let counted = held.transact(async |tx| {
+                let count = tx.list("many/").await?.len();
+                tx.put("sum", count.to_string());
+                Ok::<_, sinew_client::Error>(count)
+            });
+            assert_eq!(counted.await.expect("a commit"), 10_000);
         });
-        assert_eq!(counted.await.expect("a commit"), 10_000);
-    });
+    }
 }

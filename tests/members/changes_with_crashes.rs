@@ -60,61 +60,74 @@ fn is_replaced_under_kills(protocol: &str, scenario: u64) {
     });
 }
 
-#[test]
-fn raft_member_is_replaced_under_kills() {
-    is_replaced_under_kills("raft", 31);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn multi_paxos_member_is_replaced_under_kills() {
-    is_replaced_under_kills("multi-paxos", 32);
-}
+    #[test]
+    #[ignore = "slow"]
+    fn raft_member_is_replaced_under_kills() {
+        is_replaced_under_kills("raft", 31);
+    }
 
-#[test]
-fn zab_member_is_replaced_under_kills() {
-    is_replaced_under_kills("zab", 33);
-}
-
-#[test]
-fn paxos_raft_member_is_replaced_under_kills() {
-    is_replaced_under_kills("paxos-raft", 34);
-}
-
-/// Nobody may have noticed yet that a member is dead when the next one is removed. Then the removal is refused, or the
-/// cluster stands still until the dead one is back; nothing that was acknowledged is lost either way, and all agree on
-/// who belongs to it.
-#[test]
-fn a_removal_right_after_a_death_is_refused_or_heals() {
-    run(async {
-        for protocol in ["raft", "multi-paxos", "zab", "paxos-raft"] {
-            let mut cluster = Cluster::start_with(3, &["--consensus", protocol]).await;
-            let leader = cluster.leader().await;
-            let (dead, third) = ((leader + 1) % 3, (leader + 2) % 3);
-            let client = cluster.client(leader);
-            let removed = cluster.client(third).id().await;
-            let written = client.put("race", protocol).await.expect("a put");
-            cluster.kill(dead);
-            let outcome = client.remove(removed).await;
-            cluster.restart(dead);
-            let client = cluster.client(dead);
-            let count = eventually("the cluster goes on", || async {
-                client.put("after", "v").await.map_err(|status| status.to_string())?;
-                let members = client.members().await.map_err(|status| status.to_string())?.members;
-                match (&outcome, members.len()) {
-                    (Ok(()), 2) | (Err(_), 2 | 3) => Ok(members.len()),
-                    (_, count) => Err(format!("{count} members after {outcome:?}")),
+    /// Nobody may have noticed yet that a member is dead when the next one is removed. Then the removal is refused, or
+    /// the cluster stands still until the dead one is back; nothing that was acknowledged is lost either way, and all
+    /// agree on who belongs to it.
+    #[test]
+    #[ignore = "slow"]
+    fn a_removal_right_after_a_death_is_refused_or_heals() {
+        run(async {
+            for protocol in ["raft", "multi-paxos", "zab", "paxos-raft"] {
+                let mut cluster = Cluster::start_with(3, &["--consensus", protocol]).await;
+                let leader = cluster.leader().await;
+                let (dead, third) = ((leader + 1) % 3, (leader + 2) % 3);
+                let client = cluster.client(leader);
+                let removed = cluster.client(third).id().await;
+                let written = client.put("race", protocol).await.expect("a put");
+                cluster.kill(dead);
+                let outcome = client.remove(removed).await;
+                cluster.restart(dead);
+                let client = cluster.client(dead);
+                let count = eventually("the cluster goes on", || async {
+                    client.put("after", "v").await.map_err(|status| status.to_string())?;
+                    let members = client.members().await.map_err(|status| status.to_string())?.members;
+                    match (&outcome, members.len()) {
+                        (Ok(()), 2) | (Err(_), 2 | 3) => Ok(members.len()),
+                        (_, count) => Err(format!("{count} members after {outcome:?}")),
+                    }
+                })
+                .await;
+                let found = client.get("race").await.expect("a get");
+                assert_eq!(found.kvs[0].mod_revision, revision(written.header.as_ref()), "{protocol}");
+                for at in [leader, dead] {
+                    listed(&cluster.client(at), "all agree", |members| members.len() == count).await;
                 }
-            })
-            .await;
-            let found = client.get("race").await.expect("a get");
-            assert_eq!(found.kvs[0].mod_revision, revision(written.header.as_ref()), "{protocol}");
-            for at in [leader, dead] {
-                listed(&cluster.client(at), "all agree", |members| members.len() == count).await;
+                if count == 2 {
+                    // Whoever is not a member any more does not go on as if it were.
+                    cluster.wait_exit(third).await;
+                }
             }
-            if count == 2 {
-                // Whoever is not a member any more does not go on as if it were.
-                cluster.wait_exit(third).await;
-            }
-        }
-    });
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn multi_paxos_member_is_replaced_under_kills() {
+        is_replaced_under_kills("multi-paxos", 32);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn zab_member_is_replaced_under_kills() {
+        is_replaced_under_kills("zab", 33);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn paxos_raft_member_is_replaced_under_kills() {
+        is_replaced_under_kills("paxos-raft", 34);
+    }
 }

@@ -98,82 +98,6 @@ fn prepare_with_defaults(cluster: &mut Cluster, flags: &[&str]) -> usize {
 }
 
 #[test]
-fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
-    run(async {
-        let flags = ["--partitions=4", "--partition-rule=a/=keys", "--consensus=multi-paxos"];
-        let mut cluster = Cluster::start_with(3, &flags).await;
-        cluster.client(0).put("a/1", "1").await.expect("a put");
-        let (expired, valid) = (token(&cluster, 1).await, token(&cluster, 0).await);
-        // Neither of the first two addresses is a peer port.
-        let addresses =
-            format!("{},{},127.0.0.1:{}", unused_url(), cluster.nodes[0].endpoint(), cluster.nodes[1].peer_port);
-        let new = prepare_with_defaults(&mut cluster, &["--join", &addresses, "--join-token", ""]);
-        is_refused(&mut cluster, new, "a join token is required").await;
-        logs(&cluster, new, "like a client port").await;
-        for (token, name, expected) in [
-            ("wrong", "n3", "sinew node token"),
-            (&expired, "n3", "sinew node token"),
-            (&valid, "n0", "another --name"),
-        ] {
-            set_flag(&mut cluster.nodes[new].flags, "--join-token", token);
-            set_flag(&mut cluster.nodes[new].flags, "--name", name);
-            is_refused(&mut cluster, new, expected).await;
-        }
-        set_flag(&mut cluster.nodes[new].flags, "--name", "n3");
-        let nowhere = unused_url();
-        for (flag, expected) in [
-            ("--consensus=raft", "the cluster to join runs multi-paxos"),
-            ("--partitions=2", "omit both flags"),
-            (&format!("--initial-advertise-peer-urls={nowhere}"), &format!("the joining node at {nowhere}")),
-        ] {
-            cluster.nodes[new].flags.push(flag.to_owned());
-            is_refused(&mut cluster, new, expected).await;
-            cluster.nodes[new].flags.pop();
-        }
-        let before = list(&cluster, 1).await;
-        assert!(!before.settings.expect("settings").managed, "tokens and refusals change no placement");
-        assert_eq!((before.nodes.len(), before.partitions.len(), before.settled), (3, 4, true));
-
-        // The node is admitted, and stops before it has created its data directory.
-        let occupied = format!("--wal-dir={}", cluster.nodes[0].data_dir.display());
-        cluster.nodes[new].flags.push(occupied);
-        is_refused(&mut cluster, new, "has set the replication factor to 3").await;
-        logs(&cluster, 1, "has set the replication factor to 3").await;
-        let admitted = list(&cluster, 1).await.nodes.pop().expect("nodes");
-        assert_eq!((admitted.name.as_str(), admitted.state()), ("n3", State::Joining));
-        cluster.nodes[new].flags.pop();
-        cluster.nodes[new].flags.extend(["--zone=b", "--weight=200", "--replication-factor=5"].map(String::from));
-        set_flag(&mut cluster.nodes[new].flags, "--join-token", &expired);
-        cluster.restart(new);
-        logs(&cluster, new, READY).await;
-        assert_eq!(cluster.client(new).id().await, admitted.id);
-        assert_eq!(cluster.client(new).get("a/1").await.expect("a read").kvs.len(), 1);
-        let settled = cluster.settled().await;
-        assert!(settled.partitions.iter().all(|partition| partition.voters.len() == 3), "{settled:?}");
-        let node = settled.nodes.last().expect("nodes");
-        assert_eq!((node.zone.as_str(), node.weight, node.state()), ("b", 200, State::Serving));
-        assert_eq!(node.client_urls, [format!("http://{}", cluster.nodes[new].endpoint())]);
-        assert!(node.replicas > 0, "{node:?}");
-
-        cluster.kill(new);
-        cluster.restart(new);
-        cluster.wait_ready().await;
-        assert_eq!(cluster.client(new).id().await, admitted.id);
-        logs(&cluster, new, "--replication-factor 5 is ignored").await;
-
-        // A wiped node follows the advice, and becomes another member.
-        cluster.kill(new);
-        std::fs::remove_dir_all(&cluster.nodes[new].data_dir).expect("a data directory");
-        set_flag(&mut cluster.nodes[new].flags, "--join-token", &valid);
-        is_refused(&mut cluster, new, &format!("sinew member remove {:x}", admitted.id)).await;
-        cluster.client(1).remove(admitted.id).await.expect("a removal");
-        cluster.restart(new);
-        cluster.wait_ready().await;
-        assert_ne!(cluster.client(new).id().await, admitted.id);
-    });
-}
-
-#[test]
 fn the_data_of_another_cluster_does_not_join() {
     run(async {
         let (mut cluster, mut other) = tokio::join!(Cluster::start(1), Cluster::start(1));
@@ -302,37 +226,6 @@ fn a_node_with_a_skewed_clock_or_a_small_disk_requests_no_admission() {
 }
 
 #[test]
-fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
-    run(async {
-        let mut cluster = Cluster::start_with(1, &["--partitions=2", "--replication-factor=1"]).await;
-        let absent = cluster.join(&[]).await;
-        let drain = DrainNodeRequest { node: "n1".to_owned(), ..Default::default() };
-        nodes(&cluster, 0).drain(drain).await.expect("a drain");
-        cluster.wait_placement("n1 is drained", |list| list.nodes[1].state() == State::Drained).await;
-        cluster.kill(absent);
-        let successor = cluster.join(&[]).await;
-        let remove = RemoveNodeRequest { node: format!("{:x}", cluster.client(0).id().await), ..Default::default() };
-        assert_eq!(nodes(&cluster, successor).remove(remove).await.expect("a removal").into_inner().node_name, "n0");
-        cluster.wait_exit(0).await;
-        cluster.client(successor).put("a", "1").await.expect("a put");
-
-        let address = peer_url(&cluster, successor);
-        set_flag(&mut cluster.nodes[absent].flags, "--join", &address);
-        cluster.restart(absent);
-        cluster.wait_ready().await;
-        assert_eq!(cluster.client(absent).get("a").await.expect("a read").kvs.len(), 1);
-
-        // A copy of a running node is no new node.
-        let clone = cluster.prepare_node(&["--join", &address]);
-        cluster.pause(absent);
-        copy(&cluster.nodes[absent].data_dir, &cluster.nodes[clone].data_dir);
-        cluster.resume(absent);
-        let expected = format!("(n1), which is running at {}", peer_url(&cluster, absent));
-        is_refused(&mut cluster, clone, &expected).await;
-    });
-}
-
-#[test]
 fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
     run(async {
         let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
@@ -355,75 +248,6 @@ fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
         let log = cluster.output(follower);
         assert!(log.contains("was removed from the cluster") && !log.contains("still open at shutdown"), "{log}");
         assert!(log.contains(&format!("--join {} --join-token", peer_url(&cluster, leader))), "{log}");
-    });
-}
-
-#[test]
-fn etcd_membership_calls_work_in_a_managed_cluster() {
-    run(async {
-        let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=3"]).await;
-        let client = cluster.client(0);
-        client.put("a", "1").await.expect("a put");
-        let taken = client.add(&peer_url(&cluster, 1), false).await.expect_err("another member is there");
-        assert_eq!(taken.message(), "etcdserver: Peer URLs already exists");
-        // Members that never start neither block each other nor the start of a third.
-        let mut absent = Vec::new();
-        for _ in 0..3 {
-            absent.push(client.add(&unused_url(), false).await.expect("a member").member.expect("a member").id);
-        }
-        let new = cluster.prepare_node(&["--initial-cluster", "", "--initial-cluster-state", ""]);
-        let added = client.add(&peer_url(&cluster, new), true).await.expect("a learner");
-        let id = added.member.as_ref().expect("a member").id;
-        let second = client.add(&unused_url(), true).await.expect_err("--max-learners is 1");
-        assert_eq!(second.message(), "etcdserver: too many learner members in cluster");
-        let early = client.promote(id).await.expect_err("it has not started");
-        assert!(early.message().ends_with("in sync with leader"), "{early}");
-
-        let mut named = added.clone();
-        named.members.retain(|member| !absent.contains(&member.id));
-        for at in 1..3 {
-            listed(&cluster.client(at), "the learner is known", |members| members.len() == 7).await;
-        }
-        renew(&mut cluster, new, &named);
-        cluster.restart(new);
-        logs(&cluster, new, "as a learner").await;
-        assert_eq!(list(&cluster, 0).await.nodes.iter().find(|node| node.id == id).expect("listed").replicas, 0);
-        eventually("a promotion", || async { client.promote(id).await.map_err(|status| status.to_string()) }).await;
-        let again = client.promote(id).await.expect_err("no learner any more");
-        assert_eq!(again.message(), "etcdserver: can only promote a learner member");
-        client.update(absent[0], &unused_url()).await.expect("an update");
-        for id in absent {
-            client.remove(id).await.expect("a removal");
-        }
-        assert_eq!(client.remove(404).await.expect_err("no such member").code(), Code::NotFound);
-        let settled = cluster.settled().await;
-        assert_eq!(settled.nodes.iter().filter(|node| node.role() == Role::NonVoter).count(), 1, "{settled:?}");
-        listed(&client, "nobody is a learner", |all| all.len() == 4 && all.iter().all(|one| votes(all, one.id))).await;
-
-        // A member confirms its own removal.
-        client.remove(client.id().await).await.expect("a removal");
-        cluster.wait_exit(0).await;
-        cluster.settled().await;
-        let client = cluster.client(new);
-        assert_eq!(client.get("a").await.expect("a read").kvs.len(), 1);
-        cluster
-            .wait_placement("three voters", |list| list.nodes.iter().all(|node| node.role() != Role::NonVoter))
-            .await;
-        let live = cluster.client(1).id().await;
-        cluster.kill(2);
-        eventually("a refusal", || async {
-            let refused = client.remove(live).await.expect_err("one of two voters would be left");
-            if refused.message() == NOT_ENOUGH { Ok(()) } else { Err(refused.to_string()) }
-        })
-        .await;
-
-        // A founder that has lost its data gets all steps in one message, and creates no directory.
-        std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("a data directory");
-        is_refused(&mut cluster, 2, "has lost its data").await;
-        assert!(!cluster.nodes[2].data_dir.exists());
-        let (log, address) = (cluster.output(2), peer_url(&cluster, 1));
-        let steps = ["sinew member remove", "sinew node token", &format!("--join {address} --join-token")];
-        assert!(steps.iter().all(|step| log.contains(step)), "{log}");
     });
 }
 
@@ -476,4 +300,192 @@ fn founders_with_different_replication_factors_refuse_each_other() {
         (0..2).for_each(|at| cluster.restart(at));
         logs(&cluster, 1, "another --replication-factor").await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_joins_with_a_token_and_restarts_with_the_same_command() {
+        run(async {
+            let flags = ["--partitions=4", "--partition-rule=a/=keys", "--consensus=multi-paxos"];
+            let mut cluster = Cluster::start_with(3, &flags).await;
+            cluster.client(0).put("a/1", "1").await.expect("a put");
+            let (expired, valid) = (token(&cluster, 1).await, token(&cluster, 0).await);
+            // Neither of the first two addresses is a peer port.
+            let addresses =
+                format!("{},{},127.0.0.1:{}", unused_url(), cluster.nodes[0].endpoint(), cluster.nodes[1].peer_port);
+            let new = prepare_with_defaults(&mut cluster, &["--join", &addresses, "--join-token", ""]);
+            is_refused(&mut cluster, new, "a join token is required").await;
+            logs(&cluster, new, "like a client port").await;
+            for (token, name, expected) in [
+                ("wrong", "n3", "sinew node token"),
+                (&expired, "n3", "sinew node token"),
+                (&valid, "n0", "another --name"),
+            ] {
+                set_flag(&mut cluster.nodes[new].flags, "--join-token", token);
+                set_flag(&mut cluster.nodes[new].flags, "--name", name);
+                is_refused(&mut cluster, new, expected).await;
+            }
+            set_flag(&mut cluster.nodes[new].flags, "--name", "n3");
+            let nowhere = unused_url();
+            for (flag, expected) in [
+                ("--consensus=raft", "the cluster to join runs multi-paxos"),
+                ("--partitions=2", "omit both flags"),
+                (&format!("--initial-advertise-peer-urls={nowhere}"), &format!("the joining node at {nowhere}")),
+            ] {
+                cluster.nodes[new].flags.push(flag.to_owned());
+                is_refused(&mut cluster, new, expected).await;
+                cluster.nodes[new].flags.pop();
+            }
+            let before = list(&cluster, 1).await;
+            assert!(!before.settings.expect("settings").managed, "tokens and refusals change no placement");
+            assert_eq!((before.nodes.len(), before.partitions.len(), before.settled), (3, 4, true));
+
+            // The node is admitted, and stops before it has created its data directory.
+            let occupied = format!("--wal-dir={}", cluster.nodes[0].data_dir.display());
+            cluster.nodes[new].flags.push(occupied);
+            is_refused(&mut cluster, new, "has set the replication factor to 3").await;
+            logs(&cluster, 1, "has set the replication factor to 3").await;
+            let admitted = list(&cluster, 1).await.nodes.pop().expect("nodes");
+            assert_eq!((admitted.name.as_str(), admitted.state()), ("n3", State::Joining));
+            cluster.nodes[new].flags.pop();
+            cluster.nodes[new].flags.extend(["--zone=b", "--weight=200", "--replication-factor=5"].map(String::from));
+            set_flag(&mut cluster.nodes[new].flags, "--join-token", &expired);
+            cluster.restart(new);
+            logs(&cluster, new, READY).await;
+            assert_eq!(cluster.client(new).id().await, admitted.id);
+            assert_eq!(cluster.client(new).get("a/1").await.expect("a read").kvs.len(), 1);
+            let settled = cluster.settled().await;
+            assert!(settled.partitions.iter().all(|partition| partition.voters.len() == 3), "{settled:?}");
+            let node = settled.nodes.last().expect("nodes");
+            assert_eq!((node.zone.as_str(), node.weight, node.state()), ("b", 200, State::Serving));
+            assert_eq!(node.client_urls, [format!("http://{}", cluster.nodes[new].endpoint())]);
+            assert!(node.replicas > 0, "{node:?}");
+
+            cluster.kill(new);
+            cluster.restart(new);
+            cluster.wait_ready().await;
+            assert_eq!(cluster.client(new).id().await, admitted.id);
+            logs(&cluster, new, "--replication-factor 5 is ignored").await;
+
+            // A wiped node follows the advice, and becomes another member.
+            cluster.kill(new);
+            std::fs::remove_dir_all(&cluster.nodes[new].data_dir).expect("a data directory");
+            set_flag(&mut cluster.nodes[new].flags, "--join-token", &valid);
+            is_refused(&mut cluster, new, &format!("sinew member remove {:x}", admitted.id)).await;
+            cluster.client(1).remove(admitted.id).await.expect("a removal");
+            cluster.restart(new);
+            cluster.wait_ready().await;
+            assert_ne!(cluster.client(new).id().await, admitted.id);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_that_missed_all_changes_learns_the_members_at_its_join_addresses() {
+        run(async {
+            let mut cluster = Cluster::start_with(1, &["--partitions=2", "--replication-factor=1"]).await;
+            let absent = cluster.join(&[]).await;
+            let drain = DrainNodeRequest { node: "n1".to_owned(), ..Default::default() };
+            nodes(&cluster, 0).drain(drain).await.expect("a drain");
+            cluster.wait_placement("n1 is drained", |list| list.nodes[1].state() == State::Drained).await;
+            cluster.kill(absent);
+            let successor = cluster.join(&[]).await;
+            let remove =
+                RemoveNodeRequest { node: format!("{:x}", cluster.client(0).id().await), ..Default::default() };
+            assert_eq!(
+                nodes(&cluster, successor).remove(remove).await.expect("a removal").into_inner().node_name,
+                "n0"
+            );
+            cluster.wait_exit(0).await;
+            cluster.client(successor).put("a", "1").await.expect("a put");
+
+            let address = peer_url(&cluster, successor);
+            set_flag(&mut cluster.nodes[absent].flags, "--join", &address);
+            cluster.restart(absent);
+            cluster.wait_ready().await;
+            assert_eq!(cluster.client(absent).get("a").await.expect("a read").kvs.len(), 1);
+
+            // A copy of a running node is no new node.
+            let clone = cluster.prepare_node(&["--join", &address]);
+            cluster.pause(absent);
+            copy(&cluster.nodes[absent].data_dir, &cluster.nodes[clone].data_dir);
+            cluster.resume(absent);
+            let expected = format!("(n1), which is running at {}", peer_url(&cluster, absent));
+            is_refused(&mut cluster, clone, &expected).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn etcd_membership_calls_work_in_a_managed_cluster() {
+        run(async {
+            let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=3"]).await;
+            let client = cluster.client(0);
+            client.put("a", "1").await.expect("a put");
+            let taken = client.add(&peer_url(&cluster, 1), false).await.expect_err("another member is there");
+            assert_eq!(taken.message(), "etcdserver: Peer URLs already exists");
+            // Members that never start neither block each other nor the start of a third.
+            let mut absent = Vec::new();
+            for _ in 0..3 {
+                absent.push(client.add(&unused_url(), false).await.expect("a member").member.expect("a member").id);
+            }
+            let new = cluster.prepare_node(&["--initial-cluster", "", "--initial-cluster-state", ""]);
+            let added = client.add(&peer_url(&cluster, new), true).await.expect("a learner");
+            let id = added.member.as_ref().expect("a member").id;
+            let second = client.add(&unused_url(), true).await.expect_err("--max-learners is 1");
+            assert_eq!(second.message(), "etcdserver: too many learner members in cluster");
+            let early = client.promote(id).await.expect_err("it has not started");
+            assert!(early.message().ends_with("in sync with leader"), "{early}");
+
+            let mut named = added.clone();
+            named.members.retain(|member| !absent.contains(&member.id));
+            for at in 1..3 {
+                listed(&cluster.client(at), "the learner is known", |members| members.len() == 7).await;
+            }
+            renew(&mut cluster, new, &named);
+            cluster.restart(new);
+            logs(&cluster, new, "as a learner").await;
+            assert_eq!(list(&cluster, 0).await.nodes.iter().find(|node| node.id == id).expect("listed").replicas, 0);
+            eventually("a promotion", || async { client.promote(id).await.map_err(|status| status.to_string()) }).await;
+            let again = client.promote(id).await.expect_err("no learner any more");
+            assert_eq!(again.message(), "etcdserver: can only promote a learner member");
+            client.update(absent[0], &unused_url()).await.expect("an update");
+            for id in absent {
+                client.remove(id).await.expect("a removal");
+            }
+            assert_eq!(client.remove(404).await.expect_err("no such member").code(), Code::NotFound);
+            let settled = cluster.settled().await;
+            assert_eq!(settled.nodes.iter().filter(|node| node.role() == Role::NonVoter).count(), 1, "{settled:?}");
+            listed(&client, "nobody is a learner", |all| all.len() == 4 && all.iter().all(|one| votes(all, one.id)))
+                .await;
+
+            // A member confirms its own removal.
+            client.remove(client.id().await).await.expect("a removal");
+            cluster.wait_exit(0).await;
+            cluster.settled().await;
+            let client = cluster.client(new);
+            assert_eq!(client.get("a").await.expect("a read").kvs.len(), 1);
+            cluster
+                .wait_placement("three voters", |list| list.nodes.iter().all(|node| node.role() != Role::NonVoter))
+                .await;
+            let live = cluster.client(1).id().await;
+            cluster.kill(2);
+            eventually("a refusal", || async {
+                let refused = client.remove(live).await.expect_err("one of two voters would be left");
+                if refused.message() == NOT_ENOUGH { Ok(()) } else { Err(refused.to_string()) }
+            })
+            .await;
+
+            // A founder that has lost its data gets all steps in one message, and creates no directory.
+            std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("a data directory");
+            is_refused(&mut cluster, 2, "has lost its data").await;
+            assert!(!cluster.nodes[2].data_dir.exists());
+            let (log, address) = (cluster.output(2), peer_url(&cluster, 1));
+            let steps = ["sinew member remove", "sinew node token", &format!("--join {address} --join-token")];
+            assert!(steps.iter().all(|step| log.contains(step)), "{log}");
+        });
+    }
 }

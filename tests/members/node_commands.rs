@@ -76,51 +76,6 @@ fn nodes_join_and_leave_a_cluster_with_one_partition() {
     });
 }
 
-#[test]
-fn the_replication_factor_changes_and_unsafe_changes_are_refused() {
-    run(async {
-        let mut cluster = Cluster::start_with(5, &["--partitions=8", "--replication-factor=3"]).await;
-        let are_leaders_even = |placement: &ListNodesResponse| {
-            placement.settled && placement.nodes.iter().all(|node| (1..=2).contains(&node.leaders))
-        };
-        let first = cluster.wait_placement("the leaders are spread", are_leaders_even).await;
-        assert_even(first.nodes.iter().map(|node| node.replicas), 24);
-        write_all(&cluster, 0).await;
-        let partitions = json(&cluster, 0, &["partition", "list"]).await;
-        assert_eq!(partitions["partitions"][0]["replicas"].as_array().map(Vec::len), Some(3), "{partitions}");
-
-        let forecast = json(&cluster, 0, &["node", "drain", "n4", "--dry-run"]).await;
-        let from_n4 = forecast["moves"].as_array().expect("moves").iter().filter(|one| one["from"]["name"] == "n4");
-        assert_eq!(from_n4.count(), listed(&first, 4).replicas as usize, "{forecast}");
-        let dry_run = cluster.succeeds(0, &["node", "set", "--replication-factor=5", "--dry-run"]).await;
-        assert!(dry_run.contains("nothing was changed: 16 replicas to move"), "{dry_run}");
-        let unchanged = json(&cluster, 0, &["node", "list"]).await;
-        assert!(unchanged["settled"] == true && unchanged["nodes"][4]["state"] == "serving", "{unchanged}");
-        assert_refused(&cluster, &["node", "remove", "nobody"], 1, "nobody").await;
-        assert_refused(&cluster, &["node", "set"], 2, "--replication-factor").await;
-        assert_refused(&cluster, &["node", "set", "--replication-factor=2"], 2, "1, 3, 5 or all").await;
-        assert_refused(&cluster, &["partition", "recover", "1", "--unsafe"], 1, "majority").await;
-
-        cluster.succeeds(0, &["node", "pause"]).await;
-        interrupt_a_blocked_drain(&cluster, "n4").await;
-        cluster.wait_placement("the drain remains", |placement| listed(placement, 4).state() == State::Draining).await;
-        cluster.succeeds(0, &["node", "drain", "n4", "--cancel", "--no-wait"]).await;
-        cluster.succeeds(0, &["node", "resume"]).await;
-
-        for (times, (factor, voters)) in (2..).zip([("5", 5), ("all", 5), ("1", 1)]) {
-            cluster.succeeds(1, &["node", "set", "--replication-factor", factor]).await;
-            let placement = cluster.settled().await;
-            assert!(placement.partitions.iter().all(|partition| partition.voters.len() == voters), "{placement:?}");
-            write_all(&cluster, 2).await;
-            assert_written(&cluster, 3, times).await;
-            if factor == "5" {
-                assert_refused(&cluster, &["node", "remove", "n4"], 1, "replication factor").await;
-                assert_hands_over(&mut cluster, &placement).await;
-            }
-        }
-    });
-}
-
 /// Stops the node that leads the first partition. Its partitions must have other leaders when it has exited.
 async fn assert_hands_over(cluster: &mut Cluster, placement: &ListNodesResponse) {
     let leader = placement.partitions[0].leader;
@@ -132,4 +87,56 @@ async fn assert_hands_over(cluster: &mut Cluster, placement: &ListNodesResponse)
     assert!(leaders.all(|one| *one != leader && *one != 0), "{partitions}");
     cluster.restart(at);
     cluster.wait_ready().await;
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_replication_factor_changes_and_unsafe_changes_are_refused() {
+        run(async {
+            let mut cluster = Cluster::start_with(5, &["--partitions=8", "--replication-factor=3"]).await;
+            let are_leaders_even = |placement: &ListNodesResponse| {
+                placement.settled && placement.nodes.iter().all(|node| (1..=2).contains(&node.leaders))
+            };
+            let first = cluster.wait_placement("the leaders are spread", are_leaders_even).await;
+            assert_even(first.nodes.iter().map(|node| node.replicas), 24);
+            write_all(&cluster, 0).await;
+            let partitions = json(&cluster, 0, &["partition", "list"]).await;
+            assert_eq!(partitions["partitions"][0]["replicas"].as_array().map(Vec::len), Some(3), "{partitions}");
+
+            let forecast = json(&cluster, 0, &["node", "drain", "n4", "--dry-run"]).await;
+            let from_n4 = forecast["moves"].as_array().expect("moves").iter().filter(|one| one["from"]["name"] == "n4");
+            assert_eq!(from_n4.count(), listed(&first, 4).replicas as usize, "{forecast}");
+            let dry_run = cluster.succeeds(0, &["node", "set", "--replication-factor=5", "--dry-run"]).await;
+            assert!(dry_run.contains("nothing was changed: 16 replicas to move"), "{dry_run}");
+            let unchanged = json(&cluster, 0, &["node", "list"]).await;
+            assert!(unchanged["settled"] == true && unchanged["nodes"][4]["state"] == "serving", "{unchanged}");
+            assert_refused(&cluster, &["node", "remove", "nobody"], 1, "nobody").await;
+            assert_refused(&cluster, &["node", "set"], 2, "--replication-factor").await;
+            assert_refused(&cluster, &["node", "set", "--replication-factor=2"], 2, "1, 3, 5 or all").await;
+            assert_refused(&cluster, &["partition", "recover", "1", "--unsafe"], 1, "majority").await;
+
+            cluster.succeeds(0, &["node", "pause"]).await;
+            interrupt_a_blocked_drain(&cluster, "n4").await;
+            cluster
+                .wait_placement("the drain remains", |placement| listed(placement, 4).state() == State::Draining)
+                .await;
+            cluster.succeeds(0, &["node", "drain", "n4", "--cancel", "--no-wait"]).await;
+            cluster.succeeds(0, &["node", "resume"]).await;
+
+            for (times, (factor, voters)) in (2..).zip([("5", 5), ("all", 5), ("1", 1)]) {
+                cluster.succeeds(1, &["node", "set", "--replication-factor", factor]).await;
+                let placement = cluster.settled().await;
+                assert!(placement.partitions.iter().all(|partition| partition.voters.len() == voters), "{placement:?}");
+                write_all(&cluster, 2).await;
+                assert_written(&cluster, 3, times).await;
+                if factor == "5" {
+                    assert_refused(&cluster, &["node", "remove", "n4"], 1, "replication factor").await;
+                    assert_hands_over(&mut cluster, &placement).await;
+                }
+            }
+        });
+    }
 }

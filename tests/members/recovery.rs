@@ -117,49 +117,6 @@ fn survivor_keeps_everything(members: usize, protocol: &str, was_restarted: bool
 }
 
 #[test]
-fn the_only_member_that_is_left_keeps_what_it_had_under_raft() {
-    survivor_keeps_everything(3, "raft", true, false);
-}
-
-#[test]
-fn one_of_five_members_keeps_what_it_had_under_multi_paxos() {
-    survivor_keeps_everything(5, "multi-paxos", false, false);
-}
-
-#[test]
-fn the_only_member_that_is_left_keeps_what_it_had_under_zab() {
-    survivor_keeps_everything(3, "zab", false, true);
-}
-
-#[test]
-fn the_only_member_that_is_left_keeps_what_it_had_under_paxos_raft() {
-    survivor_keeps_everything(3, "paxos-raft", true, true);
-}
-
-#[test]
-fn force_new_cluster_recovers_a_grown_cluster_each_time_that_the_flag_is_added() {
-    run(async {
-        let mut cluster = Cluster::start(1).await;
-        let restart = async |cluster: &mut Cluster| {
-            cluster.kill(0);
-            cluster.restart(0);
-            cluster.wait_ready().await;
-            cluster.client(0).members().await.expect("members").members.len()
-        };
-        let mut other = cluster.join(&[]).await;
-        for _ in 0..2 {
-            cluster.kill(other);
-            cluster.nodes[0].flags.push("--force-new-cluster".to_owned());
-            assert_eq!(restart(&mut cluster).await, 1);
-            other = cluster.join(&[]).await;
-            assert_eq!(restart(&mut cluster).await, 2, "the flag has stayed");
-            cluster.nodes[0].flags.pop();
-            assert_eq!(restart(&mut cluster).await, 2);
-        }
-    });
-}
-
-#[test]
 fn a_directory_without_data_is_not_recovered() {
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
@@ -180,51 +137,108 @@ fn put_back(copy: &Path, data_dir: &Path) {
     fs::rename(copy, data_dir).expect("put back");
 }
 
-#[test]
-fn a_stale_copy_is_refused_unless_all_copies_are_simultaneous() {
-    // etcd takes the copy, and loses what was written since.
-    run(async {
-        let mut cluster = Cluster::start(3).await;
-        write(&cluster, 10).await;
-        let data_dirs: Vec<_> = cluster.nodes.iter().map(|node| node.data_dir.clone()).collect();
-        let copies: Vec<_> = data_dirs.iter().map(|data_dir| data_dir.with_extension("copy")).collect();
-        for at in 0..3 {
-            cluster.kill(at);
-        }
-        for at in 0..3 {
-            copy(&data_dirs[at], &copies[at]);
-            cluster.restart(at);
-        }
-        cluster.wait_ready().await;
-        write(&cluster, 20).await;
+mod slow {
+    use super::*;
 
-        cluster.kill(0);
-        let latest = data_dirs[0].with_extension("latest");
-        fs::rename(&data_dirs[0], &latest).expect("moved away");
-        copy(&copies[0], &data_dirs[0]);
-        // It must not talk itself in by starting again and again.
-        for _ in 0..3 {
+    #[test]
+    #[ignore = "slow"]
+    fn the_only_member_that_is_left_keeps_what_it_had_under_raft() {
+        survivor_keeps_everything(3, "raft", true, false);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn one_of_five_members_keeps_what_it_had_under_multi_paxos() {
+        survivor_keeps_everything(5, "multi-paxos", false, false);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn force_new_cluster_recovers_a_grown_cluster_each_time_that_the_flag_is_added() {
+        run(async {
+            let mut cluster = Cluster::start(1).await;
+            let restart = async |cluster: &mut Cluster| {
+                cluster.kill(0);
+                cluster.restart(0);
+                cluster.wait_ready().await;
+                cluster.client(0).members().await.expect("members").members.len()
+            };
+            let mut other = cluster.join(&[]).await;
+            for _ in 0..2 {
+                cluster.kill(other);
+                cluster.nodes[0].flags.push("--force-new-cluster".to_owned());
+                assert_eq!(restart(&mut cluster).await, 1);
+                other = cluster.join(&[]).await;
+                assert_eq!(restart(&mut cluster).await, 2, "the flag has stayed");
+                cluster.nodes[0].flags.pop();
+                assert_eq!(restart(&mut cluster).await, 2);
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_stale_copy_is_refused_unless_all_copies_are_simultaneous() {
+        // etcd takes the copy, and loses what was written since.
+        run(async {
+            let mut cluster = Cluster::start(3).await;
+            write(&cluster, 10).await;
+            let data_dirs: Vec<_> = cluster.nodes.iter().map(|node| node.data_dir.clone()).collect();
+            let copies: Vec<_> = data_dirs.iter().map(|data_dir| data_dir.with_extension("copy")).collect();
+            for at in 0..3 {
+                cluster.kill(at);
+            }
+            for at in 0..3 {
+                copy(&data_dirs[at], &copies[at]);
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            write(&cluster, 20).await;
+
+            cluster.kill(0);
+            let latest = data_dirs[0].with_extension("latest");
+            fs::rename(&data_dirs[0], &latest).expect("moved away");
+            copy(&copies[0], &data_dirs[0]);
+            // It must not talk itself in by starting again and again.
+            for _ in 0..3 {
+                cluster.restart(0);
+                assert_eq!(cluster.wait_exit(0).await.code(), Some(1));
+            }
+            let said = cluster.output(0);
+            assert!(
+                ["is an old copy", "sinew member remove", "sinew recover"].iter().all(|message| said.contains(message))
+            );
+            cluster.client(1).put("without", "it").await.expect("the others work");
+            put_back(&latest, &data_dirs[0]);
             cluster.restart(0);
-            assert_eq!(cluster.wait_exit(0).await.code(), Some(1));
-        }
-        let said = cluster.output(0);
-        assert!(
-            ["is an old copy", "sinew member remove", "sinew recover"].iter().all(|message| said.contains(message))
-        );
-        cluster.client(1).put("without", "it").await.expect("the others work");
-        put_back(&latest, &data_dirs[0]);
-        cluster.restart(0);
-        cluster.wait_ready().await;
+            cluster.wait_ready().await;
 
-        for at in 0..3 {
-            cluster.kill(at);
-            put_back(&copies[at], &data_dirs[at]);
-        }
-        for at in 0..3 {
-            cluster.restart(at);
-        }
-        cluster.wait_ready().await;
-        let found = cluster.client(0).range(prefix_request("left/")).await.expect("a range");
-        assert_eq!(found.count, 10);
-    });
+            for at in 0..3 {
+                cluster.kill(at);
+                put_back(&copies[at], &data_dirs[at]);
+            }
+            for at in 0..3 {
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            let found = cluster.client(0).range(prefix_request("left/")).await.expect("a range");
+            assert_eq!(found.count, 10);
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn the_only_member_that_is_left_keeps_what_it_had_under_zab() {
+        survivor_keeps_everything(3, "zab", false, true);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn the_only_member_that_is_left_keeps_what_it_had_under_paxos_raft() {
+        survivor_keeps_everything(3, "paxos-raft", true, true);
+    }
 }

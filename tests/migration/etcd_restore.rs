@@ -93,33 +93,6 @@ fn members_that_hold_only_some_partitions_are_restored_from_etcd() {
 }
 
 #[test]
-fn revisions_are_bumped_and_compacted_only_on_request() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let fixture = Fixture::unpack("3.4");
-        let (file, original) = (fixture.path("snapshot.db"), fixture.history());
-        for (flags, revision, floor) in [
-            (&["--bump-revision", "20"][..], 159, original.floor),
-            (&["--mark-compacted"], 139, 139),
-            (&["--bump-revision", "1000", "--mark-compacted"], 1139, 1139),
-        ] {
-            let (mut cluster, _) = start_restored(&file, 1, flags);
-            check_users(&mut cluster).await;
-            History { revision, floor, ..original.clone() }.check(&cluster.client(0), true).await;
-        }
-        let target = fixture.path("target");
-        refused(
-            &["snapshot", "restore", &file, "--data-dir", &target, "--bump-revision", &i64::MAX.to_string()],
-            "large",
-        );
-        let both = sinew(&["snapshot", "restore", &file, "--data-dir", &target, "--bump-revision", "1", "--standby"]);
-        assert_eq!(both.status.code(), Some(2), "{}", both.output);
-    });
-}
-
-#[test]
 fn restored_leases_expire_but_keys_that_etcd_never_expires_stay() {
     if has_partitions() {
         return skip("it chooses its own partitions");
@@ -147,44 +120,6 @@ fn restored_leases_expire_but_keys_that_etcd_never_expires_stay() {
             let past = client.range(RangeRequest { revision: 11, ..prefix_request("leased/") }).await;
             assert_eq!(past.expect("a past range").count, 8);
             assert_eq!(client.get("orphan").await.expect("a read").kvs[0].lease, 8);
-        }
-    });
-}
-
-#[test]
-fn a_standby_has_the_revisions_and_history_of_either_format_and_refuses_writes() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let fixture = Fixture::unpack("3.5");
-        let (of_etcd, of_sinew, history) = (fixture.path("snapshot.db"), fixture.path("sinew.snap"), fixture.history());
-        let (standby, output) = start_restored(&of_etcd, 1, &["--standby"]);
-        assert!(output.contains("is a standby"), "{output}");
-        wait_for_root(&standby).await;
-        let root = |words: &[&str]| ctl(&standby.nodes[0].endpoint(), "root:root-secret", words);
-        says(root(&["put", "new", "v"]), false, "standby");
-        says(root(&["get", "/old/overwritten", "--rev", "8"]), true, "version 3");
-
-        // The snapshot of a standby is an ordinary one.
-        says(root(&["snapshot", "save", &of_sinew]), true, "saved");
-        let (mut ordinary, _) = start_restored(&of_sinew, 1, &[]);
-        check_users(&mut ordinary).await;
-        ordinary.client(0).put("new", "v").await.expect("a put");
-
-        let (mut source, _) = start_restored(&of_etcd, 1, &[]);
-        check_users(&mut source).await;
-        let open = fixture.path("open.snap");
-        done(&["snapshot", "save", &open, "--endpoints", &source.nodes[0].endpoint()]);
-        for flags in [&[][..], &SPREAD] {
-            let (mut standby, _) = start_restored(&open, 1, &[flags, &["--standby"]].concat());
-            standby.wait_ready().await;
-            let client = standby.client(0);
-            history.check(&client, flags.is_empty()).await;
-            check_leases(&client).await;
-            let status = client.put("new", "v").await.expect_err("a standby");
-            assert!(status.message().contains("standby"), "{status}");
-            assert_eq!(revision(client.get("new").await.expect("a read").header.as_ref()), history.revision);
         }
     });
 }
@@ -336,37 +271,115 @@ fn measure(words: &[&str]) -> (Duration, u64) {
     }
 }
 
-/// `SINEW_TEST_KEYS` and `SINEW_TEST_VALUE_BYTES` change the size.
-#[test]
-#[ignore = "needs a release build and prints figures; see the head of this file"]
-fn a_million_keys_are_restored_from_etcd_with_300_mib() {
-    let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().expect("a number"));
-    let count = i64::from(setting("SINEW_TEST_KEYS").unwrap_or(1_000_000));
-    let value_bytes = setting("SINEW_TEST_VALUE_BYTES").unwrap_or(256) as usize;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = path_in(&folder, "etcd.db");
-    write_many_keys(&file, count, value_bytes);
-    say(&format!(
-        "{count} keys with values of {value_bytes} bytes: {} MiB",
-        fs::metadata(&file).expect("a file").len() >> 20
-    ));
-    for partitions in ["1", "16"] {
-        let mut cluster = Cluster::prepare(1, &[]);
-        let (took, peak_mib) =
-            measure(&[&restore_words(&file, &cluster.nodes[0])[..], &["--partitions", partitions]].concat());
-        say(&format!("restore into {partitions} partitions: {took:.1?}, {peak_mib} MiB"));
-        let (saved, exported) = (path_in(&folder, "sinew.snap"), path_in(&folder, "exported.db"));
-        cluster.restart(0);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn revisions_are_bumped_and_compacted_only_on_request() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
         run(async {
-            cluster.wait_ready().await;
-            let found = cluster.client(0).range(RangeRequest { count_only: true, ..everything(0) }).await;
-            assert_eq!(found.expect("a count").count, count);
+            let fixture = Fixture::unpack("3.4");
+            let (file, original) = (fixture.path("snapshot.db"), fixture.history());
+            for (flags, revision, floor) in [
+                (&["--bump-revision", "20"][..], 159, original.floor),
+                (&["--mark-compacted"], 139, 139),
+                (&["--bump-revision", "1000", "--mark-compacted"], 1139, 1139),
+            ] {
+                let (mut cluster, _) = start_restored(&file, 1, flags);
+                check_users(&mut cluster).await;
+                History { revision, floor, ..original.clone() }.check(&cluster.client(0), true).await;
+            }
+            let target = fixture.path("target");
+            refused(
+                &["snapshot", "restore", &file, "--data-dir", &target, "--bump-revision", &i64::MAX.to_string()],
+                "large",
+            );
+            let both =
+                sinew(&["snapshot", "restore", &file, "--data-dir", &target, "--bump-revision", "1", "--standby"]);
+            assert_eq!(both.status.code(), Some(2), "{}", both.output);
         });
-        done(&["snapshot", "save", &saved, "--endpoints", &cluster.nodes[0].endpoint()]);
-        drop(cluster);
-        let (export_took, export_peak_mib) = measure(&["snapshot", "export", &saved, &exported, "--format", "etcd"]);
-        say(&format!("export from {partitions} partitions: {export_took:.1?}, {export_peak_mib} MiB"));
-        [saved, exported].iter().try_for_each(fs::remove_file).expect("the files");
-        assert!(peak_mib < 300, "the restore took {peak_mib} MiB");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_standby_has_the_revisions_and_history_of_either_format_and_refuses_writes() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let fixture = Fixture::unpack("3.5");
+            let (of_etcd, of_sinew, history) =
+                (fixture.path("snapshot.db"), fixture.path("sinew.snap"), fixture.history());
+            let (standby, output) = start_restored(&of_etcd, 1, &["--standby"]);
+            assert!(output.contains("is a standby"), "{output}");
+            wait_for_root(&standby).await;
+            let root = |words: &[&str]| ctl(&standby.nodes[0].endpoint(), "root:root-secret", words);
+            says(root(&["put", "new", "v"]), false, "standby");
+            says(root(&["get", "/old/overwritten", "--rev", "8"]), true, "version 3");
+
+            // The snapshot of a standby is an ordinary one.
+            says(root(&["snapshot", "save", &of_sinew]), true, "saved");
+            let (mut ordinary, _) = start_restored(&of_sinew, 1, &[]);
+            check_users(&mut ordinary).await;
+            ordinary.client(0).put("new", "v").await.expect("a put");
+
+            let (mut source, _) = start_restored(&of_etcd, 1, &[]);
+            check_users(&mut source).await;
+            let open = fixture.path("open.snap");
+            done(&["snapshot", "save", &open, "--endpoints", &source.nodes[0].endpoint()]);
+            for flags in [&[][..], &SPREAD] {
+                let (mut standby, _) = start_restored(&open, 1, &[flags, &["--standby"]].concat());
+                standby.wait_ready().await;
+                let client = standby.client(0);
+                history.check(&client, flags.is_empty()).await;
+                check_leases(&client).await;
+                let status = client.put("new", "v").await.expect_err("a standby");
+                assert!(status.message().contains("standby"), "{status}");
+                assert_eq!(revision(client.get("new").await.expect("a read").header.as_ref()), history.revision);
+            }
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    /// `SINEW_TEST_KEYS` and `SINEW_TEST_VALUE_BYTES` change the size.
+    #[test]
+    #[ignore = "soak"]
+    fn a_million_keys_are_restored_from_etcd_with_300_mib() {
+        let setting = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().expect("a number"));
+        let count = i64::from(setting("SINEW_TEST_KEYS").unwrap_or(1_000_000));
+        let value_bytes = setting("SINEW_TEST_VALUE_BYTES").unwrap_or(256) as usize;
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let file = path_in(&folder, "etcd.db");
+        write_many_keys(&file, count, value_bytes);
+        say(&format!(
+            "{count} keys with values of {value_bytes} bytes: {} MiB",
+            fs::metadata(&file).expect("a file").len() >> 20
+        ));
+        for partitions in ["1", "16"] {
+            let mut cluster = Cluster::prepare(1, &[]);
+            let (took, peak_mib) =
+                measure(&[&restore_words(&file, &cluster.nodes[0])[..], &["--partitions", partitions]].concat());
+            say(&format!("restore into {partitions} partitions: {took:.1?}, {peak_mib} MiB"));
+            let (saved, exported) = (path_in(&folder, "sinew.snap"), path_in(&folder, "exported.db"));
+            cluster.restart(0);
+            run(async {
+                cluster.wait_ready().await;
+                let found = cluster.client(0).range(RangeRequest { count_only: true, ..everything(0) }).await;
+                assert_eq!(found.expect("a count").count, count);
+            });
+            done(&["snapshot", "save", &saved, "--endpoints", &cluster.nodes[0].endpoint()]);
+            drop(cluster);
+            let (export_took, export_peak_mib) =
+                measure(&["snapshot", "export", &saved, &exported, "--format", "etcd"]);
+            say(&format!("export from {partitions} partitions: {export_took:.1?}, {export_peak_mib} MiB"));
+            [saved, exported].iter().try_for_each(fs::remove_file).expect("the files");
+            assert!(peak_mib < 300, "the restore took {peak_mib} MiB");
+        }
     }
 }

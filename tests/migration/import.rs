@@ -321,11 +321,6 @@ fn an_import_into_several_partitions_survives_its_leader() {
 }
 
 #[test]
-fn an_import_into_remote_partitions_survives_its_leader() {
-    check_failover(4, &["--partitions", "4", "--replication-factor", "3"]);
-}
-
-#[test]
 fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it() {
     run(async {
         let (mut cluster, mut source) =
@@ -466,4 +461,14 @@ fn steps_are_audited_and_have_their_own_size_limit() {
         })
         .await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_import_into_remote_partitions_survives_its_leader() {
+        check_failover(4, &["--partitions", "4", "--replication-factor", "3"]);
+    }
 }

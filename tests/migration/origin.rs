@@ -9,24 +9,6 @@ use crate::support::migrate::{migrate, standby_of, start_follower, twin_of, veri
 use crate::support::scenario::run;
 
 #[test]
-fn one_standby_with_the_cluster_id_of_its_source_takes_over_and_a_second_does_not() {
-    run(async {
-        let source = Cluster::start(1).await;
-        let (target, second) = tokio::join!(twin_of(&source), twin_of(&source));
-        put(&source.client(0), "k", "v").await;
-        assert!(!exits(2, &verify(&target, &target)).await.contains("--initial-cluster-token"));
-        check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;
-        check(0, &verify(&source, &target), "Compared 1 key").await;
-        check(1, &format!("{} --finish --fence-source", migrate(&source, &second)), "fenced for another").await;
-        check(1, &format!("{} --unfence-source", migrate(&source, &second)), "names another one").await;
-
-        let history = history_id(&second.client(0)).await;
-        exits(0, &format!("migrate --finish --force {}", endpoints(&second))).await;
-        assert_eq!(history_id(&second.client(0)).await, history);
-    });
-}
-
-#[test]
 fn a_standby_refuses_a_reinstalled_source_with_equal_data_and_its_archive() {
     run(async {
         let mut source = Cluster::start(1).await;
@@ -47,4 +29,27 @@ fn a_standby_refuses_a_reinstalled_source_with_equal_data_and_its_archive() {
         assert_eq!(target.client(0).get("k").await.expect("a get").count, 0);
         check(0, &format!("lease list {}", endpoints(&target)), &format!("{lease:016x}")).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn one_standby_with_the_cluster_id_of_its_source_takes_over_and_a_second_does_not() {
+        run(async {
+            let source = Cluster::start(1).await;
+            let (target, second) = tokio::join!(twin_of(&source), twin_of(&source));
+            put(&source.client(0), "k", "v").await;
+            assert!(!exits(2, &verify(&target, &target)).await.contains("--initial-cluster-token"));
+            check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;
+            check(0, &verify(&source, &target), "Compared 1 key").await;
+            check(1, &format!("{} --finish --fence-source", migrate(&source, &second)), "fenced for another").await;
+            check(1, &format!("{} --unfence-source", migrate(&source, &second)), "names another one").await;
+
+            let history = history_id(&second.client(0)).await;
+            exits(0, &format!("migrate --finish --force {}", endpoints(&second))).await;
+            assert_eq!(history_id(&second.client(0)).await, history);
+        });
+    }
 }

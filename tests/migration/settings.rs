@@ -8,48 +8,6 @@ use crate::support::migrate::{migrate, standby_of, start_follower, verify, write
 use crate::support::scenario::{eventually, run};
 
 #[test]
-fn a_switch_carries_the_settings_and_verify_compares_them() {
-    run(async {
-        let source = Cluster::start_with(1, &["--partitions", "1"]).await;
-        apply(&source, "limit set freeze --prefix app/ --writes-per-second 0").await;
-        apply(&source, "limit set changed --prefix a/ --reads-per-second 1").await;
-        let target = standby_of(&source, 1, &["--partitions", "1"]).await;
-        apply(&source, "limit remove freeze; limit set changed --prefix a/ --reads-per-second 2 --for 1h").await;
-        apply(&source, "limit set events --prefix events/ --keys 1000; partition auto --split-rate 77").await;
-        apply(&source, "user add gone --no-password; limit set orphan --client-user gone --reads-per-second 1").await;
-        apply(&source, "user delete gone; user add alice:old").await;
-        let switch = format!("{} --finish --fence-source", migrate(&source, &target));
-        let output = exits(0, &switch).await;
-        put(&target.client(0), "app/1", "v").await;
-        assert!(output.contains(r#"Removed the limit freeze (--prefix "app/" --writes-per-second 0)"#), "{output}");
-        assert!(output.contains("Warning: the limit orphan is not copied"), "{output}");
-        assert!(output.contains("Copied the users") && !output.contains("Downloading a snapshot"), "{output}");
-        apply(&source, "limit remove orphan").await;
-        apply(&target, "del app/1").await;
-        check(
-            0,
-            &verify(&source, &target),
-            ", 2 limits\nNot compared: older revisions; the remaining time of leases\n",
-        )
-        .await;
-
-        // The target has taken over, so repeating the switch leaves its settings alone.
-        apply(&target, "limit remove events; limit set changed --prefix a/ --reads-per-second 3").await;
-        apply(&target, "partition auto --split-rate 78; user delete alice; user add alice:new").await;
-        exits(0, &switch).await;
-        let output = exits(4, &verify(&source, &target)).await;
-        for expected in [
-            "--reads-per-second 2 there), expiry (never here, earlier there)\n",
-            "user \"alice\": different password (one here, another there)\n",
-            "limit \"events\": only in the other store\n",
-            "partition auto: different settings (--split-bytes 536870912 --split-rate 78 ",
-        ] {
-            assert!(output.contains(expected), "{expected}: {output}");
-        }
-    });
-}
-
-#[test]
 fn a_standby_follows_the_settings_of_a_cluster_and_of_an_archive() {
     run(async {
         let (archive, source) = (TestArchive::in_directory(), Cluster::start_with(1, &["--partitions", "auto"]).await);
@@ -110,4 +68,52 @@ fn a_standby_from_an_extracted_snapshot_gets_the_limits_that_were_archived_befor
         archive.check(0, &format!("migrate --from ARCHIVE --finish --force {}", endpoints(&target)), "").await;
         check(0, &format!("limit list {}", endpoints(&target)), "later").await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_switch_carries_the_settings_and_verify_compares_them() {
+        run(async {
+            let source = Cluster::start_with(1, &["--partitions", "1"]).await;
+            apply(&source, "limit set freeze --prefix app/ --writes-per-second 0").await;
+            apply(&source, "limit set changed --prefix a/ --reads-per-second 1").await;
+            let target = standby_of(&source, 1, &["--partitions", "1"]).await;
+            apply(&source, "limit remove freeze; limit set changed --prefix a/ --reads-per-second 2 --for 1h").await;
+            apply(&source, "limit set events --prefix events/ --keys 1000; partition auto --split-rate 77").await;
+            apply(&source, "user add gone --no-password; limit set orphan --client-user gone --reads-per-second 1")
+                .await;
+            apply(&source, "user delete gone; user add alice:old").await;
+            let switch = format!("{} --finish --fence-source", migrate(&source, &target));
+            let output = exits(0, &switch).await;
+            put(&target.client(0), "app/1", "v").await;
+            assert!(output.contains(r#"Removed the limit freeze (--prefix "app/" --writes-per-second 0)"#), "{output}");
+            assert!(output.contains("Warning: the limit orphan is not copied"), "{output}");
+            assert!(output.contains("Copied the users") && !output.contains("Downloading a snapshot"), "{output}");
+            apply(&source, "limit remove orphan").await;
+            apply(&target, "del app/1").await;
+            check(
+                0,
+                &verify(&source, &target),
+                ", 2 limits\nNot compared: older revisions; the remaining time of leases\n",
+            )
+            .await;
+
+            // The target has taken over, so repeating the switch leaves its settings alone.
+            apply(&target, "limit remove events; limit set changed --prefix a/ --reads-per-second 3").await;
+            apply(&target, "partition auto --split-rate 78; user delete alice; user add alice:new").await;
+            exits(0, &switch).await;
+            let output = exits(4, &verify(&source, &target)).await;
+            for expected in [
+                "--reads-per-second 2 there), expiry (never here, earlier there)\n",
+                "user \"alice\": different password (one here, another there)\n",
+                "limit \"events\": only in the other store\n",
+                "partition auto: different settings (--split-bytes 536870912 --split-rate 78 ",
+            ] {
+                assert!(output.contains(expected), "{expected}: {output}");
+            }
+        });
+    }
 }

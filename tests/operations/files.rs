@@ -91,46 +91,6 @@ fn each_large_version_has_one_file_until_it_is_compacted() {
 }
 
 #[test]
-fn stored_files_are_private_to_their_owner() {
-    run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let path = |name: &str| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
-        let (log, backup) = (path("log"), path("backup"));
-        let mut cluster = Cluster::prepare(1, &["--log-outputs", &log]);
-        cluster.nodes[0].wrapper = after("umask 0");
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        write_tables(&cluster).await;
-        let data_dir = cluster.nodes[0].data_dir.clone();
-        assert_eq!(open_to_others(&data_dir), Vec::<PathBuf>::new());
-
-        fs::write(folder.path().join("backup.part"), "left by an older version").expect("a file");
-        let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());
-        let (restored, history, report) = (path("restored"), path("history"), path("report"));
-        for words in [
-            ["snapshot", "save", &backup, &endpoint].as_slice(),
-            &["snapshot", "restore", &backup, "--data-dir", &restored],
-            &["sim", "--seed", "1", "--duration", "2s", "--history", &history, "--report", &report],
-        ] {
-            Cli::program("sh").args(&after("umask 0")[1..]).arg(binary()).args(words).succeeds();
-        }
-        for made in [log, backup, restored, history, report] {
-            assert_eq!(open_to_others(Path::new(&made)), Vec::<PathBuf>::new(), "{made}");
-        }
-
-        // As an older version has left it.
-        cluster.kill(0);
-        for found in everything(&data_dir) {
-            let mode = if found.is_dir() { 0o755 } else { 0o644 };
-            fs::set_permissions(&found, Permissions::from_mode(mode)).expect("permissions");
-        }
-        cluster.restart(0);
-        cluster.wait_ready().await;
-        assert_eq!(open_to_others(&data_dir), Vec::<PathBuf>::new());
-    });
-}
-
-#[test]
 fn a_new_node_is_small() {
     run(async {
         let cluster = Cluster::start(1).await;
@@ -220,32 +180,78 @@ fn cert_syncs_each_file_before_its_rename_and_the_directory_afterwards() {
     });
 }
 
-#[test]
-fn a_download_keeps_only_the_tables_that_existed_at_its_start() {
-    const VALUES: u64 = 200;
-    const VALUE_BYTES: u64 = 100_000;
-    run(async {
-        let cluster = Cluster::start(1).await;
-        let (client, mut prng) = (cluster.client(0), seed(650));
-        for number in 0..VALUES {
-            // Tables are compressed.
-            let value = random_value(&mut prng, VALUE_BYTES);
-            put(&client, &format!("directory{number}/key"), value).await;
-        }
-        let rewrite = async || client.maintenance().defragment(DefragmentRequest {}).await.expect("a rewrite");
-        rewrite().await;
-        // The store is larger than the buffers on the way, so the download stays unfinished.
-        let mut download = cluster.client(0).maintenance().snapshot(SnapshotRequest {}).await.expect("a download");
-        let mut received = download.get_mut().message().await.expect("a chunk").expect("a chunk").blob.len();
-        for _ in 0..4 {
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn stored_files_are_private_to_their_owner() {
+        run(async {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let path = |name: &str| folder.path().join(name).to_str().expect("a path in UTF-8").to_owned();
+            let (log, backup) = (path("log"), path("backup"));
+            let mut cluster = Cluster::prepare(1, &["--log-outputs", &log]);
+            cluster.nodes[0].wrapper = after("umask 0");
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            write_tables(&cluster).await;
+            let data_dir = cluster.nodes[0].data_dir.clone();
+            assert_eq!(open_to_others(&data_dir), Vec::<PathBuf>::new());
+
+            fs::write(folder.path().join("backup.part"), "left by an older version").expect("a file");
+            let endpoint = format!("--endpoints={}", cluster.nodes[0].endpoint());
+            let (restored, history, report) = (path("restored"), path("history"), path("report"));
+            for words in [
+                ["snapshot", "save", &backup, &endpoint].as_slice(),
+                &["snapshot", "restore", &backup, "--data-dir", &restored],
+                &["sim", "--seed", "1", "--duration", "2s", "--history", &history, "--report", &report],
+            ] {
+                Cli::program("sh").args(&after("umask 0")[1..]).arg(binary()).args(words).succeeds();
+            }
+            for made in [log, backup, restored, history, report] {
+                assert_eq!(open_to_others(Path::new(&made)), Vec::<PathBuf>::new(), "{made}");
+            }
+
+            // As an older version has left it.
+            cluster.kill(0);
+            for found in everything(&data_dir) {
+                let mode = if found.is_dir() { 0o755 } else { 0o644 };
+                fs::set_permissions(&found, Permissions::from_mode(mode)).expect("permissions");
+            }
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            assert_eq!(open_to_others(&data_dir), Vec::<PathBuf>::new());
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_download_keeps_only_the_tables_that_existed_at_its_start() {
+        const VALUES: u64 = 200;
+        const VALUE_BYTES: u64 = 100_000;
+        run(async {
+            let cluster = Cluster::start(1).await;
+            let (client, mut prng) = (cluster.client(0), seed(650));
+            for number in 0..VALUES {
+                // Tables are compressed.
+                let value = random_value(&mut prng, VALUE_BYTES);
+                put(&client, &format!("directory{number}/key"), value).await;
+            }
+            let rewrite = async || client.maintenance().defragment(DefragmentRequest {}).await.expect("a rewrite");
             rewrite().await;
-        }
-        let files = everything(&cluster.nodes[0].data_dir.join("engine"));
-        let stored: u64 = files.iter().filter_map(|path| Some(path.metadata().ok()?.len())).sum();
-        assert!(stored < 4 * VALUES * VALUE_BYTES, "{stored} bytes in the tables");
-        while let Some(chunk) = download.get_mut().message().await.expect("the download continues") {
-            received += chunk.blob.len();
-        }
-        assert!(received as u64 > VALUES * VALUE_BYTES, "{received} bytes");
-    });
+            // The store is larger than the buffers on the way, so the download stays unfinished.
+            let mut download = cluster.client(0).maintenance().snapshot(SnapshotRequest {}).await.expect("a download");
+            let mut received = download.get_mut().message().await.expect("a chunk").expect("a chunk").blob.len();
+            for _ in 0..4 {
+                rewrite().await;
+            }
+            let files = everything(&cluster.nodes[0].data_dir.join("engine"));
+            let stored: u64 = files.iter().filter_map(|path| Some(path.metadata().ok()?.len())).sum();
+            assert!(stored < 4 * VALUES * VALUE_BYTES, "{stored} bytes in the tables");
+            while let Some(chunk) = download.get_mut().message().await.expect("the download continues") {
+                received += chunk.blob.len();
+            }
+            assert!(received as u64 > VALUES * VALUE_BYTES, "{received} bytes");
+        });
+    }
 }

@@ -147,42 +147,6 @@ fn deletes_of_large_values_are_applied_in_small_batches() {
     });
 }
 
-#[test]
-fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
-    run(async {
-        let cluster = Cluster::start_with(1, &[LIMITED, "--partitions=2", "--partition-rule==keys"]).await;
-        let client = cluster.client(0).with_timeout(TIMEOUT);
-        fill(&client, 160).await;
-        let keys: Vec<_> = (0..160).map(|number| format!("big/{number:02}")).collect();
-        let before = cluster.peak_resident_bytes(0);
-        let transact = async |verb: &str, op: fn(&str) -> RequestOp| {
-            let txn = |keys: &[String]| {
-                let success = keys.iter().flat_map(|key| [op(key), put_op(&format!("{key}/{verb}"), "")]).collect();
-                client.txn(TxnRequest { success, ..Default::default() })
-            };
-            for result in join_all(keys.chunks(4).map(txn)).await {
-                result.expect("a transaction");
-            }
-        };
-        let count = |key: &str| RequestOp {
-            request: Some(Request::RequestRange(RangeRequest { count_only: true, ..get_request(key) })),
-        };
-        transact("read", count).await;
-        let growth = cluster.peak_resident_bytes(0).saturating_sub(before);
-        assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
-
-        // At most two of these fit in a batch.
-        let (before, mut watch) = (batched(&cluster), Stream::open(&client).await);
-        watch.created(prefix("big/")).await;
-        transact("replace", |key| put_op(key, "small")).await;
-        let changed: BTreeSet<_> =
-            watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
-        assert_eq!(changed.len(), 320);
-        let together = batched(&cluster) - before;
-        assert!(together <= 24, "{together} of 40 transactions ran in batches");
-    });
-}
-
 /// A change waits for the prepared transactions before it. Large ones are dropped meanwhile, and read from history.
 #[test]
 fn a_watch_gets_the_large_values_that_are_written_while_transactions_are_prepared() {
@@ -353,25 +317,6 @@ fn a_slow_reader_holds_only_its_unread_bytes_and_a_stalled_websocket_is_reset() 
 }
 
 #[test]
-fn slow_streams_and_lists_delay_no_other_list_of_their_address() {
-    run(async {
-        let cluster = Cluster::start_with(1, &["--max-request-bytes=10MiB"]).await;
-        let (client, port) = (cluster.client(0).with_timeout(TIMEOUT), cluster.nodes[0].client_port);
-        fill(&client, 70).await;
-        let mut bodies = Vec::new();
-        for method in ["RangeStream", "RangeStream", "RangeStream", "RangeStream", "Range"] {
-            bodies.push(request(connect(1, port).await, method, first(15)).await.into_body());
-        }
-        let lists = async {
-            let small = request(connect(1, port).await, "RangeStream", get_request("big/00")).await;
-            assert!(body_bytes(small).await.expect("a stream") > MB);
-            assert_eq!(client.range(first(70)).await.expect("a list").kvs.len(), 70);
-        };
-        assert!(beside_slow_readers(&mut bodies, lists).await > 75 * MB);
-    });
-}
-
-#[test]
 fn a_stream_continues_in_small_chunks_while_stalled_ones_fill_the_budget() {
     run(async {
         let cluster = Cluster::start_with(1, &[LIMITED]).await;
@@ -388,4 +333,65 @@ fn a_stream_continues_in_small_chunks_while_stalled_ones_fill_the_budget() {
         let whole = body_bytes(request(sender, "RangeStream", first(150)).await).await.expect("a stream");
         assert!(whole > 3 * MB, "{whole} bytes");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
+        run(async {
+            let cluster = Cluster::start_with(1, &[LIMITED, "--partitions=2", "--partition-rule==keys"]).await;
+            let client = cluster.client(0).with_timeout(TIMEOUT);
+            fill(&client, 160).await;
+            let keys: Vec<_> = (0..160).map(|number| format!("big/{number:02}")).collect();
+            let before = cluster.peak_resident_bytes(0);
+            let transact = async |verb: &str, op: fn(&str) -> RequestOp| {
+                let txn = |keys: &[String]| {
+                    let success = keys.iter().flat_map(|key| [op(key), put_op(&format!("{key}/{verb}"), "")]).collect();
+                    client.txn(TxnRequest { success, ..Default::default() })
+                };
+                for result in join_all(keys.chunks(4).map(txn)).await {
+                    result.expect("a transaction");
+                }
+            };
+            let count = |key: &str| RequestOp {
+                request: Some(Request::RequestRange(RangeRequest { count_only: true, ..get_request(key) })),
+            };
+            transact("read", count).await;
+            let growth = cluster.peak_resident_bytes(0).saturating_sub(before);
+            assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
+
+            // At most two of these fit in a batch.
+            let (before, mut watch) = (batched(&cluster), Stream::open(&client).await);
+            watch.created(prefix("big/")).await;
+            transact("replace", |key| put_op(key, "small")).await;
+            let changed: BTreeSet<_> =
+                watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
+            assert_eq!(changed.len(), 320);
+            let together = batched(&cluster) - before;
+            assert!(together <= 24, "{together} of 40 transactions ran in batches");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn slow_streams_and_lists_delay_no_other_list_of_their_address() {
+        run(async {
+            let cluster = Cluster::start_with(1, &["--max-request-bytes=10MiB"]).await;
+            let (client, port) = (cluster.client(0).with_timeout(TIMEOUT), cluster.nodes[0].client_port);
+            fill(&client, 70).await;
+            let mut bodies = Vec::new();
+            for method in ["RangeStream", "RangeStream", "RangeStream", "RangeStream", "Range"] {
+                bodies.push(request(connect(1, port).await, method, first(15)).await.into_body());
+            }
+            let lists = async {
+                let small = request(connect(1, port).await, "RangeStream", get_request("big/00")).await;
+                assert!(body_bytes(small).await.expect("a stream") > MB);
+                assert_eq!(client.range(first(70)).await.expect("a list").kvs.len(), 70);
+            };
+            assert!(beside_slow_readers(&mut bodies, lists).await > 75 * MB);
+        });
+    }
 }

@@ -98,104 +98,116 @@ async fn check_stalled_responses(port: u16) {
     assert!(ends.iter().any(Result::is_err) && ends.iter().flatten().all(|whole| *whole > bytes - 99), "{ends:?}");
 }
 
-#[test]
-fn stalled_responses_are_reset_for_other_connections_on_a_member_without_replicas_and_on_an_edge() {
-    run(async {
-        let cluster =
-            Cluster::start_with(2, &["--partitions=4", "--replication-factor=1", "--election-timeout=5000"]).await;
-        cluster.set_drained(1, true).await;
-        for key in 0..KEYS {
-            cluster.client(0).put(&format!("large/{key:02}"), vec![b'x'; VALUE_BYTES]).await.expect("a put");
-        }
-        check_stalled_responses(cluster.nodes[1].client_port).await;
-        check_stalled_responses(Edge::start(&cluster.endpoints()[0], &[]).await.port).await;
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn more_writes_than_a_leader_accepts_at_once_are_delayed_instead_of_refused() {
+        run(async {
+            let cluster = Cluster::start_with(3, &["--partitions=1", "--election-timeout=5000"]).await;
+            let at = cluster.leader().await;
+            let (client, port) = (cluster.client(at), cluster.nodes[at].client_port);
+            let followers = (0..3).filter(|other| *other != at);
+            followers.clone().for_each(|follower| cluster.pause(follower));
+            let mut writes = JoinSet::new();
+            for _ in 0..96 {
+                let client = client.with_timeout(TIMEOUT);
+                writes.spawn(async move { client.put("large", vec![7; VALUE_BYTES]).await.map(drop) });
+            }
+            eventually("most writes wait for their turn", || async {
+                let queued = metric(port, "sinew_requests_queued").await?;
+                if queued > 48.0 { Ok(()) } else { Err(format!("{queued} are queued")) }
+            })
+            .await;
+            followers.for_each(|follower| cluster.resume(follower));
+            let results = writes.join_all().await;
+            assert!(results.iter().all(Result::is_ok), "{results:?}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
+        // etcd takes everything, until it is out of memory.
+        run(async {
+            // A busy machine is not what is tested.
+            let cluster = Cluster::start_with(3, &["--election-timeout=5000"]).await;
+            let at = cluster.leader().await;
+            let (client, port) = (cluster.client(at), cluster.nodes[at].client_port);
+            for key in 0..KEYS {
+                client.put(&format!("large/{key:02}"), vec![b'x'; VALUE_BYTES]).await.expect("a put");
+            }
+            let grant = LeaseGrantRequest { id: 0, ttl: LEASE_TTL_S };
+            let lease = LeaseClient::new(client.channel()).lease_grant(grant).await.expect("a lease").into_inner();
+            let put = PutRequest { lease: lease.id, ..put_request("leased", "v") };
+            client.put_request(put).await.expect("a put");
+            let before = client.status().await.expect("a status");
+            let keeping = tokio::spawn(keep_alive(cluster.client(at), lease.id));
+            let watching = tokio::spawn(progress(cluster.client(at), 10));
+            let mut writers = JoinSet::new();
+            for writer in 0..WRITERS {
+                let client = cluster.client(at);
+                writers.spawn(async move {
+                    let begin = Instant::now();
+                    let mut written = 0;
+                    while begin.elapsed() < Duration::from_secs(8) {
+                        written += u64::from(client.put(&format!("writer/{writer}"), vec![b'y'; 50_000]).await.is_ok());
+                    }
+                    written
+                });
+            }
+            let (mut greedy, sender) = (JoinSet::new(), connect(1, port).await);
+            (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
+            let responses = greedy.join_all().await;
+            let status = |response: &Response<RecvStream>| response.headers().get("grpc-status").cloned();
+            let (refused, held): (Vec<_>, Vec<_>) =
+                responses.into_iter().partition(|response| status(response).is_some());
+            assert!(!refused.is_empty(), "everything fitted");
+            assert!(held.len() >= 8, "only {} had an answer", held.len());
+            for response in &refused {
+                assert_eq!(status(response).expect("refused"), "8", "resource exhausted: {:?}", response.headers());
+                assert!(response.headers().contains_key("grpc-retry-pushback-ms"), "no hint: {:?}", response.headers());
+            }
+            let other = request_range(connect(2, port).await).await;
+            assert_eq!(status(&other), None, "another client has its own share of the memory");
+            let resident = resident_bytes(port).await;
+            assert!(resident < RESIDENT_BYTES_MAX, "{resident} bytes with {} answers held", held.len());
+            let written: u64 = writers.join_all().await.into_iter().sum();
+            assert!(written > WRITERS as u64, "only {written} writes");
+            let received = watching.await.expect("progress was told");
+            assert!(received > before.header.as_ref().map_or(0, |header| header.revision), "no progress: {received}");
+            assert!(!keeping.is_finished(), "{:?}", keeping.await);
+            keeping.abort();
+            assert_eq!(client.get("leased").await.expect("a get").count, 1, "the lease ended");
+            let after = client.status().await.expect("a status");
+            assert_eq!((after.raft_term, after.leader), (before.raft_term, before.leader), "leadership moved");
+            // Those who hold their answers go away, and there is room for others.
+            drop(held);
+            eventually("a large read", || async {
+                let found = client.range(prefix_request("large/")).await.map_err(|status| status.to_string())?;
+                if found.count == KEYS as i64 { Ok(()) } else { Err(format!("{} keys", found.count)) }
+            })
+            .await;
+        });
+    }
 }
 
-#[test]
-fn more_writes_than_a_leader_accepts_at_once_are_delayed_instead_of_refused() {
-    run(async {
-        let cluster = Cluster::start_with(3, &["--partitions=1", "--election-timeout=5000"]).await;
-        let at = cluster.leader().await;
-        let (client, port) = (cluster.client(at), cluster.nodes[at].client_port);
-        let followers = (0..3).filter(|other| *other != at);
-        followers.clone().for_each(|follower| cluster.pause(follower));
-        let mut writes = JoinSet::new();
-        for _ in 0..96 {
-            let client = client.with_timeout(TIMEOUT);
-            writes.spawn(async move { client.put("large", vec![7; VALUE_BYTES]).await.map(drop) });
-        }
-        eventually("most writes wait for their turn", || async {
-            let queued = metric(port, "sinew_requests_queued").await?;
-            if queued > 48.0 { Ok(()) } else { Err(format!("{queued} are queued")) }
-        })
-        .await;
-        followers.for_each(|follower| cluster.resume(follower));
-        let results = writes.join_all().await;
-        assert!(results.iter().all(Result::is_ok), "{results:?}");
-    });
-}
+mod soak {
+    use super::*;
 
-#[test]
-fn overload_is_refused_with_a_retry_hint_and_other_requests_continue() {
-    // etcd takes everything, until it is out of memory.
-    run(async {
-        // A busy machine is not what is tested.
-        let cluster = Cluster::start_with(3, &["--election-timeout=5000"]).await;
-        let at = cluster.leader().await;
-        let (client, port) = (cluster.client(at), cluster.nodes[at].client_port);
-        for key in 0..KEYS {
-            client.put(&format!("large/{key:02}"), vec![b'x'; VALUE_BYTES]).await.expect("a put");
-        }
-        let grant = LeaseGrantRequest { id: 0, ttl: LEASE_TTL_S };
-        let lease = LeaseClient::new(client.channel()).lease_grant(grant).await.expect("a lease").into_inner();
-        let put = PutRequest { lease: lease.id, ..put_request("leased", "v") };
-        client.put_request(put).await.expect("a put");
-        let before = client.status().await.expect("a status");
-        let keeping = tokio::spawn(keep_alive(cluster.client(at), lease.id));
-        let watching = tokio::spawn(progress(cluster.client(at), 10));
-        let mut writers = JoinSet::new();
-        for writer in 0..WRITERS {
-            let client = cluster.client(at);
-            writers.spawn(async move {
-                let begin = Instant::now();
-                let mut written = 0;
-                while begin.elapsed() < Duration::from_secs(8) {
-                    written += u64::from(client.put(&format!("writer/{writer}"), vec![b'y'; 50_000]).await.is_ok());
-                }
-                written
-            });
-        }
-        let (mut greedy, sender) = (JoinSet::new(), connect(1, port).await);
-        (0..GREEDY_REQUESTS).for_each(|_| drop(greedy.spawn(request_range(sender.clone()))));
-        let responses = greedy.join_all().await;
-        let status = |response: &Response<RecvStream>| response.headers().get("grpc-status").cloned();
-        let (refused, held): (Vec<_>, Vec<_>) = responses.into_iter().partition(|response| status(response).is_some());
-        assert!(!refused.is_empty(), "everything fitted");
-        assert!(held.len() >= 8, "only {} had an answer", held.len());
-        for response in &refused {
-            assert_eq!(status(response).expect("refused"), "8", "resource exhausted: {:?}", response.headers());
-            assert!(response.headers().contains_key("grpc-retry-pushback-ms"), "no hint: {:?}", response.headers());
-        }
-        let other = request_range(connect(2, port).await).await;
-        assert_eq!(status(&other), None, "another client has its own share of the memory");
-        let resident = resident_bytes(port).await;
-        assert!(resident < RESIDENT_BYTES_MAX, "{resident} bytes with {} answers held", held.len());
-        let written: u64 = writers.join_all().await.into_iter().sum();
-        assert!(written > WRITERS as u64, "only {written} writes");
-        let received = watching.await.expect("progress was told");
-        assert!(received > before.header.as_ref().map_or(0, |header| header.revision), "no progress: {received}");
-        assert!(!keeping.is_finished(), "{:?}", keeping.await);
-        keeping.abort();
-        assert_eq!(client.get("leased").await.expect("a get").count, 1, "the lease ended");
-        let after = client.status().await.expect("a status");
-        assert_eq!((after.raft_term, after.leader), (before.raft_term, before.leader), "leadership moved");
-        // Those who hold their answers go away, and there is room for others.
-        drop(held);
-        eventually("a large read", || async {
-            let found = client.range(prefix_request("large/")).await.map_err(|status| status.to_string())?;
-            if found.count == KEYS as i64 { Ok(()) } else { Err(format!("{} keys", found.count)) }
-        })
-        .await;
-    });
+    #[test]
+    #[ignore = "soak"]
+    fn stalled_responses_are_reset_for_other_connections_on_a_member_without_replicas_and_on_an_edge() {
+        run(async {
+            let cluster =
+                Cluster::start_with(2, &["--partitions=4", "--replication-factor=1", "--election-timeout=5000"]).await;
+            cluster.set_drained(1, true).await;
+            for key in 0..KEYS {
+                cluster.client(0).put(&format!("large/{key:02}"), vec![b'x'; VALUE_BYTES]).await.expect("a put");
+            }
+            check_stalled_responses(cluster.nodes[1].client_port).await;
+            check_stalled_responses(Edge::start(&cluster.endpoints()[0], &[]).await.port).await;
+        });
+    }
 }

@@ -106,39 +106,47 @@ async fn join(cluster: &mut Cluster, is_learner: bool) -> (MemberAddResponse, Se
     (added, manager)
 }
 
-#[test]
-fn a_new_member_is_ready_when_it_votes_and_a_learner_when_it_has_the_data() {
-    // etcd's members vote from the start.
-    run(async {
-        let mut cluster = Cluster::start(3).await;
-        let old = cluster.client(2).id().await;
-        cluster.kill(2);
-        let client = cluster.client(0);
-        client.remove(old).await.expect("removed");
-        client.put("ready/old", "1").await.expect("a put");
-        for number in 0..20 {
-            client.put(&format!("ready/{number}"), vec![7; 1_000_000]).await.expect("a put");
-        }
+mod slow {
+    use super::*;
 
-        let (added, manager) = join(&mut cluster, true).await;
-        manager.waits_for("READY=1");
-        let learner = cluster.client(2);
-        assert_eq!(learner.put("ready/learner", "1").await.expect_err("a learner").code(), Code::FailedPrecondition);
-        let found = learner
-            .range(RangeRequest { serializable: true, ..get_request("ready/old") })
-            .await
-            .expect("a serializable read");
-        assert_eq!(found.count, 1, "it has the data");
-        assert_eq!(readyz(&cluster, 2).await, 503, "who balances load must not send it writes");
-        let id = added.member.expect("a member").id;
-        client.remove(id).await.expect("removed");
-        cluster.kill(2);
+    #[test]
+    #[ignore = "slow"]
+    fn a_new_member_is_ready_when_it_votes_and_a_learner_when_it_has_the_data() {
+        // etcd's members vote from the start.
+        run(async {
+            let mut cluster = Cluster::start(3).await;
+            let old = cluster.client(2).id().await;
+            cluster.kill(2);
+            let client = cluster.client(0);
+            client.remove(old).await.expect("removed");
+            client.put("ready/old", "1").await.expect("a put");
+            for number in 0..20 {
+                client.put(&format!("ready/{number}"), vec![7; 1_000_000]).await.expect("a put");
+            }
 
-        let (added, manager) = join(&mut cluster, false).await;
-        manager.waits_for("READY=1");
-        cluster.client(2).put("ready/voter", "1").await.expect("a put, at once");
-        assert_eq!(readyz(&cluster, 2).await, 200);
-        let members = client.members().await.expect("the members").members;
-        assert!(votes(&members, added.member.expect("a member").id), "{members:?}");
-    });
+            let (added, manager) = join(&mut cluster, true).await;
+            manager.waits_for("READY=1");
+            let learner = cluster.client(2);
+            assert_eq!(
+                learner.put("ready/learner", "1").await.expect_err("a learner").code(),
+                Code::FailedPrecondition
+            );
+            let found = learner
+                .range(RangeRequest { serializable: true, ..get_request("ready/old") })
+                .await
+                .expect("a serializable read");
+            assert_eq!(found.count, 1, "it has the data");
+            assert_eq!(readyz(&cluster, 2).await, 503, "who balances load must not send it writes");
+            let id = added.member.expect("a member").id;
+            client.remove(id).await.expect("removed");
+            cluster.kill(2);
+
+            let (added, manager) = join(&mut cluster, false).await;
+            manager.waits_for("READY=1");
+            cluster.client(2).put("ready/voter", "1").await.expect("a put, at once");
+            assert_eq!(readyz(&cluster, 2).await, 200);
+            let members = client.members().await.expect("the members").members;
+            assert!(votes(&members, added.member.expect("a member").id), "{members:?}");
+        });
+    }
 }

@@ -31,28 +31,6 @@ const MEMORY_MAX: u64 = 512 << 20;
 /// Grants under way at the same time.
 const GRANTERS: usize = 64;
 
-#[test]
-fn stalled_watchers_do_not_affect_other_clients() {
-    run_also_on_etcd(watchers(1_000, 100));
-}
-
-#[test]
-#[ignore = "takes a minute and prints figures; see the head of this file"]
-fn ten_thousand_watchers_of_which_a_thousand_do_not_read() {
-    run_also_on_etcd(watchers(10_000, 1_000));
-}
-
-#[test]
-fn thousands_of_leases_that_expire_at_once_do_not_block_clients() {
-    run_also_on_etcd(leases(20_000, 2_000));
-}
-
-#[test]
-#[ignore = "takes a minute and prints figures; see the head of this file"]
-fn half_a_million_leases_of_which_ten_thousand_end_at_once() {
-    run_also_on_etcd(leases(500_000, 10_000));
-}
-
 /// Durations, for their middle and their worst.
 #[derive(Default)]
 struct Figures(Vec<Duration>);
@@ -219,4 +197,36 @@ async fn hand_over(cluster: &Cluster) {
     let moved = cluster.client(leader).maintenance().move_leader(MoveLeaderRequest { target_id }).await;
     moved.expect("leadership moves");
     assert_eq!(cluster.leader().await, next);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn stalled_watchers_do_not_affect_other_clients() {
+        run_also_on_etcd(watchers(1_000, 100));
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn thousands_of_leases_that_expire_at_once_do_not_block_clients() {
+        run_also_on_etcd(leases(20_000, 2_000));
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn ten_thousand_watchers_of_which_a_thousand_do_not_read() {
+        run_also_on_etcd(watchers(10_000, 1_000));
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn half_a_million_leases_of_which_ten_thousand_end_at_once() {
+        run_also_on_etcd(leases(500_000, 10_000));
+    }
 }

@@ -26,44 +26,6 @@ async fn key_counts(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[test]
-fn a_growth_is_checked_recorded_cancelled_and_repeated() {
-    run(async {
-        let cluster = Cluster::start(1).await;
-        for number in 0..40 {
-            put(&cluster.client(0), &format!("users/{number}/name"), "value").await;
-        }
-        let checked = cluster.command(0, &["partition", "grow", "--to=3", "--dry-run"]).await;
-        assert!(checked.code == Some(0) && checked.out.contains("partition 0: split into 3"), "{checked:?}");
-        assert!(checked.err.contains("revisions will have gaps") && checked.err.contains("snapshot"), "{checked:?}");
-        assert_eq!(json(&cluster, &["node", "list"]).await["settings"]["managed"], false);
-
-        cluster.succeeds(0, &["node", "pause"]).await;
-        assert_eq!(json(&cluster, &["partition", "grow", "--to=4", "--no-wait"]).await["finished"], false);
-        let status = cluster.succeeds(0, &["status"]).await;
-        assert!(status.contains("growing to 4 partitions") && status.contains("`sinew node resume`"), "{status}");
-        assert_refused(&cluster, "partition grow --to=8", 1, "grow --cancel").await;
-        assert_refused(&cluster, "partition rule add a/=keys", 1, "while the cluster grows").await;
-        assert!(cluster.succeeds(0, &["partition", "grow", "--cancel"]).await.contains("keeps 1 partition"));
-        assert_refused(&cluster, "partition grow --cancel", 1, "no growth is in progress").await;
-        cluster.succeeds(0, &["node", "resume"]).await;
-
-        let grow = ["partition", "grow", "--to=3", "--rule=users/=2"];
-        assert_eq!(cluster.succeeds(0, &grow).await, "the cluster has grown to 3 partitions, replication factor all\n");
-        assert!(cluster.succeeds(0, &grow).await.contains("already has 3 partitions"));
-        let counts = key_counts(&cluster).await;
-        assert!(counts.len() == 3 && counts.iter().sum::<u64>() == 40 && !counts.contains(&0), "{counts:?}");
-        assert_eq!(cluster.succeeds(0, &["partition", "rule", "list"]).await, "users/=2\n");
-        assert!(cluster.succeeds(0, &["partition", "show", "users/7/name"]).await.contains("with all of users/7/"));
-
-        assert_refused(&cluster, "partition grow --to=4", 1, "use --to 6").await;
-        assert_refused(&cluster, "partition grow --to=6 --rule=users/=1", 1, "would join keys").await;
-        assert_refused(&cluster, "partition split --rule=users/=keys --into=2", 1, "several partitions already").await;
-        assert_refused(&cluster, "partition grow --to=257", 2, "--to").await;
-        cluster.succeeds(0, &["partition", "rule", "add", "events/=keys"]).await;
-    });
-}
-
-#[test]
 fn the_rule_of_a_cancelled_growth_is_reported_only_for_the_new_partitions() {
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
@@ -114,4 +76,54 @@ fn status_advises_a_split_that_spreads_a_large_directory() {
         let status = cluster.succeeds(0, &["status"]).await;
         assert!(status.contains("Partitions      12,") && !status.contains("Advice"), "{status}");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_growth_is_checked_recorded_cancelled_and_repeated() {
+        run(async {
+            let cluster = Cluster::start(1).await;
+            for number in 0..40 {
+                put(&cluster.client(0), &format!("users/{number}/name"), "value").await;
+            }
+            let checked = cluster.command(0, &["partition", "grow", "--to=3", "--dry-run"]).await;
+            assert!(checked.code == Some(0) && checked.out.contains("partition 0: split into 3"), "{checked:?}");
+            assert!(
+                checked.err.contains("revisions will have gaps") && checked.err.contains("snapshot"),
+                "{checked:?}"
+            );
+            assert_eq!(json(&cluster, &["node", "list"]).await["settings"]["managed"], false);
+
+            cluster.succeeds(0, &["node", "pause"]).await;
+            assert_eq!(json(&cluster, &["partition", "grow", "--to=4", "--no-wait"]).await["finished"], false);
+            let status = cluster.succeeds(0, &["status"]).await;
+            assert!(status.contains("growing to 4 partitions") && status.contains("`sinew node resume`"), "{status}");
+            assert_refused(&cluster, "partition grow --to=8", 1, "grow --cancel").await;
+            assert_refused(&cluster, "partition rule add a/=keys", 1, "while the cluster grows").await;
+            assert!(cluster.succeeds(0, &["partition", "grow", "--cancel"]).await.contains("keeps 1 partition"));
+            assert_refused(&cluster, "partition grow --cancel", 1, "no growth is in progress").await;
+            cluster.succeeds(0, &["node", "resume"]).await;
+
+            let grow = ["partition", "grow", "--to=3", "--rule=users/=2"];
+            assert_eq!(
+                cluster.succeeds(0, &grow).await,
+                "the cluster has grown to 3 partitions, replication factor all\n"
+            );
+            assert!(cluster.succeeds(0, &grow).await.contains("already has 3 partitions"));
+            let counts = key_counts(&cluster).await;
+            assert!(counts.len() == 3 && counts.iter().sum::<u64>() == 40 && !counts.contains(&0), "{counts:?}");
+            assert_eq!(cluster.succeeds(0, &["partition", "rule", "list"]).await, "users/=2\n");
+            assert!(cluster.succeeds(0, &["partition", "show", "users/7/name"]).await.contains("with all of users/7/"));
+
+            assert_refused(&cluster, "partition grow --to=4", 1, "use --to 6").await;
+            assert_refused(&cluster, "partition grow --to=6 --rule=users/=1", 1, "would join keys").await;
+            assert_refused(&cluster, "partition split --rule=users/=keys --into=2", 1, "several partitions already")
+                .await;
+            assert_refused(&cluster, "partition grow --to=257", 2, "--to").await;
+            cluster.succeeds(0, &["partition", "rule", "add", "events/=keys"]).await;
+        });
+    }
 }

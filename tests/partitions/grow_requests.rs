@@ -169,71 +169,78 @@ async fn check_new_cluster(cluster: &mut Cluster, lease: i64, seen: i64) {
     assert_eq!(count("counters").await, 0);
 }
 
-#[test]
-fn streams_jobs_snapshots_and_recoveries_outlast_splits() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let path = |name: &str| directory.path().join(name).to_str().expect("a path in UTF-8").to_owned();
-        let mut cluster = Cluster::start(1).await;
-        let lease = fill(&cluster.client(0)).await;
-        jobs::done(&cluster, &["submit", "echoes", "-f", files::path(&files::file("\"one\"\n\"two\""))]);
-        for (number, words) in GROWTHS.into_iter().enumerate() {
-            let chunks = cluster.client(0).kv().range_stream(prefix_request("large")).await.expect("a stream");
-            done_at(&cluster, &[words, &["--no-wait"]].concat());
-            done_at(&cluster, &["snapshot", "save", &path(&format!("during{number}.snap"))]);
-            done_at(&cluster, words);
-            let streamed = rest_of(chunks.into_inner()).await;
-            assert!(streamed.kvs.iter().map(|kv| usize::from(kv.value[0])).eq(0..LARGE_KEYS));
-            assert_eq!(streamed.count, LARGE_KEYS as i64);
-        }
-        assert!(jobs::done(&cluster, &["work", "echoes", "--", "echo", "{payload}"]).contains("2 tasks committed"));
-        let seen = revision(cluster.client(0).put("last", "v").await.expect("a put").header.as_ref());
-        let after = path("after.snap");
-        done_at(&cluster, &["snapshot", "save", &after]);
-        let status: Value = serde_json::from_str(&done(&["snapshot", "status", &after, "-w", "json"])).expect("JSON");
-        assert_eq!((&status["partitions"], &status["rules"]), (&json!(8), &json!(["counters0/=keys"])));
-        done(&["snapshot", "export", &after, &path("etcd.db"), "--format", "etcd"]);
+mod slow {
+    use super::*;
 
-        for file in [path("during0.snap"), path("during1.snap"), after] {
-            let mut restored = Cluster::prepare(1, &[]);
-            done(&restore_words(&file, &restored.nodes[0]));
-            check_new_cluster(&mut restored, lease, seen).await;
+    #[test]
+    #[ignore = "slow"]
+    fn streams_jobs_snapshots_and_recoveries_outlast_splits() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
         }
-        cluster.kill(0);
-        let report = done(&["recover", cluster.nodes[0].data_dir.to_str().expect("a path in UTF-8")]);
-        assert!(report.contains("8 partitions"), "{report}");
-        check_new_cluster(&mut cluster, lease, seen).await;
-    });
-}
-
-#[test]
-fn a_member_that_stops_during_a_split_is_recovered_with_all_keys() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let mut cluster = Cluster::start(1).await;
-        let lease = fill(&cluster.client(0)).await;
-        let data_dir = cluster.nodes[0].data_dir.to_str().expect("a path in UTF-8").to_owned();
-        for words in &GROWTHS[..2] {
-            // Any moment must do. The delays only make it likely that several steps of a split are reached.
-            for delay_ms in [0, 150, 400] {
-                done_at(&cluster, &[words, &["--no-wait"][..]].concat());
-                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
-                cluster.kill(0);
-                let report = done(&["recover", "--dry-run", &data_dir]);
-                assert!(report.contains(&format!("holds {} keys", COUNTERS + LARGE_KEYS)), "{report}");
-                cluster.restart(0);
-                cluster.wait_ready().await;
+        run(async {
+            let directory = tempfile::tempdir().expect("a temporary directory");
+            let path = |name: &str| directory.path().join(name).to_str().expect("a path in UTF-8").to_owned();
+            let mut cluster = Cluster::start(1).await;
+            let lease = fill(&cluster.client(0)).await;
+            jobs::done(&cluster, &["submit", "echoes", "-f", files::path(&files::file("\"one\"\n\"two\""))]);
+            for (number, words) in GROWTHS.into_iter().enumerate() {
+                let chunks = cluster.client(0).kv().range_stream(prefix_request("large")).await.expect("a stream");
+                done_at(&cluster, &[words, &["--no-wait"]].concat());
+                done_at(&cluster, &["snapshot", "save", &path(&format!("during{number}.snap"))]);
+                done_at(&cluster, words);
+                let streamed = rest_of(chunks.into_inner()).await;
+                assert!(streamed.kvs.iter().map(|kv| usize::from(kv.value[0])).eq(0..LARGE_KEYS));
+                assert_eq!(streamed.count, LARGE_KEYS as i64);
             }
-            done_at(&cluster, words);
+            assert!(jobs::done(&cluster, &["work", "echoes", "--", "echo", "{payload}"]).contains("2 tasks committed"));
+            let seen = revision(cluster.client(0).put("last", "v").await.expect("a put").header.as_ref());
+            let after = path("after.snap");
+            done_at(&cluster, &["snapshot", "save", &after]);
+            let status: Value =
+                serde_json::from_str(&done(&["snapshot", "status", &after, "-w", "json"])).expect("JSON");
+            assert_eq!((&status["partitions"], &status["rules"]), (&json!(8), &json!(["counters0/=keys"])));
+            done(&["snapshot", "export", &after, &path("etcd.db"), "--format", "etcd"]);
+
+            for file in [path("during0.snap"), path("during1.snap"), after] {
+                let mut restored = Cluster::prepare(1, &[]);
+                done(&restore_words(&file, &restored.nodes[0]));
+                check_new_cluster(&mut restored, lease, seen).await;
+            }
+            cluster.kill(0);
+            let report = done(&["recover", cluster.nodes[0].data_dir.to_str().expect("a path in UTF-8")]);
+            assert!(report.contains("8 partitions"), "{report}");
+            check_new_cluster(&mut cluster, lease, seen).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_that_stops_during_a_split_is_recovered_with_all_keys() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
         }
-        done_at(&cluster, &["partition", "grow", "--to", "8", "--no-wait"]);
-        cluster.kill(0);
-        done(&["recover", &data_dir]);
-        check_new_cluster(&mut cluster, lease, 0).await;
-    });
+        run(async {
+            let mut cluster = Cluster::start(1).await;
+            let lease = fill(&cluster.client(0)).await;
+            let data_dir = cluster.nodes[0].data_dir.to_str().expect("a path in UTF-8").to_owned();
+            for words in &GROWTHS[..2] {
+                // Any moment must do. The delays only make it likely that several steps of a split are reached.
+                for delay_ms in [0, 150, 400] {
+                    done_at(&cluster, &[words, &["--no-wait"][..]].concat());
+                    tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                    cluster.kill(0);
+                    let report = done(&["recover", "--dry-run", &data_dir]);
+                    assert!(report.contains(&format!("holds {} keys", COUNTERS + LARGE_KEYS)), "{report}");
+                    cluster.restart(0);
+                    cluster.wait_ready().await;
+                }
+                done_at(&cluster, words);
+            }
+            done_at(&cluster, &["partition", "grow", "--to", "8", "--no-wait"]);
+            cluster.kill(0);
+            done(&["recover", &data_dir]);
+            check_new_cluster(&mut cluster, lease, 0).await;
+        });
+    }
 }

@@ -108,49 +108,6 @@ fn a_growth_survives_the_crash_of_any_member_in_each_phase() {
     });
 }
 
-/// The third member also misses a merge and the removal of its sources.
-#[test]
-fn a_merge_survives_the_crash_of_any_member_in_each_phase() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let mut prng = seed(303);
-        let mut cluster = Cluster::start(3).await;
-        let expected = populate(&cluster.client(0)).await;
-        let bounds = ["kept2", "kept3", "kept4", "kept5", "kept6"];
-        for bound in bounds {
-            partition(&cluster, 0, &["split", "--at", bound]).await;
-        }
-        let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
-        for (phase, bound) in PHASES.into_iter().zip(bounds) {
-            let victim = prng.below(3) as usize;
-            let pair = [partition_of(&cluster, victim, "a").await, partition_of(&cluster, victim, bound).await];
-            let before = cluster.output(victim).matches(phase).count();
-            partition(&cluster, victim, &["merge", &pair[0], &pair[1], "--no-wait"]).await;
-            logged(&cluster, victim, phase, before + 1).await;
-            cluster.kill(victim);
-            cluster.restart(victim);
-            eventually("the merge finishes", || async {
-                // This resumes a merge that has stopped.
-                let ran = cluster.command(victim, &["partition", "merge", &pair[0], &pair[1]]).await;
-                let is_merged =
-                    partition_of(&cluster, victim, "a").await == partition_of(&cluster, victim, bound).await;
-                if is_merged { Ok(()) } else { Err(format!("{ran:?}")) }
-            })
-            .await;
-            assert_contents(&cluster, &expected).await;
-        }
-        judge.verdict().await;
-        cluster.kill(2);
-        let pair = [partition_of(&cluster, 0, "a").await, partition_of(&cluster, 0, bounds[3]).await];
-        partition(&cluster, 0, &["merge", &pair[0], &pair[1]]).await;
-        wait_for_removal(&cluster).await;
-        cluster.restart(2);
-        assert_lease_ends(&cluster, expected).await;
-    });
-}
-
 #[test]
 fn a_growth_survives_the_crash_of_all_members_while_the_source_is_sealed() {
     if has_partitions() {
@@ -236,27 +193,77 @@ fn the_disk_space_of_a_retired_partition_is_freed() {
     });
 }
 
-#[test]
-fn a_member_that_missed_a_growth_catches_up_by_log_and_a_new_one_joins() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let (mut cluster, behind) = check_catching_up(0).await;
-        assert!(!cluster.output(behind).contains("installing a snapshot"));
-        let expected = contents(&cluster.client(0), false).await;
-        cluster.join(&["--partitions=4"]).await;
-        assert_contents(&cluster, &expected).await;
-    });
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn a_member_that_missed_a_growth_catches_up_by_snapshot() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
+    /// The third member also misses a merge and the removal of its sources.
+    #[test]
+    #[ignore = "slow"]
+    fn a_merge_survives_the_crash_of_any_member_in_each_phase() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let mut prng = seed(303);
+            let mut cluster = Cluster::start(3).await;
+            let expected = populate(&cluster.client(0)).await;
+            let bounds = ["kept2", "kept3", "kept4", "kept5", "kept6"];
+            for bound in bounds {
+                partition(&cluster, 0, &["split", "--at", bound]).await;
+            }
+            let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
+            for (phase, bound) in PHASES.into_iter().zip(bounds) {
+                let victim = prng.below(3) as usize;
+                let pair = [partition_of(&cluster, victim, "a").await, partition_of(&cluster, victim, bound).await];
+                let before = cluster.output(victim).matches(phase).count();
+                partition(&cluster, victim, &["merge", &pair[0], &pair[1], "--no-wait"]).await;
+                logged(&cluster, victim, phase, before + 1).await;
+                cluster.kill(victim);
+                cluster.restart(victim);
+                eventually("the merge finishes", || async {
+                    // This resumes a merge that has stopped.
+                    let ran = cluster.command(victim, &["partition", "merge", &pair[0], &pair[1]]).await;
+                    let is_merged =
+                        partition_of(&cluster, victim, "a").await == partition_of(&cluster, victim, bound).await;
+                    if is_merged { Ok(()) } else { Err(format!("{ran:?}")) }
+                })
+                .await;
+                assert_contents(&cluster, &expected).await;
+            }
+            judge.verdict().await;
+            cluster.kill(2);
+            let pair = [partition_of(&cluster, 0, "a").await, partition_of(&cluster, 0, bounds[3]).await];
+            partition(&cluster, 0, &["merge", &pair[0], &pair[1]]).await;
+            wait_for_removal(&cluster).await;
+            cluster.restart(2);
+            assert_lease_ends(&cluster, expected).await;
+        });
     }
-    run(async {
-        let (cluster, behind) = check_catching_up(100).await;
-        assert!(cluster.output(behind).contains("installing a snapshot"));
-    });
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_that_missed_a_growth_catches_up_by_log_and_a_new_one_joins() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let (mut cluster, behind) = check_catching_up(0).await;
+            assert!(!cluster.output(behind).contains("installing a snapshot"));
+            let expected = contents(&cluster.client(0), false).await;
+            cluster.join(&["--partitions=4"]).await;
+            assert_contents(&cluster, &expected).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_that_missed_a_growth_catches_up_by_snapshot() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let (cluster, behind) = check_catching_up(100).await;
+            assert!(cluster.output(behind).contains("installing a snapshot"));
+        });
+    }
 }

@@ -182,29 +182,37 @@ async fn check(cluster: &Cluster, commands: &[&[&str]]) {
     assert!(progress > 0, "no progress response in {} writes", writes.len());
 }
 
-#[test]
-fn watches_and_waits_continue_from_one_partition_through_growths_and_a_split() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn watches_and_waits_continue_from_one_partition_through_growths_and_a_split() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let cluster = Cluster::start_with(3, &["--client-threads=2"]).await;
+            check(&cluster, &[&["partition", "grow", "--to", "2"], GROW_TO_4, SPLIT]).await;
+        });
     }
-    run(async {
-        let cluster = Cluster::start_with(3, &["--client-threads=2"]).await;
-        check(&cluster, &[&["partition", "grow", "--to", "2"], GROW_TO_4, SPLIT]).await;
-    });
-}
 
-#[test]
-fn watches_and_waits_continue_when_the_first_seal_enables_the_feeds() {
-    run(async {
-        let cluster = Cluster::start_with(3, &["--partitions=2", "--client-threads=2"]).await;
-        check(&cluster, &[SPLIT]).await;
-    });
-}
+    #[test]
+    #[ignore = "slow"]
+    fn watches_and_waits_continue_when_the_first_seal_enables_the_feeds() {
+        run(async {
+            let cluster = Cluster::start_with(3, &["--partitions=2", "--client-threads=2"]).await;
+            check(&cluster, &[SPLIT]).await;
+        });
+    }
 
-#[test]
-fn watches_and_waits_continue_on_members_that_lack_the_source() {
-    run(async {
-        let cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1", "--client-threads=2"]).await;
-        check(&cluster, &[GROW_TO_4]).await;
-    });
+    #[test]
+    #[ignore = "slow"]
+    fn watches_and_waits_continue_on_members_that_lack_the_source() {
+        run(async {
+            let cluster =
+                Cluster::start_with(3, &["--partitions=2", "--replication-factor=1", "--client-threads=2"]).await;
+            check(&cluster, &[GROW_TO_4]).await;
+        });
+    }
 }

@@ -124,83 +124,6 @@ fn choose_loss(cluster: &Cluster, listed: &ListNodesResponse) -> (u32, usize, [u
     (partition.number, survivor, [first, second])
 }
 
-#[test]
-fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
-    run(async {
-        let mut cluster = Cluster::start_with(5, &["--partitions", "8", "--replication-factor", "3"]).await;
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        let has_learners = |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
-        cluster.wait_placement("group 0 has learners", has_learners).await;
-        let listed = cluster.settled().await;
-        let (number, survivor, dead) = choose_loss(&cluster, &listed);
-        let bystander = (0..5).find(|at| *at != survivor && !dead.contains(at)).expect("five nodes");
-        let client = cluster.client(bystander);
-        let directories = directories(&client).await;
-        let keeps_majority = |partition: &&api::sinew::v1::PartitionPlacement| {
-            partition.voters.iter().filter(|id| dead.contains(&position(&cluster, &listed, **id))).count() < 2
-        };
-        let healthy: Vec<_> =
-            listed.partitions.iter().filter(keeps_majority).map(|it| &directories[&it.number]).collect();
-        let key = |name: &str| format!("{}{name}", directories[&number]);
-
-        let mut leases = Vec::new();
-        for name in ["ended", "leased"] {
-            leases.push(client.grant(600).await.expect("a lease"));
-            client.put_leased(&key(name), leases[leases.len() - 1]).await;
-        }
-        put(&cluster.client(survivor), &key("kept")).await;
-        let mut remote_watch = Stream::open(&client).await;
-        remote_watch.created(prefix(&key(""))).await;
-
-        // The survivor misses a write, the end of a lease and the copy of another.
-        cluster.kill(survivor);
-        let last_seen = put(&client, &key("lost")).await;
-        revoke(&client, leases[0]).await;
-        let uncopied = client.grant(600).await.expect("a lease");
-        client.put_leased(&key("uncopied"), uncopied).await;
-        remote_watch.events(3).await;
-        dead.iter().for_each(|at| cluster.kill(*at));
-        cluster.restart(survivor);
-
-        for at in cluster.running() {
-            put(&cluster.client(at), &format!("{}served", healthy[0])).await;
-            eventually("the node is ready", || async {
-                let ready = http::get(cluster.nodes[at].client_port, "/readyz").map_err(|error| error.to_string())?;
-                if ready.0 == 200 { Ok(()) } else { Err(ready.1) }
-            })
-            .await;
-        }
-        let mut local_watch = Stream::open(&cluster.client(survivor)).await;
-        local_watch.created(prefix(&key(""))).await;
-        let pair = [key("pair"), format!("{}pair", healthy[1])];
-        let txn = TxnRequest { success: pair.iter().map(|key| put_op(key, "v")).collect(), ..Default::default() };
-        let with_short_timeout = |at| cluster.client(at).with_timeout(Duration::from_millis(300));
-        with_short_timeout(survivor).txn(txn.clone()).await.expect_err("a lost participant");
-        assert_eq!(keys(&client, &pair[1]).await, BTreeSet::new(), "the healthy partition is not locked");
-        // This node may not have noticed the loss yet. The transaction then stays open until the recovery.
-        with_short_timeout(bystander).txn(txn.clone()).await.expect_err("a lost participant");
-
-        assert!(recover(&cluster, &dead).await.contains(&number));
-        for watch in [&mut remote_watch, &mut local_watch] {
-            assert!(compacted(watch).await > last_seen);
-        }
-        let mut found = keys(&client, "d").await;
-        assert_eq!(found.remove(&pair[0]), found.remove(&pair[1]), "a transaction is applied in part");
-        assert_eq!(found, [key("kept"), key("leased"), format!("{}served", healthy[0])].into());
-        assert!(put(&client, &key("kept")).await > last_seen);
-        client.txn(txn).await.expect("a transaction");
-        revoke(&client, leases[1]).await;
-        revoke(&client, uncopied).await;
-
-        // The other nodes get replicas again, and keep the data when the survivor fails too.
-        let is_rebuilt = |listed: &ListNodesResponse| listed.partitions.iter().all(|it| it.voters.len() == 3);
-        cluster.wait_placement("every partition has three voters", is_rebuilt).await;
-        cluster.settled().await;
-        cluster.kill(survivor);
-        assert_eq!(keys(&client, &key("")).await, [key("kept"), key("pair")].into());
-    });
-}
-
 /// Writes a key with a lease and one without to each partition. Returns the directories and the lease.
 async fn fill(client: &Client) -> (BTreeMap<u32, String>, i64) {
     let (directories, lease) = (directories(client).await, client.grant(600).await.expect("a lease"));
@@ -209,64 +132,6 @@ async fn fill(client: &Client) -> (BTreeMap<u32, String>, i64) {
         client.put_leased(&format!("{directory}leased"), lease).await;
     }
     (directories, lease)
-}
-
-#[test]
-fn a_cluster_that_no_node_holds_is_recovered_restored_and_loses_a_node() {
-    run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let [file, again] = ["all.snap", "again.snap"].map(|name| folder.path().join(name).display().to_string());
-        let mut old = Cluster::start_with(3, &["--partitions", "8", "--replication-factor", "1"]).await;
-        old.settled().await;
-        let (directories, lease) = fill(&old.client(0)).await;
-        let expected = keys(&old.client(0), "d").await;
-        (0..3).for_each(|at| old.kill(at));
-        let [one, two, three] = [0, 1, 2].map(|at| old.nodes[at].data_dir.display().to_string());
-        assert!(check(1, &["recover", &one]).contains(" of 8 partitions ("));
-        assert!(check(1, &["recover", &one, &two, "--snapshot", &file]).contains("2 data directories lack"));
-        assert!(check(1, &["recover", &one, &two, &one]).contains("the same member"));
-        assert!(check(0, &["recover", &one, &two, "--dry-run", "--allow-missing-partitions"]).contains("ALL KEYS"));
-        assert!(check(0, &["recover", &one, &two, &three, "--snapshot", &file]).contains("3 members hold 16 keys"));
-
-        // The first directory can also become a cluster of one, which starts with the flags that it had.
-        check(0, &["recover", &two, &one, &three]);
-        assert!(check(1, &["recover", &one, &two]).contains("different clusters"));
-        old.restart(1);
-        assert_eq!(keys(&old.client(1), "d").await, expected);
-        drop(old);
-
-        let mut new = Cluster::prepare(3, &["--partitions", "8"]);
-        for node in &new.nodes {
-            check(0, &[restore_words(&file, node), vec!["--replication-factor", "1"]].concat());
-        }
-        new.nodes[0].flags.push("--replication-factor=1".to_owned());
-        (0..3).for_each(|at| new.restart(at));
-        let listed = new.settled().await;
-        assert!(listed.partitions.iter().all(|partition| partition.voters.len() == 1), "{listed:?}");
-        let client = new.client(0);
-        assert_eq!(keys(&client, "d").await, expected);
-        check(0, &["snapshot", "save", &again, &format!("--endpoints={}", new.nodes[1].endpoint())]);
-        assert!(check(0, &["snapshot", "status", &again]).contains(", 16, "));
-        let saved = std::fs::read(&again).expect("the snapshot");
-        assert!(!saved.windows(9).any(|window| window == b"mtopology"));
-
-        // Without a survivor, the partitions of the dead node start empty.
-        let mut watch = Stream::open(&client).await;
-        let before = revision(watch.created(prefix("d")).await.header.as_ref());
-        new.kill(2);
-        let lost = recover(&new, &[2]).await;
-        assert!(compacted(&mut watch).await > before);
-        let is_kept = |key: &&String| lost.iter().all(|number| !key.starts_with(&directories[number]));
-        assert_eq!(keys(&client, "d").await, expected.iter().filter(is_kept).cloned().collect());
-        for number in &lost {
-            client.put_leased(&format!("{}leased", directories[number]), lease).await;
-        }
-        (0..2).for_each(|at| new.kill(at));
-        (0..2).for_each(|at| new.restart(at));
-        assert_eq!(keys(&client, "d").await.len(), 2 * PARTITIONS - lost.len());
-        revoke(&client, lease).await;
-        assert_eq!(keys(&client, "d").await.len(), PARTITIONS - lost.len());
-    });
 }
 
 /// Has a writer for each pair of keys put a rising number into both, and kills these nodes while they run in batches.
@@ -297,39 +162,188 @@ fn put_both(pair: &[String; 2], number: u64) -> TxnRequest {
     TxnRequest { success: pair.iter().map(|key| put_op(key, number.to_string())).collect(), ..Default::default() }
 }
 
-#[test]
-fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
-    run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let file = folder.path().join("all.snap").display().to_string();
-        let mut cluster = Cluster::start_with(4, &["--partitions", "8", "--replication-factor", "3"]).await;
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        cluster.settled().await;
-        let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
-        let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
-        let pairs: Vec<_> = (0..3 * PARTITIONS).map(pair).collect();
+mod slow {
+    use super::*;
 
-        let acknowledged = kill_during_batches(&mut cluster, &pairs, &[0, 1, 2, 3]).await;
-        let [one, two, three, four] = [0, 1, 2, 3].map(|at| cluster.nodes[at].data_dir.display().to_string());
-        check(0, &["recover", &one, &two, &three, &four, "--snapshot", &file]);
-        let saved = check(0, &["get", "d", "--prefix", "--snapshot", &file]);
-        let lines: Vec<_> = saved.lines().collect();
-        let value =
-            |key: &String| lines.chunks(2).find(|it| it[0] == key).map_or(0, |it| it[1].parse().expect("a number"));
-        for ([first, second], acknowledged) in pairs.iter().zip(acknowledged) {
-            assert!(value(first) == value(second) && value(first) >= acknowledged, "{first}, {acknowledged}:\n{saved}");
-        }
+    #[test]
+    #[ignore = "slow"]
+    fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
+        run(async {
+            let mut cluster = Cluster::start_with(5, &["--partitions", "8", "--replication-factor", "3"]).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            let has_learners =
+                |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
+            cluster.wait_placement("group 0 has learners", has_learners).await;
+            let listed = cluster.settled().await;
+            let (number, survivor, dead) = choose_loss(&cluster, &listed);
+            let bystander = (0..5).find(|at| *at != survivor && !dead.contains(at)).expect("five nodes");
+            let client = cluster.client(bystander);
+            let directories = directories(&client).await;
+            let keeps_majority = |partition: &&api::sinew::v1::PartitionPlacement| {
+                partition.voters.iter().filter(|id| dead.contains(&position(&cluster, &listed, **id))).count() < 2
+            };
+            let healthy: Vec<_> =
+                listed.partitions.iter().filter(keeps_majority).map(|it| &directories[&it.number]).collect();
+            let key = |name: &str| format!("{}{name}", directories[&number]);
 
-        (0..4).for_each(|at| cluster.restart(at));
-        let listed = cluster.settled().await;
-        let (_, survivor, dead) = choose_loss(&cluster, &listed);
-        kill_during_batches(&mut cluster, &pairs, &dead).await;
-        recover(&cluster, &dead).await;
-        // No key stays locked, in the recovered partitions or in the others.
-        let client = cluster.client(survivor);
-        for pair in &pairs {
-            eventually("a transaction", || async { client.txn(put_both(pair, 0)).await.map_err(|it| it.to_string()) })
+            let mut leases = Vec::new();
+            for name in ["ended", "leased"] {
+                leases.push(client.grant(600).await.expect("a lease"));
+                client.put_leased(&key(name), leases[leases.len() - 1]).await;
+            }
+            put(&cluster.client(survivor), &key("kept")).await;
+            let mut remote_watch = Stream::open(&client).await;
+            remote_watch.created(prefix(&key(""))).await;
+
+            // The survivor misses a write, the end of a lease and the copy of another.
+            cluster.kill(survivor);
+            let last_seen = put(&client, &key("lost")).await;
+            revoke(&client, leases[0]).await;
+            let uncopied = client.grant(600).await.expect("a lease");
+            client.put_leased(&key("uncopied"), uncopied).await;
+            remote_watch.events(3).await;
+            dead.iter().for_each(|at| cluster.kill(*at));
+            cluster.restart(survivor);
+
+            for at in cluster.running() {
+                put(&cluster.client(at), &format!("{}served", healthy[0])).await;
+                eventually("the node is ready", || async {
+                    let ready =
+                        http::get(cluster.nodes[at].client_port, "/readyz").map_err(|error| error.to_string())?;
+                    if ready.0 == 200 { Ok(()) } else { Err(ready.1) }
+                })
                 .await;
-        }
-    });
+            }
+            let mut local_watch = Stream::open(&cluster.client(survivor)).await;
+            local_watch.created(prefix(&key(""))).await;
+            let pair = [key("pair"), format!("{}pair", healthy[1])];
+            let txn = TxnRequest { success: pair.iter().map(|key| put_op(key, "v")).collect(), ..Default::default() };
+            let with_short_timeout = |at| cluster.client(at).with_timeout(Duration::from_millis(300));
+            with_short_timeout(survivor).txn(txn.clone()).await.expect_err("a lost participant");
+            assert_eq!(keys(&client, &pair[1]).await, BTreeSet::new(), "the healthy partition is not locked");
+            // This node may not have noticed the loss yet. The transaction then stays open until the recovery.
+            with_short_timeout(bystander).txn(txn.clone()).await.expect_err("a lost participant");
+
+            assert!(recover(&cluster, &dead).await.contains(&number));
+            for watch in [&mut remote_watch, &mut local_watch] {
+                assert!(compacted(watch).await > last_seen);
+            }
+            let mut found = keys(&client, "d").await;
+            assert_eq!(found.remove(&pair[0]), found.remove(&pair[1]), "a transaction is applied in part");
+            assert_eq!(found, [key("kept"), key("leased"), format!("{}served", healthy[0])].into());
+            assert!(put(&client, &key("kept")).await > last_seen);
+            client.txn(txn).await.expect("a transaction");
+            revoke(&client, leases[1]).await;
+            revoke(&client, uncopied).await;
+
+            // The other nodes get replicas again, and keep the data when the survivor fails too.
+            let is_rebuilt = |listed: &ListNodesResponse| listed.partitions.iter().all(|it| it.voters.len() == 3);
+            cluster.wait_placement("every partition has three voters", is_rebuilt).await;
+            cluster.settled().await;
+            cluster.kill(survivor);
+            assert_eq!(keys(&client, &key("")).await, [key("kept"), key("pair")].into());
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_that_no_node_holds_is_recovered_restored_and_loses_a_node() {
+        run(async {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let [file, again] = ["all.snap", "again.snap"].map(|name| folder.path().join(name).display().to_string());
+            let mut old = Cluster::start_with(3, &["--partitions", "8", "--replication-factor", "1"]).await;
+            old.settled().await;
+            let (directories, lease) = fill(&old.client(0)).await;
+            let expected = keys(&old.client(0), "d").await;
+            (0..3).for_each(|at| old.kill(at));
+            let [one, two, three] = [0, 1, 2].map(|at| old.nodes[at].data_dir.display().to_string());
+            assert!(check(1, &["recover", &one]).contains(" of 8 partitions ("));
+            assert!(check(1, &["recover", &one, &two, "--snapshot", &file]).contains("2 data directories lack"));
+            assert!(check(1, &["recover", &one, &two, &one]).contains("the same member"));
+            assert!(check(0, &["recover", &one, &two, "--dry-run", "--allow-missing-partitions"]).contains("ALL KEYS"));
+            assert!(check(0, &["recover", &one, &two, &three, "--snapshot", &file]).contains("3 members hold 16 keys"));
+
+            // The first directory can also become a cluster of one, which starts with the flags that it had.
+            check(0, &["recover", &two, &one, &three]);
+            assert!(check(1, &["recover", &one, &two]).contains("different clusters"));
+            old.restart(1);
+            assert_eq!(keys(&old.client(1), "d").await, expected);
+            drop(old);
+
+            let mut new = Cluster::prepare(3, &["--partitions", "8"]);
+            for node in &new.nodes {
+                check(0, &[restore_words(&file, node), vec!["--replication-factor", "1"]].concat());
+            }
+            new.nodes[0].flags.push("--replication-factor=1".to_owned());
+            (0..3).for_each(|at| new.restart(at));
+            let listed = new.settled().await;
+            assert!(listed.partitions.iter().all(|partition| partition.voters.len() == 1), "{listed:?}");
+            let client = new.client(0);
+            assert_eq!(keys(&client, "d").await, expected);
+            check(0, &["snapshot", "save", &again, &format!("--endpoints={}", new.nodes[1].endpoint())]);
+            assert!(check(0, &["snapshot", "status", &again]).contains(", 16, "));
+            let saved = std::fs::read(&again).expect("the snapshot");
+            assert!(!saved.windows(9).any(|window| window == b"mtopology"));
+
+            // Without a survivor, the partitions of the dead node start empty.
+            let mut watch = Stream::open(&client).await;
+            let before = revision(watch.created(prefix("d")).await.header.as_ref());
+            new.kill(2);
+            let lost = recover(&new, &[2]).await;
+            assert!(compacted(&mut watch).await > before);
+            let is_kept = |key: &&String| lost.iter().all(|number| !key.starts_with(&directories[number]));
+            assert_eq!(keys(&client, "d").await, expected.iter().filter(is_kept).cloned().collect());
+            for number in &lost {
+                client.put_leased(&format!("{}leased", directories[number]), lease).await;
+            }
+            (0..2).for_each(|at| new.kill(at));
+            (0..2).for_each(|at| new.restart(at));
+            assert_eq!(keys(&client, "d").await.len(), 2 * PARTITIONS - lost.len());
+            revoke(&client, lease).await;
+            assert_eq!(keys(&client, "d").await.len(), PARTITIONS - lost.len());
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
+        run(async {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let file = folder.path().join("all.snap").display().to_string();
+            let mut cluster = Cluster::start_with(4, &["--partitions", "8", "--replication-factor", "3"]).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            cluster.settled().await;
+            let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
+            let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
+            let pairs: Vec<_> = (0..3 * PARTITIONS).map(pair).collect();
+
+            let acknowledged = kill_during_batches(&mut cluster, &pairs, &[0, 1, 2, 3]).await;
+            let [one, two, three, four] = [0, 1, 2, 3].map(|at| cluster.nodes[at].data_dir.display().to_string());
+            check(0, &["recover", &one, &two, &three, &four, "--snapshot", &file]);
+            let saved = check(0, &["get", "d", "--prefix", "--snapshot", &file]);
+            let lines: Vec<_> = saved.lines().collect();
+            let value =
+                |key: &String| lines.chunks(2).find(|it| it[0] == key).map_or(0, |it| it[1].parse().expect("a number"));
+            for ([first, second], acknowledged) in pairs.iter().zip(acknowledged) {
+                assert!(
+                    value(first) == value(second) && value(first) >= acknowledged,
+                    "{first}, {acknowledged}:\n{saved}"
+                );
+            }
+
+            (0..4).for_each(|at| cluster.restart(at));
+            let listed = cluster.settled().await;
+            let (_, survivor, dead) = choose_loss(&cluster, &listed);
+            kill_during_batches(&mut cluster, &pairs, &dead).await;
+            recover(&cluster, &dead).await;
+            // No key stays locked, in the recovered partitions or in the others.
+            let client = cluster.client(survivor);
+            for pair in &pairs {
+                eventually("a transaction", || async {
+                    client.txn(put_both(pair, 0)).await.map_err(|it| it.to_string())
+                })
+                .await;
+            }
+        });
+    }
 }

@@ -50,75 +50,82 @@ async fn split_twice(cluster: &Cluster) {
     assert!(grown.err.contains("this hashes ordered keys"), "{grown:?}");
 }
 
-#[test]
-fn requests_involve_only_the_ranges_that_they_overlap() {
-    run(async {
-        let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
-        let mut early = Stream::open(&cluster.client(0)).await;
-        early.created(span("a", "zz")).await;
-        let mut written = Vec::new();
-        for key in KEYS {
-            written.push(put(&cluster.client(0), key, "v").await);
-        }
-        split_twice(&cluster).await;
-        let is_spread = |listed: &api::sinew::v1::ListNodesResponse| listed.nodes.iter().all(|node| node.replicas == 1);
-        cluster.wait_placement("each node has one partition", is_spread).await;
-        // The partitions are listed by number, so the first is that from "m" on.
-        let victim = cluster.holders().await.leaders[0];
+mod slow {
+    use super::*;
 
-        for client in cluster.clients() {
-            for (first, limit) in [(0, 0), (0, 3), (0, 4), (2, 7), (3, 9), (6, 1)] {
-                let rest = &KEYS[first..];
-                let page = if limit == 0 { rest } else { &rest[..limit] };
-                let (keys, count, more) = list(&client, rest[0], "q", limit as i64).await;
-                assert_eq!(
-                    (&keys[..], count, more),
-                    (
-                        &page.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>()[..],
-                        rest.len() as i64,
-                        page != rest
-                    )
-                );
+    #[test]
+    #[ignore = "slow"]
+    fn requests_involve_only_the_ranges_that_they_overlap() {
+        run(async {
+            let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
+            let mut early = Stream::open(&cluster.client(0)).await;
+            early.created(span("a", "zz")).await;
+            let mut written = Vec::new();
+            for key in KEYS {
+                written.push(put(&cluster.client(0), key, "v").await);
             }
-        }
-        // Whichever node is called, one partition serves the range, and one replica applies the delete.
-        let totals = async |name, label| {
-            let mut sum = 0.0;
-            for at in 0..3 {
-                sum += metrics(&cluster, at).await.values(name, label).iter().sum::<f64>();
+            split_twice(&cluster).await;
+            let is_spread =
+                |listed: &api::sinew::v1::ListNodesResponse| listed.nodes.iter().all(|node| node.replicas == 1);
+            cluster.wait_placement("each node has one partition", is_spread).await;
+            // The partitions are listed by number, so the first is that from "m" on.
+            let victim = cluster.holders().await.leaders[0];
+
+            for client in cluster.clients() {
+                for (first, limit) in [(0, 0), (0, 3), (0, 4), (2, 7), (3, 9), (6, 1)] {
+                    let rest = &KEYS[first..];
+                    let page = if limit == 0 { rest } else { &rest[..limit] };
+                    let (keys, count, more) = list(&client, rest[0], "q", limit as i64).await;
+                    assert_eq!(
+                        (&keys[..], count, more),
+                        (
+                            &page.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>()[..],
+                            rest.len() as i64,
+                            page != rest
+                        )
+                    );
+                }
             }
-            sum
-        };
-        let counts = async || {
-            (
-                totals("sinew_remote_calls_total", "\"read\"").await,
-                totals("sinew_txn_total", "").await,
-                totals("sinew_commands_applied_total", "").await,
-            )
-        };
-        let before = counts().await;
-        for client in cluster.clients().iter().cycle().take(30) {
-            list(client, "k/", "k0", 50).await;
-            let delete = DeleteRangeRequest { key: "c/".into(), range_end: "c0".into(), prev_kv: false };
-            client.kv().delete_range(delete).await.expect("a delete");
-        }
-        let after = counts().await;
-        let (calls, transactions, entries) = (after.0 - before.0, after.1 - before.1, after.2 - before.2);
-        assert!(calls <= 36.0 && transactions == 0.0 && entries < 60.0, "{calls}, {transactions}, {entries}");
+            // Whichever node is called, one partition serves the range, and one replica applies the delete.
+            let totals = async |name, label| {
+                let mut sum = 0.0;
+                for at in 0..3 {
+                    sum += metrics(&cluster, at).await.values(name, label).iter().sum::<f64>();
+                }
+                sum
+            };
+            let counts = async || {
+                (
+                    totals("sinew_remote_calls_total", "\"read\"").await,
+                    totals("sinew_txn_total", "").await,
+                    totals("sinew_commands_applied_total", "").await,
+                )
+            };
+            let before = counts().await;
+            for client in cluster.clients().iter().cycle().take(30) {
+                list(client, "k/", "k0", 50).await;
+                let delete = DeleteRangeRequest { key: "c/".into(), range_end: "c0".into(), prev_kv: false };
+                client.kv().delete_range(delete).await.expect("a delete");
+            }
+            let after = counts().await;
+            let (calls, transactions, entries) = (after.0 - before.0, after.1 - before.1, after.2 - before.2);
+            assert!(calls <= 36.0 && transactions == 0.0 && entries < 60.0, "{calls}, {transactions}, {entries}");
 
-        written.push(put(&cluster.client(0), "z", "v").await);
-        assert_eq!(revisions(&events_through(&mut early, written[KEYS.len()]).await), written);
+            written.push(put(&cluster.client(0), "z", "v").await);
+            assert_eq!(revisions(&events_through(&mut early, written[KEYS.len()]).await), written);
 
-        cluster.kill(victim);
-        let client = cluster.client((victim + 1) % 3);
-        assert_eq!(list(&client, "b", "k/2", 0).await.1, 5);
-        let mut lower = Stream::open(&client).await;
-        lower.created(from(written[0], span("a", "m"))).await;
-        let delete = DeleteRangeRequest { key: "e".into(), range_end: "g".into(), prev_kv: false };
-        let attempt = || async { client.kv().delete_range(delete.clone()).await.map_err(|status| status.to_string()) };
-        eventually("a delete over two ranges", attempt).await;
-        let events = lower.events(8 + 3).await;
-        let deleted: Vec<_> = events[8..].iter().filter_map(|event| Some(&event.kv.as_ref()?.key[..])).collect();
-        assert_eq!(deleted, [&b"e/1"[..], b"f", b"f/1"]);
-    });
+            cluster.kill(victim);
+            let client = cluster.client((victim + 1) % 3);
+            assert_eq!(list(&client, "b", "k/2", 0).await.1, 5);
+            let mut lower = Stream::open(&client).await;
+            lower.created(from(written[0], span("a", "m"))).await;
+            let delete = DeleteRangeRequest { key: "e".into(), range_end: "g".into(), prev_kv: false };
+            let attempt =
+                || async { client.kv().delete_range(delete.clone()).await.map_err(|status| status.to_string()) };
+            eventually("a delete over two ranges", attempt).await;
+            let events = lower.events(8 + 3).await;
+            let deleted: Vec<_> = events[8..].iter().filter_map(|event| Some(&event.kv.as_ref()?.key[..])).collect();
+            assert_eq!(deleted, [&b"e/1"[..], b"f", b"f/1"]);
+        });
+    }
 }

@@ -33,36 +33,6 @@ async fn write_all(cluster: &Cluster, at: usize, name: &str) {
 }
 
 #[test]
-fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
-    run(async {
-        let mut cluster = Cluster::start_with(3, &["--partitions", "4", "--replication-factor=3"]).await;
-        let survivor = cluster.leader().await;
-        let (crashed, stopped) = ((survivor + 1) % 3, (survivor + 2) % 3);
-        wait_for_leaders(&cluster, survivor, 3).await;
-
-        cluster.kill(crashed);
-        // No request wakes the partitions: they notice the loss of their leader by themselves.
-        wait_for_leaders(&cluster, survivor, 2).await;
-        write_all(&cluster, survivor, "crashed").await;
-        cluster.restart(crashed);
-        wait_for_leaders(&cluster, survivor, 3).await;
-
-        cluster.terminate(stopped);
-        assert!(cluster.wait_exit(stopped).await.success());
-        write_all(&cluster, crashed, "stopped").await;
-        cluster.restart(stopped);
-        wait_for_leaders(&cluster, stopped, 3).await;
-        let client = cluster.client(stopped);
-        for key in
-            DIRECTORIES.iter().flat_map(|directory| ["crashed", "stopped"].map(|name| format!("{directory}/{name}")))
-        {
-            let read = eventually("a get", || async { client.get(&key).await.map_err(|status| status.to_string()) });
-            assert_eq!(read.await.kvs.len(), 1, "{key}");
-        }
-    });
-}
-
-#[test]
 fn the_flag_spread_partitions_is_ignored_with_a_warning() {
     run(async {
         let mut cluster = Cluster::prepare(3, &["--partitions", "4"]);
@@ -83,4 +53,41 @@ fn the_flag_spread_partitions_is_ignored_with_a_warning() {
         }
         wait_for_leaders(&cluster, 0, 1).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn leaders_are_spread_again_after_a_crash_and_after_a_stop() {
+        run(async {
+            let mut cluster = Cluster::start_with(3, &["--partitions", "4", "--replication-factor=3"]).await;
+            let survivor = cluster.leader().await;
+            let (crashed, stopped) = ((survivor + 1) % 3, (survivor + 2) % 3);
+            wait_for_leaders(&cluster, survivor, 3).await;
+
+            cluster.kill(crashed);
+            // No request wakes the partitions: they notice the loss of their leader by themselves.
+            wait_for_leaders(&cluster, survivor, 2).await;
+            write_all(&cluster, survivor, "crashed").await;
+            cluster.restart(crashed);
+            wait_for_leaders(&cluster, survivor, 3).await;
+
+            cluster.terminate(stopped);
+            assert!(cluster.wait_exit(stopped).await.success());
+            write_all(&cluster, crashed, "stopped").await;
+            cluster.restart(stopped);
+            wait_for_leaders(&cluster, stopped, 3).await;
+            let client = cluster.client(stopped);
+            for key in DIRECTORIES
+                .iter()
+                .flat_map(|directory| ["crashed", "stopped"].map(|name| format!("{directory}/{name}")))
+            {
+                let read =
+                    eventually("a get", || async { client.get(&key).await.map_err(|status| status.to_string()) });
+                assert_eq!(read.await.kvs.len(), 1, "{key}");
+            }
+        });
+    }
 }

@@ -141,39 +141,6 @@ fn every_member_reports_the_whole_store_whatever_it_holds() {
     });
 }
 
-/// A member whose partition has lost its majority starts, is ready, and serves group 0.
-#[test]
-fn a_lost_partition_takes_no_member_out_of_service() {
-    run(async {
-        // Group 0 has five voters, so it outlives two of the three holders of a partition.
-        let mut cluster = Cluster::start_with(7, &["--partitions=4", "--replication-factor=3"]).await;
-        let listed = cluster.settled().await;
-        let position = |id: &u64| {
-            let name = &listed.nodes.iter().find(|node| node.id == *id).expect("a member").name;
-            cluster.nodes.iter().position(|node| node.name == *name).expect("a node of the test")
-        };
-        let holders: Vec<usize> = listed.partitions[0].voters.iter().map(position).collect();
-        let is_lost = |voters: &[u64]| voters.iter().filter(|id| holders[1..].contains(&position(id))).count() > 1;
-        let lost = listed.partitions.iter().filter(|partition| is_lost(&partition.voters)).count();
-        holders.iter().for_each(|at| cluster.kill(*at));
-        let starts = |cluster: &Cluster| cluster.output(holders[0]).matches("ready to serve client requests").count();
-        let started_before = starts(&cluster);
-        cluster.restart(holders[0]);
-
-        let (client, port) = (cluster.client(holders[0]), cluster.nodes[holders[0]].client_port);
-        eventually("the survivor is ready and reports the loss", || async {
-            let (code, body) = http::get(port, "/readyz").map_err(|error| error.to_string())?;
-            let unavailable = gauge(&cluster, holders[0], "sinew_partitions_unavailable").await as usize;
-            let unreachable = metrics(&cluster, holders[0]).await.values("sinew_nodes", "unreachable");
-            let is_ready = code == 200 && starts(&cluster) > started_before;
-            let is_reported = is_ready && unavailable == lost && unreachable == [2.0];
-            if is_reported { Ok(()) } else { Err(format!("{body}, {unavailable} of {lost}, {unreachable:?}")) }
-        })
-        .await;
-        eventually("a lease", || async { client.grant(60).await.map_err(|status| status.to_string()) }).await;
-    });
-}
-
 #[test]
 fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
     run(async {
@@ -201,4 +168,43 @@ fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
             |line: &str| line.contains("differs from that of the majority") && line.contains("partition=");
         assert!((0..3).any(|at| cluster.output(at).lines().any(is_reported)));
     });
+}
+
+mod slow {
+    use super::*;
+
+    /// A member whose partition has lost its majority starts, is ready, and serves group 0.
+    #[test]
+    #[ignore = "slow"]
+    fn a_lost_partition_takes_no_member_out_of_service() {
+        run(async {
+            // Group 0 has five voters, so it outlives two of the three holders of a partition.
+            let mut cluster = Cluster::start_with(7, &["--partitions=4", "--replication-factor=3"]).await;
+            let listed = cluster.settled().await;
+            let position = |id: &u64| {
+                let name = &listed.nodes.iter().find(|node| node.id == *id).expect("a member").name;
+                cluster.nodes.iter().position(|node| node.name == *name).expect("a node of the test")
+            };
+            let holders: Vec<usize> = listed.partitions[0].voters.iter().map(position).collect();
+            let is_lost = |voters: &[u64]| voters.iter().filter(|id| holders[1..].contains(&position(id))).count() > 1;
+            let lost = listed.partitions.iter().filter(|partition| is_lost(&partition.voters)).count();
+            holders.iter().for_each(|at| cluster.kill(*at));
+            let starts =
+                |cluster: &Cluster| cluster.output(holders[0]).matches("ready to serve client requests").count();
+            let started_before = starts(&cluster);
+            cluster.restart(holders[0]);
+
+            let (client, port) = (cluster.client(holders[0]), cluster.nodes[holders[0]].client_port);
+            eventually("the survivor is ready and reports the loss", || async {
+                let (code, body) = http::get(port, "/readyz").map_err(|error| error.to_string())?;
+                let unavailable = gauge(&cluster, holders[0], "sinew_partitions_unavailable").await as usize;
+                let unreachable = metrics(&cluster, holders[0]).await.values("sinew_nodes", "unreachable");
+                let is_ready = code == 200 && starts(&cluster) > started_before;
+                let is_reported = is_ready && unavailable == lost && unreachable == [2.0];
+                if is_reported { Ok(()) } else { Err(format!("{body}, {unavailable} of {lost}, {unreachable:?}")) }
+            })
+            .await;
+            eventually("a lease", || async { client.grant(60).await.map_err(|status| status.to_string()) }).await;
+        });
+    }
 }

@@ -47,42 +47,47 @@ async fn write_during<T>(client: &Client, change: impl Future<Output = T>) -> Ve
     tokio::join!(write, change).0
 }
 
-/// The cluster starts unmanaged, so the member also changes from its own replicas to its feed.
-#[test]
-fn watches_locks_and_streams_continue_while_replicas_leave_and_return() {
-    run(async {
-        let cluster =
-            Cluster::start_with(4, &["--partitions=4", "--client-threads=2", "--corrupt-check-time=1s"]).await;
-        let (client, other) = (cluster.client(0), cluster.client(1));
-        let mut idle = Stream::open(&client).await;
-        idle.created(key("idle/key")).await;
-        for number in 0..LARGE_KEYS {
-            client.put(&format!("large/{number:02}"), vec![number as u8; LARGE_VALUE_BYTES]).await.expect("a put");
-        }
-        let start = put(&client, "large/last").await;
-        compact(&client, start).await;
-        let mut all = Stream::open(&cluster.client(0)).await;
-        all.created(from(start + 1, prefix("w"))).await;
-        let leases = (other.grant(600).await.expect("a lease"), client.grant(600).await.expect("a lease"));
-        let lock = Contended::new("lock".to_owned(), (&other, leases.0), (&client, leases.1)).await;
-        let limited = RangeRequest { limit: LARGE_KEYS as i64, ..prefix_request("large/") };
-        let chunks = cluster.client(0).kv().range_stream(limited).await.expect("a stream").into_inner();
-        put(&client, "large/later").await;
+mod slow {
+    use super::*;
 
-        prints(&cluster.endpoints()[1], &["node", "set", "--replication-factor=3", "--no-wait"], "");
-        let mut written = write_during(&client, cluster.set_drained(0, true)).await;
-        let streamed = rest_of(chunks).await;
-        assert!(streamed.kvs.iter().map(|kv| usize::from(kv.value[0])).eq(0..LARGE_KEYS));
-        assert_eq!((streamed.count, streamed.more), (LARGE_KEYS as i64 + 1, true));
-        lock.unlock(&other).await;
-        written.extend(write_during(&client, cluster.set_drained(0, false)).await);
+    /// The cluster starts unmanaged, so the member also changes from its own replicas to its feed.
+    #[test]
+    #[ignore = "slow"]
+    fn watches_locks_and_streams_continue_while_replicas_leave_and_return() {
+        run(async {
+            let cluster =
+                Cluster::start_with(4, &["--partitions=4", "--client-threads=2", "--corrupt-check-time=1s"]).await;
+            let (client, other) = (cluster.client(0), cluster.client(1));
+            let mut idle = Stream::open(&client).await;
+            idle.created(key("idle/key")).await;
+            for number in 0..LARGE_KEYS {
+                client.put(&format!("large/{number:02}"), vec![number as u8; LARGE_VALUE_BYTES]).await.expect("a put");
+            }
+            let start = put(&client, "large/last").await;
+            compact(&client, start).await;
+            let mut all = Stream::open(&cluster.client(0)).await;
+            all.created(from(start + 1, prefix("w"))).await;
+            let leases = (other.grant(600).await.expect("a lease"), client.grant(600).await.expect("a lease"));
+            let lock = Contended::new("lock".to_owned(), (&other, leases.0), (&client, leases.1)).await;
+            let limited = RangeRequest { limit: LARGE_KEYS as i64, ..prefix_request("large/") };
+            let chunks = cluster.client(0).kv().range_stream(limited).await.expect("a stream").into_inner();
+            put(&client, "large/later").await;
 
-        assert_eq!(revisions(&events_through(&mut all, *written.last().expect("a write")).await), written);
-        let last = put(&other, "idle/key").await;
-        assert_eq!(revisions(&events_through(&mut idle, last).await), [last]);
-        let alarms = eventually("the alarms", || async {
-            client.maintenance().alarm(AlarmRequest::default()).await.map_err(|status| status.to_string())
+            prints(&cluster.endpoints()[1], &["node", "set", "--replication-factor=3", "--no-wait"], "");
+            let mut written = write_during(&client, cluster.set_drained(0, true)).await;
+            let streamed = rest_of(chunks).await;
+            assert!(streamed.kvs.iter().map(|kv| usize::from(kv.value[0])).eq(0..LARGE_KEYS));
+            assert_eq!((streamed.count, streamed.more), (LARGE_KEYS as i64 + 1, true));
+            lock.unlock(&other).await;
+            written.extend(write_during(&client, cluster.set_drained(0, false)).await);
+
+            assert_eq!(revisions(&events_through(&mut all, *written.last().expect("a write")).await), written);
+            let last = put(&other, "idle/key").await;
+            assert_eq!(revisions(&events_through(&mut idle, last).await), [last]);
+            let alarms = eventually("the alarms", || async {
+                client.maintenance().alarm(AlarmRequest::default()).await.map_err(|status| status.to_string())
+            });
+            assert_eq!(alarms.await.into_inner().alarms, []);
         });
-        assert_eq!(alarms.await.into_inner().alarms, []);
-    });
+    }
 }

@@ -77,55 +77,62 @@ async fn check_alarm_of_one_holder(client: &Client, holder: &Client) {
     .await;
 }
 
-#[test]
-fn members_without_replicas_serve_transactions_leases_compaction_and_rules() {
-    run(async {
-        let mut cluster =
-            Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--quota-backend-bytes=1000000"]].concat()).await;
-        let (clients, Holders { leaders, empty, .. }) = (cluster.clients(), cluster.holders().await);
-        let (holder, without_replicas) = (leaders[0], &clients[empty[0]]);
-        eventually("both partitions have leaders", || async {
-            count(without_replicas, "t", 0).await.map_err(|code| code.to_string())
-        })
-        .await;
+mod slow {
+    use super::*;
 
-        for protocol in ["parallel", "two-phase", "three-phase"] {
-            commit_revoke_and_compact(without_replicas, &clients[holder], protocol).await;
-            commit_revoke_and_compact(&clients[holder], without_replicas, protocol).await;
-        }
+    #[test]
+    #[ignore = "slow"]
+    fn members_without_replicas_serve_transactions_leases_compaction_and_rules() {
+        run(async {
+            let mut cluster =
+                Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--quota-backend-bytes=1000000"]].concat()).await;
+            let (clients, Holders { leaders, empty, .. }) = (cluster.clients(), cluster.holders().await);
+            let (holder, without_replicas) = (leaders[0], &clients[empty[0]]);
+            eventually("both partitions have leaders", || async {
+                count(without_replicas, "t", 0).await.map_err(|code| code.to_string())
+            })
+            .await;
 
-        // The lease is granted again if it expires before the transaction arrives.
-        eventually("keys with a short lease", || async {
-            let lease = without_replicas.grant(2).await.expect("a lease");
-            without_replicas.txn(put_all("expiring", b"v", lease)).await.map_err(|status| status.to_string())
-        })
-        .await;
+            for protocol in ["parallel", "two-phase", "three-phase"] {
+                commit_revoke_and_compact(without_replicas, &clients[holder], protocol).await;
+                commit_revoke_and_compact(&clients[holder], without_replicas, protocol).await;
+            }
 
-        let mut partitions = PartitionsClient::new(without_replicas.channel());
-        without_replicas.put("used/key", "v").await.expect("a put");
-        let refused = partitions.add_rule(AddRuleRequest { rule: "used/=keys".to_owned() }).await;
-        assert_eq!(refused.expect_err("the prefix has a key").code(), Code::FailedPrecondition);
-        partitions.add_rule(AddRuleRequest { rule: "new/=keys".to_owned() }).await.expect("a rule");
-        clients[holder].txn(put_all("new/", b"v", 0)).await.expect("a transaction");
-        assert_eq!(count(without_replicas, "new/", 0).await, Ok(10));
+            // The lease is granted again if it expires before the transaction arrives.
+            eventually("keys with a short lease", || async {
+                let lease = without_replicas.grant(2).await.expect("a lease");
+                without_replicas.txn(put_all("expiring", b"v", lease)).await.map_err(|status| status.to_string())
+            })
+            .await;
 
-        eventually("the keys of the short lease expire", || async {
-            let left = count(without_replicas, "expiring", 0).await;
-            if left == Ok(0) { Ok(()) } else { Err(format!("{left:?} keys")) }
-        })
-        .await;
+            let mut partitions = PartitionsClient::new(without_replicas.channel());
+            without_replicas.put("used/key", "v").await.expect("a put");
+            let refused = partitions.add_rule(AddRuleRequest { rule: "used/=keys".to_owned() }).await;
+            assert_eq!(refused.expect_err("the prefix has a key").code(), Code::FailedPrecondition);
+            partitions.add_rule(AddRuleRequest { rule: "new/=keys".to_owned() }).await.expect("a rule");
+            clients[holder].txn(put_all("new/", b"v", 0)).await.expect("a transaction");
+            assert_eq!(count(without_replicas, "new/", 0).await, Ok(10));
 
-        check_alarm_of_one_holder(without_replicas, &clients[holder]).await;
-        let too_large = without_replicas.txn(put_all("large", &[7; 110_000], 0)).await;
-        assert!(too_large.expect_err("it exceeds the quota of a holder").message().contains("database space exceeded"));
+            eventually("the keys of the short lease expire", || async {
+                let left = count(without_replicas, "expiring", 0).await;
+                if left == Ok(0) { Ok(()) } else { Err(format!("{left:?} keys")) }
+            })
+            .await;
 
-        let unknown = || ResolveRequest { id: "1-1".to_owned() };
-        assert_eq!(partitions.resolve(unknown()).await.expect_err("no such id").code(), Code::NotFound);
-        cluster.kill(holder);
-        let list = partitions.transactions(ListTransactionsRequest::default()).await.map(drop);
-        for result in [list, partitions.resolve(unknown()).await.map(drop)] {
-            let status = result.expect_err("a partition has no holder");
-            assert!(status.code() == Code::Unavailable && status.message().contains("partition 1"), "{status}");
-        }
-    });
+            check_alarm_of_one_holder(without_replicas, &clients[holder]).await;
+            let too_large = without_replicas.txn(put_all("large", &[7; 110_000], 0)).await;
+            assert!(
+                too_large.expect_err("it exceeds the quota of a holder").message().contains("database space exceeded")
+            );
+
+            let unknown = || ResolveRequest { id: "1-1".to_owned() };
+            assert_eq!(partitions.resolve(unknown()).await.expect_err("no such id").code(), Code::NotFound);
+            cluster.kill(holder);
+            let list = partitions.transactions(ListTransactionsRequest::default()).await.map(drop);
+            for result in [list, partitions.resolve(unknown()).await.map(drop)] {
+                let status = result.expect_err("a partition has no holder");
+                assert!(status.code() == Code::Unavailable && status.message().contains("partition 1"), "{status}");
+            }
+        });
+    }
 }

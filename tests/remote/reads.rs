@@ -152,50 +152,60 @@ async fn counter(cluster: &Cluster, at: usize, name: &str) -> f64 {
     metrics(cluster, at).await.values(name, "service=\"read\"").iter().sum()
 }
 
-#[test]
-fn all_kinds_of_read_equal_those_of_one_partition_even_after_a_holder_is_killed() {
-    run(async {
-        let (single, mut cluster) = tokio::join!(
-            Cluster::start_with(1, &["--partitions=1"]),
-            Cluster::start_with(5, &["--partitions=16", "--replication-factor=3", "--bcrypt-cost=4"]),
-        );
-        let (reference, clients) = (single.client(0), cluster.clients());
-        let (reference_revisions, revisions) = tokio::join!(fill(&reference), fill(&clients[0]));
-        let expected = read_all(&reference, &reference_revisions).await;
-        assert_eq!((expected[0].0.len(), expected.len()), (KEYS, 38), "the transaction takes the branch with reads");
+mod slow {
+    use super::*;
 
-        let mut calls = 0.0;
-        for (at, client) in clients.iter().enumerate().take(3) {
-            let before = counter(&cluster, at, "sinew_remote_calls_total").await;
-            assert_eq!(read_all(client, &revisions).await, expected, "member {at}");
-            calls += counter(&cluster, at, "sinew_remote_calls_total").await - before;
-        }
-        assert!(calls >= 40.0, "only {calls} calls were remote");
+    #[test]
+    #[ignore = "slow"]
+    fn all_kinds_of_read_equal_those_of_one_partition_even_after_a_holder_is_killed() {
+        run(async {
+            let (single, mut cluster) = tokio::join!(
+                Cluster::start_with(1, &["--partitions=1"]),
+                Cluster::start_with(5, &["--partitions=16", "--replication-factor=3", "--bcrypt-cost=4"]),
+            );
+            let (reference, clients) = (single.client(0), cluster.clients());
+            let (reference_revisions, revisions) = tokio::join!(fill(&reference), fill(&clients[0]));
+            let expected = read_all(&reference, &reference_revisions).await;
+            assert_eq!(
+                (expected[0].0.len(), expected.len()),
+                (KEYS, 38),
+                "the transaction takes the branch with reads"
+            );
 
-        let mut served = Vec::new();
-        for at in 0..5 {
-            served.push(counter(&cluster, at, "sinew_remote_calls_served_total").await as u64);
-        }
-        let holder = (0..5).max_by_key(|at| served[*at]).expect("five members");
-        cluster.kill(holder);
-        let survivors = [&clients[(holder + 1) % 5], &clients[(holder + 2) % 5]];
-        for client in survivors {
-            assert_eq!(read_all(client, &revisions).await, expected, "without member {holder}");
-        }
-
-        let mut admin = Admin::new(survivors[0].channel());
-        admin.add_user("alice", Some((Type::Read, "k0", "k1"))).await;
-        admin.enable().await;
-        let alice = sign_in(survivors[0].channel(), "alice").await.expect("a token");
-        for client in survivors {
-            let allowed = available(async || client.kv().range(with(&alice, prefix_request("k0"))).await).await;
-            assert_eq!(allowed.expect("alice may read these keys").get_ref().count, 20);
-            let range = available(async || client.kv().range(with(&alice, prefix_request("k"))).await).await;
-            let stream = available(async || client.kv().range_stream(with(&alice, prefix_request("k"))).await).await;
-            let txn = available(async || client.kv().txn(with(&alice, txn(&revisions))).await).await;
-            for denied in [range.map(drop), stream.map(drop), txn.map(drop)] {
-                assert_eq!(denied.expect_err("alice may not read all keys").message(), DENIED);
+            let mut calls = 0.0;
+            for (at, client) in clients.iter().enumerate().take(3) {
+                let before = counter(&cluster, at, "sinew_remote_calls_total").await;
+                assert_eq!(read_all(client, &revisions).await, expected, "member {at}");
+                calls += counter(&cluster, at, "sinew_remote_calls_total").await - before;
             }
-        }
-    });
+            assert!(calls >= 40.0, "only {calls} calls were remote");
+
+            let mut served = Vec::new();
+            for at in 0..5 {
+                served.push(counter(&cluster, at, "sinew_remote_calls_served_total").await as u64);
+            }
+            let holder = (0..5).max_by_key(|at| served[*at]).expect("five members");
+            cluster.kill(holder);
+            let survivors = [&clients[(holder + 1) % 5], &clients[(holder + 2) % 5]];
+            for client in survivors {
+                assert_eq!(read_all(client, &revisions).await, expected, "without member {holder}");
+            }
+
+            let mut admin = Admin::new(survivors[0].channel());
+            admin.add_user("alice", Some((Type::Read, "k0", "k1"))).await;
+            admin.enable().await;
+            let alice = sign_in(survivors[0].channel(), "alice").await.expect("a token");
+            for client in survivors {
+                let allowed = available(async || client.kv().range(with(&alice, prefix_request("k0"))).await).await;
+                assert_eq!(allowed.expect("alice may read these keys").get_ref().count, 20);
+                let range = available(async || client.kv().range(with(&alice, prefix_request("k"))).await).await;
+                let stream =
+                    available(async || client.kv().range_stream(with(&alice, prefix_request("k"))).await).await;
+                let txn = available(async || client.kv().txn(with(&alice, txn(&revisions))).await).await;
+                for denied in [range.map(drop), stream.map(drop), txn.map(drop)] {
+                    assert_eq!(denied.expect_err("alice may not read all keys").message(), DENIED);
+                }
+            }
+        });
+    }
 }

@@ -71,63 +71,68 @@ async fn check_restored(file: &str, expected: &[KeyValue], lease: i64) {
     assert_eq!(keys_at(&client, 0).await.len(), DIRECTORIES);
 }
 
-#[test]
-fn a_member_that_lacks_partitions_saves_all_of_them_or_fails() {
-    if has_partitions() {
-        return skip("it has its own placement");
-    }
-    run(async {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut old = Cluster::start_with(3, &["--partitions=4", "--replication-factor=1"]).await;
-        let client = old.client(0);
-        for number in 0..DIRECTORIES {
-            let (key, value) = (format!("d{number}/large"), vec![number as u8; VALUE_BYTES]);
-            let put = || async { client.put(&key, value.clone()).await.map_err(|status| status.to_string()) };
-            eventually("a put", put).await;
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_that_lacks_partitions_saves_all_of_them_or_fails() {
+        if has_partitions() {
+            return skip("it has its own placement");
         }
-        let grant = || async { client.grant(3600).await.map_err(|status| status.to_string()) };
-        let lease = eventually("a lease", grant).await;
-        write_all(&client, lease).await;
-
-        let (mut files, is_saving) = (Vec::new(), Cell::new(true));
-        let write = async {
-            while is_saving.get() {
-                write_all(&client, lease).await;
+        run(async {
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let mut old = Cluster::start_with(3, &["--partitions=4", "--replication-factor=1"]).await;
+            let client = old.client(0);
+            for number in 0..DIRECTORIES {
+                let (key, value) = (format!("d{number}/large"), vec![number as u8; VALUE_BYTES]);
+                let put = || async { client.put(&key, value.clone()).await.map_err(|status| status.to_string()) };
+                eventually("a put", put).await;
             }
-        };
-        let save = async {
-            for node in &old.nodes {
-                let file = folder.path().join(&node.name).to_str().expect("a path in UTF-8").to_owned();
-                succeed(&["snapshot", "save", &file, &format!("--endpoints={}", node.endpoint())]).await;
-                let status = succeed(&["snapshot", "status", &file, "-w", "json"]).await;
-                let status: Value = serde_json::from_str(&status).expect("JSON");
-                let expected = keys_at(&client, status["revision"].as_i64().expect("a revision")).await;
-                assert_eq!(expected.len(), 2 * DIRECTORIES);
-                files.push((file, expected));
-            }
-            is_saving.set(false);
-        };
-        tokio::join!(write, save);
+            let grant = || async { client.grant(3600).await.map_err(|status| status.to_string()) };
+            let lease = eventually("a lease", grant).await;
+            write_all(&client, lease).await;
 
-        // The download retries until the request timeout, so the files are checked meanwhile.
-        old.kill(2);
-        let restore = async {
-            for (file, expected) in &files {
-                check_restored(file, expected, lease).await;
-            }
-        };
-        let (failure, ()) = tokio::join!(failed_download(&client), restore);
-        assert_eq!(failure.code(), Code::Unavailable, "{failure}");
+            let (mut files, is_saving) = (Vec::new(), Cell::new(true));
+            let write = async {
+                while is_saving.get() {
+                    write_all(&client, lease).await;
+                }
+            };
+            let save = async {
+                for node in &old.nodes {
+                    let file = folder.path().join(&node.name).to_str().expect("a path in UTF-8").to_owned();
+                    succeed(&["snapshot", "save", &file, &format!("--endpoints={}", node.endpoint())]).await;
+                    let status = succeed(&["snapshot", "status", &file, "-w", "json"]).await;
+                    let status: Value = serde_json::from_str(&status).expect("JSON");
+                    let expected = keys_at(&client, status["revision"].as_i64().expect("a revision")).await;
+                    assert_eq!(expected.len(), 2 * DIRECTORIES);
+                    files.push((file, expected));
+                }
+                is_saving.set(false);
+            };
+            tokio::join!(write, save);
 
-        old.kill(1);
-        eventually("no leader", || async {
-            let leader = client.status().await.map_err(|status| status.to_string())?.leader;
-            if leader == 0 { Ok(()) } else { Err(format!("{leader:x} leads")) }
-        })
-        .await;
-        let failure = failed_download(&client).await;
-        assert!(failure.message().contains("holds only some of the partitions"), "{failure}");
-        let (code, output) = command(&["recover", old.nodes[1].data_dir.to_str().expect("a path in UTF-8")]).await;
-        assert!(code == Some(1) && output.contains(" of 4 partitions ("), "{code:?}: {output}");
-    });
+            // The download retries until the request timeout, so the files are checked meanwhile.
+            old.kill(2);
+            let restore = async {
+                for (file, expected) in &files {
+                    check_restored(file, expected, lease).await;
+                }
+            };
+            let (failure, ()) = tokio::join!(failed_download(&client), restore);
+            assert_eq!(failure.code(), Code::Unavailable, "{failure}");
+
+            old.kill(1);
+            eventually("no leader", || async {
+                let leader = client.status().await.map_err(|status| status.to_string())?.leader;
+                if leader == 0 { Ok(()) } else { Err(format!("{leader:x} leads")) }
+            })
+            .await;
+            let failure = failed_download(&client).await;
+            assert!(failure.message().contains("holds only some of the partitions"), "{failure}");
+            let (code, output) = command(&["recover", old.nodes[1].data_dir.to_str().expect("a path in UTF-8")]).await;
+            assert!(code == Some(1) && output.contains(" of 4 partitions ("), "{code:?}: {output}");
+        });
+    }
 }

@@ -18,62 +18,6 @@ use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
 
 #[test]
-fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
-    run(async {
-        let mut cluster = Cluster::start_with(4, &["--partitions=2", "--replication-factor=3"]).await;
-        let killed = cluster.set_drained(3, true).await.leaders[1];
-        let (holder, waiter) = (cluster.client((killed + 1) % 3), cluster.client(3));
-        let first = available("a lease", || holder.grant(600)).await;
-        let second = available("a lease", || waiter.grant(600)).await;
-
-        // These directories are in both partitions.
-        let mut locks = Vec::new();
-        for number in 0..8 {
-            locks.push(Contended::new(format!("lock{number}"), (&holder, first), (&waiter, second)).await);
-        }
-        locks.remove(0).unlock(&holder).await;
-
-        // The holder's key is moved to a lease that is never renewed.
-        let expiring = locks.remove(0);
-        available("a short lease", || async {
-            let lease = holder.grant(2).await?;
-            let put = PutRequest { lease, ..put_request(&expiring.key, "") };
-            holder.put_request(put).await.map_err(|status| Status::unavailable(status.to_string()))
-        })
-        .await;
-        expiring.wait_for_handover().await;
-
-        // The observer starts after the leader's last write has been compacted.
-        let (one, two) = (Candidate(holder.clone(), first), Candidate(waiter.clone(), second));
-        let leader = one.campaign("one").await;
-        available("a compaction", || async {
-            holder.put("later", "").await?;
-            let revision = revision(holder.put("later", "").await?.header.as_ref());
-            holder.kv().compact(CompactionRequest { revision, physical: false }).await
-        })
-        .await;
-        let observe = ElectionClient::new(waiter.channel()).observe(LeaderRequest { name: "election".into() }).await;
-        let mut observer = observe.expect("a stream").into_inner();
-        assert_eq!(observed(&mut observer, "one").await, ["one"]);
-        let successor = tokio::spawn(async move { two.campaign("two").await });
-
-        cluster.kill(killed);
-        for lock in locks {
-            lock.unlock(&holder).await;
-        }
-        let mut expected: Vec<_> = (0..20).map(|number| number.to_string()).collect();
-        for value in &expected {
-            one.proclaim(&leader, value).await;
-        }
-        assert!(!successor.is_finished(), "there are two leaders");
-        one.resign(&leader).await;
-        expected.push("two".to_owned());
-        assert_eq!(observed(&mut observer, "two").await, expected);
-        assert!(successor.await.expect("no panic").rev > leader.rev);
-    });
-}
-
-#[test]
 fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=2", "--replication-factor=1"]).await;
@@ -108,4 +52,66 @@ fn a_job_is_run_and_removed_by_a_leader_without_replicas() {
         done(&["remove", "numbers"]);
         wait_for_count(&cluster.client(at), "sinew-jobs/", 0).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn locks_and_elections_are_handed_over_on_a_member_without_replicas() {
+        run(async {
+            let mut cluster = Cluster::start_with(4, &["--partitions=2", "--replication-factor=3"]).await;
+            let killed = cluster.set_drained(3, true).await.leaders[1];
+            let (holder, waiter) = (cluster.client((killed + 1) % 3), cluster.client(3));
+            let first = available("a lease", || holder.grant(600)).await;
+            let second = available("a lease", || waiter.grant(600)).await;
+
+            // These directories are in both partitions.
+            let mut locks = Vec::new();
+            for number in 0..8 {
+                locks.push(Contended::new(format!("lock{number}"), (&holder, first), (&waiter, second)).await);
+            }
+            locks.remove(0).unlock(&holder).await;
+
+            // The holder's key is moved to a lease that is never renewed.
+            let expiring = locks.remove(0);
+            available("a short lease", || async {
+                let lease = holder.grant(2).await?;
+                let put = PutRequest { lease, ..put_request(&expiring.key, "") };
+                holder.put_request(put).await.map_err(|status| Status::unavailable(status.to_string()))
+            })
+            .await;
+            expiring.wait_for_handover().await;
+
+            // The observer starts after the leader's last write has been compacted.
+            let (one, two) = (Candidate(holder.clone(), first), Candidate(waiter.clone(), second));
+            let leader = one.campaign("one").await;
+            available("a compaction", || async {
+                holder.put("later", "").await?;
+                let revision = revision(holder.put("later", "").await?.header.as_ref());
+                holder.kv().compact(CompactionRequest { revision, physical: false }).await
+            })
+            .await;
+            let observe =
+                ElectionClient::new(waiter.channel()).observe(LeaderRequest { name: "election".into() }).await;
+            let mut observer = observe.expect("a stream").into_inner();
+            assert_eq!(observed(&mut observer, "one").await, ["one"]);
+            let successor = tokio::spawn(async move { two.campaign("two").await });
+
+            cluster.kill(killed);
+            for lock in locks {
+                lock.unlock(&holder).await;
+            }
+            let mut expected: Vec<_> = (0..20).map(|number| number.to_string()).collect();
+            for value in &expected {
+                one.proclaim(&leader, value).await;
+            }
+            assert!(!successor.is_finished(), "there are two leaders");
+            one.resign(&leader).await;
+            expected.push("two".to_owned());
+            assert_eq!(observed(&mut observer, "two").await, expected);
+            assert!(successor.await.expect("no panic").rev > leader.rev);
+        });
+    }
 }

@@ -333,44 +333,6 @@ async fn futures<T, E: std::fmt::Debug>(all: impl IntoIterator<Item = impl Futur
     done.into_iter().flatten().collect()
 }
 
-#[test]
-fn a_transaction_can_be_entered_interactively() {
-    run(async {
-        let cluster = Cluster::start_with(1, &SIXTEEN).await;
-        let typed = |words: &[&str], text: &str| typed(&cluster, "txn", words, text);
-        let text = "put a 1\nput b 2\nget a\nget \"\" --prefix\ncommit\n";
-        let Ended { status, output } = typed(&["begin", "--id", "typed"], text);
-        assert!(status.success() && output.contains("committed at revision"), "{output}");
-        assert!(output.contains("a\n1\na\n1\nb\n2\n"), "{output}");
-        let Ended { status, output } = typed(&["outcome", "typed"], "");
-        assert!(status.success() && output.contains("committed at revision"), "{output}");
-        for (words, text) in [(&["begin", "--id", "reads"][..], "get a\ncommit\n"), (&["outcome", "reads"], "")] {
-            let Ended { status, output } = typed(words, text);
-            assert!(status.success() && output.contains("committed at revision"), "{output}");
-        }
-        let many: String = (0..16_385).map(|key| format!("put many/{key} 1\n")).collect();
-        for (words, text, why) in [
-            (&["begin"][..], "put a 3\n", "nothing was written"),
-            (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
-            (&["begin"], &format!("{many}commit\n"), "writes 16385 keys, which exceeds the server's limit"),
-            (&["outcome", "never"], "", "not committed in the last ten minutes"),
-            (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
-        ] {
-            let Ended { status, output } = typed(words, text);
-            assert!(matches!(status.code(), Some(1 | 2)) && output.contains(why), "{output}");
-        }
-        let Ended { status, output } = typed(&["begin", "--id", "typed"], "put a 3\ncommit\n");
-        assert!(status.code() == Some(5) && output.contains("the id typed was already used"), "{output}");
-        assert!(typed(&["outcome", "typed", "--fence=lost=1"], "").status.success(), "a fence hides no outcome");
-        assert_eq!(typed(&["outcome", "typed", "-w", "json"], "").status.code(), Some(2));
-        Cli::new(["txn", "list"]).env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).succeeds();
-        assert_eq!(cluster.client(0).get("a").await.expect("a read").kvs[0].value, "1");
-        cluster.pause(0);
-        let Ended { status, output } = typed(&["outcome", "typed", "--command-timeout=200ms"], "");
-        assert_eq!(status.code(), Some(3), "no answer is not the answer no: {output}");
-    });
-}
-
 /// The revisions of the events in the next answer that has some.
 async fn next_batch(watch: &mut Stream) -> Vec<i64> {
     loop {
@@ -378,5 +340,48 @@ async fn next_batch(watch: &mut Stream) -> Vec<i64> {
         if !response.events.is_empty() {
             return response.events.iter().filter_map(|event| Some(event.kv.as_ref()?.mod_revision)).collect();
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_transaction_can_be_entered_interactively() {
+        run(async {
+            let cluster = Cluster::start_with(1, &SIXTEEN).await;
+            let typed = |words: &[&str], text: &str| typed(&cluster, "txn", words, text);
+            let text = "put a 1\nput b 2\nget a\nget \"\" --prefix\ncommit\n";
+            let Ended { status, output } = typed(&["begin", "--id", "typed"], text);
+            assert!(status.success() && output.contains("committed at revision"), "{output}");
+            assert!(output.contains("a\n1\na\n1\nb\n2\n"), "{output}");
+            let Ended { status, output } = typed(&["outcome", "typed"], "");
+            assert!(status.success() && output.contains("committed at revision"), "{output}");
+            for (words, text) in [(&["begin", "--id", "reads"][..], "get a\ncommit\n"), (&["outcome", "reads"], "")] {
+                let Ended { status, output } = typed(words, text);
+                assert!(status.success() && output.contains("committed at revision"), "{output}");
+            }
+            let many: String = (0..16_385).map(|key| format!("put many/{key} 1\n")).collect();
+            for (words, text, why) in [
+                (&["begin"][..], "put a 3\n", "nothing was written"),
+                (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
+                (&["begin"], &format!("{many}commit\n"), "writes 16385 keys, which exceeds the server's limit"),
+                (&["outcome", "never"], "", "not committed in the last ten minutes"),
+                (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
+            ] {
+                let Ended { status, output } = typed(words, text);
+                assert!(matches!(status.code(), Some(1 | 2)) && output.contains(why), "{output}");
+            }
+            let Ended { status, output } = typed(&["begin", "--id", "typed"], "put a 3\ncommit\n");
+            assert!(status.code() == Some(5) && output.contains("the id typed was already used"), "{output}");
+            assert!(typed(&["outcome", "typed", "--fence=lost=1"], "").status.success(), "a fence hides no outcome");
+            assert_eq!(typed(&["outcome", "typed", "-w", "json"], "").status.code(), Some(2));
+            Cli::new(["txn", "list"]).env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).succeeds();
+            assert_eq!(cluster.client(0).get("a").await.expect("a read").kvs[0].value, "1");
+            cluster.pause(0);
+            let Ended { status, output } = typed(&["outcome", "typed", "--command-timeout=200ms"], "");
+            assert_eq!(status.code(), Some(3), "no answer is not the answer no: {output}");
+        });
     }
 }

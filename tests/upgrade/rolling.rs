@@ -67,133 +67,6 @@ async fn rolling_upgrade(cluster: &mut Cluster) {
     cluster.wait_ready().await;
 }
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn rolling_upgrade_with_one_partition() {
-    run(async { rolling_upgrade(&mut start_with_release(PREVIOUS, 3, &[]).await).await });
-}
-
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn rolling_upgrade_with_sixteen_partitions() {
-    run(async { rolling_upgrade(&mut start_with_release(PREVIOUS, 3, &SIXTEEN).await).await });
-}
-
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 5, &MANAGED).await;
-        assert_even(cluster.settled().await.nodes.iter().map(|node| node.replicas), 24);
-        rolling_upgrade(&mut cluster).await;
-    });
-}
-
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 4, &["--partitions=auto", "--replication-factor=3"]).await;
-        let archive = TestArchive::in_directory();
-        let line = format!("backup run {} --flush-every=100ms {}", archive.url, endpoints(&cluster));
-        let old_backup = Cli::program(program(PREVIOUS)).args(line.split(' ')).isolate_temporary_files().spawn();
-        old_backup.prints(RESTORABLE).await;
-        // A process of this release backs up members of the previous one.
-        let second_archive = TestArchive::in_directory();
-        let second_backup = second_archive.start(&cluster, "--flush-every=1s");
-        second_backup.prints(RESTORABLE).await;
-        let before = mark(&cluster, "before").await;
-
-        // Members of both releases split the data, which is enough to give every node a share.
-        start_as(&mut cluster, 0, None).await;
-        start_as(&mut cluster, 1, None).await;
-        let partitions = cluster.settled().await.partitions.len();
-        let (client, mut prng) = (cluster.client(3), seed(45));
-        for number in 0..100 {
-            let value = random_value(&mut prng, 16_000);
-            put(&client, &format!("data/{number:02}"), value).await;
-        }
-        cluster.wait_placement("the data is split", |listed| listed.partitions.len() > partitions).await;
-        let mixed = mark(&cluster, "mixed").await;
-
-        rolling_upgrade(&mut cluster).await;
-        let upgraded = mark(&cluster, "upgraded").await;
-        archive.reaches(upgraded).await;
-        stop(old_backup).await;
-        let new_backup = archive.start(&cluster, "");
-        let last = mark(&cluster, "last").await;
-        for (archive, backup) in [(&archive, new_backup), (&second_archive, second_backup)] {
-            archive.reaches(last).await;
-            let list = eventually("the archive has the history ID", || async {
-                put(&cluster.client(0), "later", "").await;
-                let list = archive.list().await?;
-                if list["ranges"][0]["history_id"].is_string() { Ok(list) } else { Err(list.to_string()) }
-            })
-            .await;
-            assert_eq!(list["ranges"].as_array().map(Vec::len), Some(1), "the archive has a gap: {list}");
-            assert!(list["hold"].is_null(), "{list}");
-            stop(backup).await;
-        }
-        let verify = ["backup", "verify", &archive.url];
-        Cli::program(program(PREVIOUS)).args(verify).succeeds();
-        for revision in [before, mixed, upgraded, last] {
-            assert_eq!(archive.compare(&cluster, revision).await, Ok(()));
-        }
-    });
-}
-
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn a_standby_keeps_following_while_both_clusters_are_upgraded() {
-    run(async {
-        let mut source = start_with_release(PREVIOUS, 1, &[]).await;
-        let mut target = start_standby(&source, prepare_with_release(PREVIOUS, 1, &[])).await;
-        let follower = start_follower(&migrate(&source, &target), &[]);
-        follower.prints("Caught up").await;
-        start_as(&mut target, 0, None).await;
-        apply(&source, "user add alice --no-password").await;
-        write_and_await(&source.client(0), &target.client(0), "before").await;
-
-        start_as(&mut source, 0, None).await;
-        write_and_await(&source.client(0), &target.client(0), "after").await;
-        status_shows(&target, "Trouble         none").await;
-        let history = history_id(&source.client(0)).await.get();
-        eventually("the standby stores the history of its source", || async {
-            let stored = replication_status(&target.client(0)).await.source_history_id;
-            (stored == history).then_some(()).ok_or_else(|| follower.output())
-        })
-        .await;
-        check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;
-        check(0, &verify(&source, &target), "1 user").await;
-    });
-}
-
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn a_member_is_rolled_back_after_it_has_rewritten_and_compressed_its_tables() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
-        start_as(&mut cluster, 0, None).await;
-        let (client, mut prng) = (cluster.client(0), seed(47));
-        for number in 0..300 {
-            let value = [random_value(&mut prng, 25_000), vec![0; 25_000]].concat();
-            put(&client, &format!("{}/{number:03}", number % 3), value).await;
-        }
-        apply(&cluster, "del --prefix 1/").await;
-        compact(&client, mark(&cluster, "deleted").await).await;
-        assert!(cluster.table_bytes(0) < 200 * 30_000, "{} bytes", cluster.table_bytes(0));
-        assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
-
-        start_as(&mut cluster, 0, Some(PREVIOUS)).await;
-        let revision = mark(&cluster, "rolled back").await;
-        let hash = async |at| {
-            let attempt = || async { cluster.client(at).hash(revision).await.map_err(|status| status.to_string()) };
-            eventually("a hash", attempt).await.hash
-        };
-        assert_eq!(hash(0).await, hash(1).await);
-    });
-}
-
 /// Sets a key once its partition has a leader, and returns the revision.
 async fn mark(cluster: &Cluster, value: &str) -> i64 {
     let attempt = || async { cluster.client(0).put("mark", value).await.map_err(|status| status.to_string()) };
@@ -225,97 +98,232 @@ async fn upgrade_at_older_version(size: usize, flags: &[&str], version: ClusterV
     (cluster, absent)
 }
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn a_cluster_at_version_1_is_upgraded_and_raised_once_its_absent_member_is_removed() {
-    run(async {
-        let (cluster, absent) = upgrade_at_older_version(3, &[], ClusterVersion::FIRST).await;
-        let (client, url) = (cluster.client(0), format!("http://127.0.0.1:{}", absent.peer_port));
-        let members = client.members().await.expect("the members").members;
-        let id = members.iter().find(|member| member.peer_urls.contains(&url)).expect("the absent member").id;
-        eventually("its removal", || async { client.remove(id).await.map_err(|status| status.to_string()) }).await;
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-    });
-}
+mod slow {
+    use super::*;
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn a_managed_cluster_at_version_3_is_upgraded_and_raised_once_its_absent_member_starts() {
-    run(async {
-        let (mut cluster, absent) = upgrade_at_older_version(5, &MANAGED, ClusterVersion::THIRD).await;
-        cluster.nodes.push(absent);
-        cluster.restart(4);
-        cluster.wait_ready().await;
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        call_all_members(&cluster, 4).await;
-    });
-}
+    #[test]
+    #[ignore = "slow"]
+    fn rolling_upgrade_with_one_partition() {
+        run(async { rolling_upgrade(&mut start_with_release(PREVIOUS, 3, &[]).await).await });
+    }
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn members_of_both_releases_call_each_other() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
-        for upgraded in 0..3 {
-            start_as(&mut cluster, upgraded, None).await;
-            for at in 0..3 {
-                call_all_members(&cluster, at).await;
-                // A follower forwards these changes to the leader.
-                let added = cluster.client(at).add(&unused_url(), true).await.expect("a learner");
-                cluster.client(at).remove(added.member.expect("a member").id).await.expect("its removal");
+    #[test]
+    #[ignore = "slow"]
+    fn rolling_upgrade_of_a_managed_cluster_with_absent_replicas() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 5, &MANAGED).await;
+            assert_even(cluster.settled().await.nodes.iter().map(|node| node.replicas), 24);
+            rolling_upgrade(&mut cluster).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn rolling_upgrade_with_automatic_partitions_and_a_running_backup() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 4, &["--partitions=auto", "--replication-factor=3"]).await;
+            let archive = TestArchive::in_directory();
+            let line = format!("backup run {} --flush-every=100ms {}", archive.url, endpoints(&cluster));
+            let old_backup = Cli::program(program(PREVIOUS)).args(line.split(' ')).isolate_temporary_files().spawn();
+            old_backup.prints(RESTORABLE).await;
+            // A process of this release backs up members of the previous one.
+            let second_archive = TestArchive::in_directory();
+            let second_backup = second_archive.start(&cluster, "--flush-every=1s");
+            second_backup.prints(RESTORABLE).await;
+            let before = mark(&cluster, "before").await;
+
+            // Members of both releases split the data, which is enough to give every node a share.
+            start_as(&mut cluster, 0, None).await;
+            start_as(&mut cluster, 1, None).await;
+            let partitions = cluster.settled().await.partitions.len();
+            let (client, mut prng) = (cluster.client(3), seed(45));
+            for number in 0..100 {
+                let value = random_value(&mut prng, 16_000);
+                put(&client, &format!("data/{number:02}"), value).await;
             }
-        }
-    });
+            cluster.wait_placement("the data is split", |listed| listed.partitions.len() > partitions).await;
+            let mixed = mark(&cluster, "mixed").await;
+
+            rolling_upgrade(&mut cluster).await;
+            let upgraded = mark(&cluster, "upgraded").await;
+            archive.reaches(upgraded).await;
+            stop(old_backup).await;
+            let new_backup = archive.start(&cluster, "");
+            let last = mark(&cluster, "last").await;
+            for (archive, backup) in [(&archive, new_backup), (&second_archive, second_backup)] {
+                archive.reaches(last).await;
+                let list = eventually("the archive has the history ID", || async {
+                    put(&cluster.client(0), "later", "").await;
+                    let list = archive.list().await?;
+                    if list["ranges"][0]["history_id"].is_string() { Ok(list) } else { Err(list.to_string()) }
+                })
+                .await;
+                assert_eq!(list["ranges"].as_array().map(Vec::len), Some(1), "the archive has a gap: {list}");
+                assert!(list["hold"].is_null(), "{list}");
+                stop(backup).await;
+            }
+            let verify = ["backup", "verify", &archive.url];
+            Cli::program(program(PREVIOUS)).args(verify).succeeds();
+            for revision in [before, mixed, upgraded, last] {
+                assert_eq!(archive.compare(&cluster, revision).await, Ok(()));
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_standby_keeps_following_while_both_clusters_are_upgraded() {
+        run(async {
+            let mut source = start_with_release(PREVIOUS, 1, &[]).await;
+            let mut target = start_standby(&source, prepare_with_release(PREVIOUS, 1, &[])).await;
+            let follower = start_follower(&migrate(&source, &target), &[]);
+            follower.prints("Caught up").await;
+            start_as(&mut target, 0, None).await;
+            apply(&source, "user add alice --no-password").await;
+            write_and_await(&source.client(0), &target.client(0), "before").await;
+
+            start_as(&mut source, 0, None).await;
+            write_and_await(&source.client(0), &target.client(0), "after").await;
+            status_shows(&target, "Trouble         none").await;
+            let history = history_id(&source.client(0)).await.get();
+            eventually("the standby stores the history of its source", || async {
+                let stored = replication_status(&target.client(0)).await.source_history_id;
+                (stored == history).then_some(()).ok_or_else(|| follower.output())
+            })
+            .await;
+            check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;
+            check(0, &verify(&source, &target), "1 user").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_is_rolled_back_after_it_has_rewritten_and_compressed_its_tables() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
+            start_as(&mut cluster, 0, None).await;
+            let (client, mut prng) = (cluster.client(0), seed(47));
+            for number in 0..300 {
+                let value = [random_value(&mut prng, 25_000), vec![0; 25_000]].concat();
+                put(&client, &format!("{}/{number:03}", number % 3), value).await;
+            }
+            apply(&cluster, "del --prefix 1/").await;
+            compact(&client, mark(&cluster, "deleted").await).await;
+            assert!(cluster.table_bytes(0) < 200 * 30_000, "{} bytes", cluster.table_bytes(0));
+            assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
+
+            start_as(&mut cluster, 0, Some(PREVIOUS)).await;
+            let revision = mark(&cluster, "rolled back").await;
+            let hash = async |at| {
+                let attempt = || async { cluster.client(at).hash(revision).await.map_err(|status| status.to_string()) };
+                eventually("a hash", attempt).await.hash
+            };
+            assert_eq!(hash(0).await, hash(1).await);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn members_of_both_releases_call_each_other() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
+            for upgraded in 0..3 {
+                start_as(&mut cluster, upgraded, None).await;
+                for at in 0..3 {
+                    call_all_members(&cluster, at).await;
+                    // A follower forwards these changes to the leader.
+                    let added = cluster.client(at).add(&unused_url(), true).await.expect("a learner");
+                    cluster.client(at).remove(added.member.expect("a member").id).await.expect("its removal");
+                }
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_tools_of_the_previous_release_work() {
+        check_tools(PREVIOUS);
+        check_unknown_outcomes(PREVIOUS);
+    }
 }
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
-    run(async {
-        let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
-        let client = cluster.client(0);
-        let first = put(&client, "old/0", "").await;
-        for number in 0..200 {
-            put(&client, &format!("old{}/{}", number % 20, number % 50), number.to_string()).await;
-        }
-        let written = client.range(prefix_request("old")).await.expect("a read");
-        let mut prng = seed(42);
-        let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
-        for at in 0..3 {
-            start_as(&mut cluster, at, None).await;
-        }
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        judge.verdict().await;
+mod soak {
+    use super::*;
 
-        // No member restarts from here on, so no request may fail and no watch may end.
-        let mut watches = Vec::new();
-        for client in cluster.clients() {
-            watches.push(watch_everything(&client, first).await);
-        }
-        let judge = Judge::of_planned_changes(&cluster.endpoints(), prng.below(1 << 32)).await;
-        cluster.succeeds(0, &["partition", "grow", "--to", "8"]).await;
-        cluster.join(&[]).await;
-        let last = cluster.join(&[]).await;
-        let placement = cluster.settled().await;
-        judge.verdict_without_errors().await;
+    #[test]
+    #[ignore = "soak"]
+    fn rolling_upgrade_with_sixteen_partitions() {
+        run(async { rolling_upgrade(&mut start_with_release(PREVIOUS, 3, &SIXTEEN).await).await });
+    }
 
-        assert_eq!(placement.partitions.len(), 8);
-        assert_even(placement.nodes.iter().map(|node| node.replicas), 24);
-        let client = cluster.client(last);
-        assert_eq!(client.range(prefix_request("old")).await.expect("a read").kvs, written.kvs);
-        assert_complete(watches, &client, first).await;
-    });
-}
+    #[test]
+    #[ignore = "soak"]
+    fn a_cluster_at_version_1_is_upgraded_and_raised_once_its_absent_member_is_removed() {
+        run(async {
+            let (cluster, absent) = upgrade_at_older_version(3, &[], ClusterVersion::FIRST).await;
+            let (client, url) = (cluster.client(0), format!("http://127.0.0.1:{}", absent.peer_port));
+            let members = client.members().await.expect("the members").members;
+            let id = members.iter().find(|member| member.peer_urls.contains(&url)).expect("the absent member").id;
+            eventually("its removal", || async { client.remove(id).await.map_err(|status| status.to_string()) }).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        });
+    }
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn the_tools_of_the_previous_release_work() {
-    check_tools(PREVIOUS);
-    check_unknown_outcomes(PREVIOUS);
-}
+    #[test]
+    #[ignore = "soak"]
+    fn a_managed_cluster_at_version_3_is_upgraded_and_raised_once_its_absent_member_starts() {
+        run(async {
+            let (mut cluster, absent) = upgrade_at_older_version(5, &MANAGED, ClusterVersion::THIRD).await;
+            cluster.nodes.push(absent);
+            cluster.restart(4);
+            cluster.wait_ready().await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            call_all_members(&cluster, 4).await;
+        });
+    }
 
-#[test]
-#[ignore = "needs a build of the previous release: `cargo xtask upgrade`"]
-fn the_errors_of_the_previous_release_are_recognized() {
-    check_error_texts(PREVIOUS);
+    #[test]
+    #[ignore = "soak"]
+    fn after_the_upgrade_one_partition_grows_to_eight_on_five_nodes() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
+            let client = cluster.client(0);
+            let first = put(&client, "old/0", "").await;
+            for number in 0..200 {
+                put(&client, &format!("old{}/{}", number % 20, number % 50), number.to_string()).await;
+            }
+            let written = client.range(prefix_request("old")).await.expect("a read");
+            let mut prng = seed(42);
+            let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
+            for at in 0..3 {
+                start_as(&mut cluster, at, None).await;
+            }
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            judge.verdict().await;
+
+            // No member restarts from here on, so no request may fail and no watch may end.
+            let mut watches = Vec::new();
+            for client in cluster.clients() {
+                watches.push(watch_everything(&client, first).await);
+            }
+            let judge = Judge::of_planned_changes(&cluster.endpoints(), prng.below(1 << 32)).await;
+            cluster.succeeds(0, &["partition", "grow", "--to", "8"]).await;
+            cluster.join(&[]).await;
+            let last = cluster.join(&[]).await;
+            let placement = cluster.settled().await;
+            judge.verdict_without_errors().await;
+
+            assert_eq!(placement.partitions.len(), 8);
+            assert_even(placement.nodes.iter().map(|node| node.replicas), 24);
+            let client = cluster.client(last);
+            assert_eq!(client.range(prefix_request("old")).await.expect("a read").kvs, written.kvs);
+            assert_complete(watches, &client, first).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn the_errors_of_the_previous_release_are_recognized() {
+        check_error_texts(PREVIOUS);
+    }
 }

@@ -69,37 +69,6 @@ async fn check_history(client: &Client) {
     assert_eq!(shorts(&stream.events(4).await), expected);
 }
 
-#[test]
-fn a_managed_cluster_of_release_0_3_opens_whole() {
-    run(async {
-        let mut cluster = prepare("0.3/cluster", 4);
-        start(&mut cluster).await;
-        wait_for_recovery(&cluster).await;
-        // Each node lacks two partitions, and reads those from other nodes.
-        for client in cluster.clients() {
-            // All partitions had prepared the open transaction, so it is committed.
-            check_current(&client, "txn-1").await;
-            check_history(&client).await;
-        }
-        let placement = cluster.settled().await;
-        let partitions: Vec<_> = placement.partitions.iter().map(|row| (row.number, row.voters.len())).collect();
-        assert_eq!(partitions, (3..=10).map(|number| (number, 3)).collect::<Vec<_>>());
-        assert_eq!(placement.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [6; 4]);
-        let shown = cluster.succeeds(0, &["partition", "show", "app/spread/0"]).await;
-        assert!(shown.contains("partition 4, by itself, by rule app/=keys"), "{shown}");
-
-        // The transaction has released its locks, and new revisions are above its own.
-        for number in 0..8 {
-            let written = put(&cluster.client(3), &format!("{SPREAD}{number}"), "new").await;
-            assert!(written > 29, "revision {written}");
-        }
-        wait_for_removal(&cluster).await;
-        check_restart(&mut cluster).await;
-        check_history(&cluster.client(3)).await;
-        check_leases(&cluster, &[LEASE]).await;
-    });
-}
-
 /// The names of the transactions that have written under `prefix`, with their revisions.
 async fn revisions_by_name(client: &Client, prefix: &str) -> BTreeMap<String, i64> {
     let mut revisions = BTreeMap::new();
@@ -213,4 +182,40 @@ fn a_snapshot_of_release_0_3_is_restored_whole() {
         check_restart(&mut cluster).await;
         check_leases(&cluster, &[LEASE]).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_managed_cluster_of_release_0_3_opens_whole() {
+        run(async {
+            let mut cluster = prepare("0.3/cluster", 4);
+            start(&mut cluster).await;
+            wait_for_recovery(&cluster).await;
+            // Each node lacks two partitions, and reads those from other nodes.
+            for client in cluster.clients() {
+                // All partitions had prepared the open transaction, so it is committed.
+                check_current(&client, "txn-1").await;
+                check_history(&client).await;
+            }
+            let placement = cluster.settled().await;
+            let partitions: Vec<_> = placement.partitions.iter().map(|row| (row.number, row.voters.len())).collect();
+            assert_eq!(partitions, (3..=10).map(|number| (number, 3)).collect::<Vec<_>>());
+            assert_eq!(placement.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [6; 4]);
+            let shown = cluster.succeeds(0, &["partition", "show", "app/spread/0"]).await;
+            assert!(shown.contains("partition 4, by itself, by rule app/=keys"), "{shown}");
+
+            // The transaction has released its locks, and new revisions are above its own.
+            for number in 0..8 {
+                let written = put(&cluster.client(3), &format!("{SPREAD}{number}"), "new").await;
+                assert!(written > 29, "revision {written}");
+            }
+            wait_for_removal(&cluster).await;
+            check_restart(&mut cluster).await;
+            check_history(&cluster.client(3)).await;
+            check_leases(&cluster, &[LEASE]).await;
+        });
+    }
 }

@@ -231,70 +231,6 @@ fn every_member_serves_watches_of_everything() {
     });
 }
 
-#[test]
-fn a_watch_resumes_elsewhere_without_a_gap_when_its_node_is_killed() {
-    run_also_on_etcd(async {
-        let mut prng = seed(71);
-        let mut cluster = Cluster::start(3).await;
-        let start = put(&cluster.client(0), "k/start", "x").await + 1;
-        let clients = cluster.clients();
-        let writer = tokio::spawn(async move {
-            let mut acknowledged = Vec::new();
-            for step in 0usize.. {
-                let key = format!("k/{step}");
-                // An unknown outcome may be either; what counts is what the watch says about the revisions.
-                let reply = clients[step % 3].with_timeout(Duration::from_secs(3)).put(&key, "x").await;
-                if let Ok(reply) = reply {
-                    acknowledged.push((key, revision(reply.header.as_ref())));
-                }
-                if acknowledged.len() == 1500 {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            acknowledged
-        });
-        let mut seen: Vec<(String, i64)> = Vec::new();
-        let mut at = 1;
-        for _ in 0..4 {
-            let next = seen.last().map_or(start, |(_, revision)| revision + 1);
-            let mut stream = Stream::open(&cluster.client(at)).await;
-            stream.created(from(next, prefix("k/"))).await;
-            let until = tokio::time::Instant::now() + between(&mut prng, 300, 900);
-            while tokio::time::Instant::now() < until {
-                let Ok(next) = tokio::time::timeout_at(until, stream.try_next()).await else { break };
-                note(&mut seen, &next.expect("a response").events);
-            }
-            cluster.kill(at);
-            // What had arrived before the end still counts.
-            while let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, stream.try_next()).await {
-                note(&mut seen, &response.events);
-            }
-            let killed = at;
-            at = (at + 1) % 3;
-            cluster.restart(killed);
-            cluster.wait_ready().await;
-        }
-        let acknowledged = writer.await.expect("the writer");
-        let last = acknowledged.iter().map(|(_, revision)| *revision).max().expect("some");
-        let mut stream = Stream::open(&cluster.client(at)).await;
-        let next = seen.last().map_or(start, |(_, revision)| revision + 1);
-        stream.created(from(next, prefix("k/"))).await;
-        while seen.last().is_none_or(|(_, revision)| *revision < last) {
-            note(&mut seen, &stream.next().await.events);
-        }
-        // A repetition shows in the revisions alone. So does a gap, unless partitions leave some revisions unused.
-        seen.iter().fold(start, |expected, (_, revision)| {
-            assert_next(*revision, expected);
-            revision + 1
-        });
-        let by_revision: BTreeMap<i64, &String> = seen.iter().map(|(key, revision)| (*revision, key)).collect();
-        for (key, revision) in &acknowledged {
-            assert_eq!(by_revision.get(revision), Some(&key), "what was acknowledged at {revision}");
-        }
-    });
-}
-
 fn note(seen: &mut Vec<(String, i64)>, events: &[Event]) {
     for event in events {
         let kv = event.kv.as_ref().expect("a key");
@@ -413,4 +349,73 @@ fn a_stopping_node_ends_its_streams() {
         }
         assert!(cluster.wait_exit(0).await.success() || is_reference());
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watch_resumes_elsewhere_without_a_gap_when_its_node_is_killed() {
+        run_also_on_etcd(async {
+            let mut prng = seed(71);
+            let mut cluster = Cluster::start(3).await;
+            let start = put(&cluster.client(0), "k/start", "x").await + 1;
+            let clients = cluster.clients();
+            let writer = tokio::spawn(async move {
+                let mut acknowledged = Vec::new();
+                for step in 0usize.. {
+                    let key = format!("k/{step}");
+                    // An unknown outcome may be either; what counts is what the watch says about the revisions.
+                    let reply = clients[step % 3].with_timeout(Duration::from_secs(3)).put(&key, "x").await;
+                    if let Ok(reply) = reply {
+                        acknowledged.push((key, revision(reply.header.as_ref())));
+                    }
+                    if acknowledged.len() == 1500 {
+                        break;
+                    }
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+                acknowledged
+            });
+            let mut seen: Vec<(String, i64)> = Vec::new();
+            let mut at = 1;
+            for _ in 0..4 {
+                let next = seen.last().map_or(start, |(_, revision)| revision + 1);
+                let mut stream = Stream::open(&cluster.client(at)).await;
+                stream.created(from(next, prefix("k/"))).await;
+                let until = tokio::time::Instant::now() + between(&mut prng, 300, 900);
+                while tokio::time::Instant::now() < until {
+                    let Ok(next) = tokio::time::timeout_at(until, stream.try_next()).await else { break };
+                    note(&mut seen, &next.expect("a response").events);
+                }
+                cluster.kill(at);
+                // What had arrived before the end still counts.
+                while let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, stream.try_next()).await {
+                    note(&mut seen, &response.events);
+                }
+                let killed = at;
+                at = (at + 1) % 3;
+                cluster.restart(killed);
+                cluster.wait_ready().await;
+            }
+            let acknowledged = writer.await.expect("the writer");
+            let last = acknowledged.iter().map(|(_, revision)| *revision).max().expect("some");
+            let mut stream = Stream::open(&cluster.client(at)).await;
+            let next = seen.last().map_or(start, |(_, revision)| revision + 1);
+            stream.created(from(next, prefix("k/"))).await;
+            while seen.last().is_none_or(|(_, revision)| *revision < last) {
+                note(&mut seen, &stream.next().await.events);
+            }
+            // A repetition shows in the revisions alone. So does a gap, unless partitions leave some revisions unused.
+            seen.iter().fold(start, |expected, (_, revision)| {
+                assert_next(*revision, expected);
+                revision + 1
+            });
+            let by_revision: BTreeMap<i64, &String> = seen.iter().map(|(key, revision)| (*revision, key)).collect();
+            for (key, revision) in &acknowledged {
+                assert_eq!(by_revision.get(revision), Some(&key), "what was acknowledged at {revision}");
+            }
+        });
+    }
 }

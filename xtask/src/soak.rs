@@ -3,9 +3,12 @@
 //! A failing seed is printed and minimized, and fails the task.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::{cargo, containers, release, say, target};
+use crate::cluster::clear;
+use crate::conformance::{self, run_command};
+use crate::{cargo, containers, output_of, release, say, target};
 
 /// The number of fixed seeds for clusters, of up to 60 simulated seconds each.
 const CLUSTER_SEEDS: &str = "400";
@@ -18,10 +21,13 @@ type Part = fn(&Path) -> Result<(), String>;
 const PARTS: &[(&str, Part)] = &[
     ("clusters", |root| simulate(root, &["--seeds", CLUSTER_SEEDS])),
     ("kernel", walk_kernel),
-    ("searches", run_ignored_tests),
+    ("searches", run_searches),
     ("defects", |root| simulate(root, &["--seeds", "0", "--planted", "all", "--once"])),
+    ("scenarios", run_scenarios),
     ("releases", |root| release::test_upgrades(root, true)),
+    ("conformance", |root| conformance::run(root, &["--all-protocols"])),
     ("install", install_from_git),
+    ("new-machine", run_ci_without_cache),
     ("containers", containers::run_or_skip),
 ];
 
@@ -49,7 +55,7 @@ fn usage() -> String {
 }
 
 fn simulate(root: &Path, arguments: &[&str]) -> Result<(), String> {
-    let run = ["run", "--profile", "planted", "--package", "sim", "--example", "soak", "--"];
+    let run = ["run", "--profile", "planted", "--package", "sim", "--features", "examples", "--example", "soak", "--"];
     cargo(root, &[&run, arguments].concat(), &[])
 }
 
@@ -59,9 +65,30 @@ fn walk_kernel(root: &Path) -> Result<(), String> {
     cargo(root, &[&walk[..], &["--", "--nocapture"]].concat(), &[("WALK_SEEDS", KERNEL_SEEDS)])
 }
 
-/// The tests of the simulator that `cargo test` ignores.
-fn run_ignored_tests(root: &Path) -> Result<(), String> {
-    cargo(root, &["test", "--tests", "--no-fail-fast", "--package", "sim", "--", "--ignored"], &[])
+/// The tests in the crates' modules named `soak`. Selecting no package reuses the build of `cargo test`.
+fn run_searches(root: &Path) -> Result<(), String> {
+    let mut arguments = ["test", "--tests", "--no-fail-fast", "--", "--ignored", "soak::"].map(String::from).to_vec();
+    // Cargo cannot exclude one test binary, so the black-box tests are skipped by name.
+    let list = ["test", "--quiet", "--test", "black_box", "--", "--ignored", "--list", "soak::"];
+    let scenarios = output_of(Command::new("cargo").args(list).current_dir(root))?;
+    for scenario in scenarios.lines().filter_map(|line| line.strip_suffix(": test")) {
+        arguments.push(format!("--skip={scenario}"));
+    }
+    cargo(root, &arguments.iter().map(String::as_str).collect::<Vec<_>>(), &[])
+}
+
+/// The black-box tests in the modules named `soak`, except those of the part `releases`.
+fn run_scenarios(root: &Path) -> Result<(), String> {
+    cargo(root, &["test", "--test", "black_box", "--", "--ignored", "soak::", "--skip", "upgrade::"], &[])
+}
+
+/// CI usually finds its builds and tools in a cache, which could hide a missing step.
+fn run_ci_without_cache(root: &Path) -> Result<(), String> {
+    let cache = root.join(target(root)).join("empty-cache");
+    clear(&cache)?;
+    let mut ci = Command::new(root.join(".ci/run"));
+    run_command(ci.env("CI", "true").env("XDG_CACHE_HOME", &cache).env_remove("BUILD_CHECKOUT"))?;
+    clear(&cache)
 }
 
 /// Installs the current commit as docs/install.md describes, and runs the README's commands with it.
@@ -78,6 +105,22 @@ fn install_from_git(root: &Path) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_weekly_workflow_runs_every_part() {
+        let workflow = std::fs::read_to_string(crate::root().join(".github/workflows/weekly.yml")).expect("the file");
+        let mut listed = Vec::new();
+        for line in workflow.lines().map(str::trim) {
+            if let Some(matrix) = line.strip_prefix("part: [") {
+                listed.extend(matrix.trim_end_matches(']').split(", "));
+            } else if let Some(part) = line.strip_prefix("command: cargo xtask soak --only ")
+                && !part.contains("matrix.part")
+            {
+                listed.push(part);
+            }
+        }
+        assert_eq!(listed, PARTS.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    }
 
     #[test]
     fn invalid_arguments_are_rejected() {

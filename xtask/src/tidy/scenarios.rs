@@ -7,6 +7,9 @@ use super::Violation;
 use super::paths::paths;
 use super::source::{SourceFile, whole_words};
 
+/// Its indentation shows that it is in an inline module, such as that of a tier.
+const IMPORT_OF_OWN_FILE: &str = "    use super::*;";
+
 /// Every export from a scenario file, and every import of one.
 #[must_use]
 pub fn check(file: &SourceFile) -> Vec<Violation> {
@@ -18,6 +21,7 @@ pub fn check(file: &SourceFile) -> Vec<Violation> {
     let imports = paths(file, roots)
         .into_iter()
         .filter(|(_, path)| path.split("::").nth(1) != Some("support"))
+        .filter(|(line, _)| file.code.lines().nth(line - 1) != Some(IMPORT_OF_OWN_FILE))
         .map(|(line, path)| (line, format!("`{path}` is imported from a scenario")));
     let exports = whole_words(&file.code, "pub")
         .filter(|_| !is_support)
@@ -50,5 +54,6 @@ mod tests {
         let text = "use crate::support::a;\nuse crate::{support::b, kv::c};\nuse super::d;\n";
         assert_eq!(lines("tests/auth/a.rs", text), [2, 3]);
         assert_eq!(lines("tests/support/a.rs", text), [2]);
+        assert_eq!(lines("tests/auth/a.rs", "use super::*;\nmod slow {\n    use super::*;\n}\n"), [1]);
     }
 }

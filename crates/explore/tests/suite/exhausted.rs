@@ -26,17 +26,24 @@ fn small_searches_of_raft_are_exhausted_without_a_violation() {
     exhaust(Protocol::Raft);
 }
 
-#[test]
-fn small_searches_of_multi_paxos_are_exhausted_without_a_violation() {
-    exhaust(Protocol::MultiPaxos);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn small_searches_of_zab_are_exhausted_without_a_violation() {
-    exhaust(Protocol::Zab);
-}
+    #[test]
+    #[ignore = "slow"]
+    fn small_searches_of_multi_paxos_are_exhausted_without_a_violation() {
+        exhaust(Protocol::MultiPaxos);
+    }
 
-#[test]
-fn small_searches_of_paxos_raft_are_exhausted_without_a_violation() {
-    exhaust(Protocol::PaxosRaft);
+    #[test]
+    #[ignore = "slow"]
+    fn small_searches_of_zab_are_exhausted_without_a_violation() {
+        exhaust(Protocol::Zab);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn small_searches_of_paxos_raft_are_exhausted_without_a_violation() {
+        exhaust(Protocol::PaxosRaft);
+    }
 }

@@ -36,21 +36,6 @@ fn a_partition_returns_safely_under_raft() {
 }
 
 #[test]
-fn a_partition_returns_safely_under_multi_paxos() {
-    exhaust(Protocol::MultiPaxos);
-}
-
-#[test]
-fn a_partition_returns_safely_under_zab() {
-    exhaust(Protocol::Zab);
-}
-
-#[test]
-fn a_partition_returns_safely_under_paxos_raft() {
-    exhaust(Protocol::PaxosRaft);
-}
-
-#[test]
 fn e1_order_without_its_base_is_found() {
     must_find(Defect::OrderWithoutBase, "M1:");
 }
@@ -83,4 +68,26 @@ fn e6_replayed_topology_is_found() {
 #[test]
 fn e7_node_id_as_replica_id_is_found() {
     must_find(Defect::ReplicaIdIsNodeId, "M3:");
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_partition_returns_safely_under_multi_paxos() {
+        exhaust(Protocol::MultiPaxos);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_partition_returns_safely_under_zab() {
+        exhaust(Protocol::Zab);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_partition_returns_safely_under_paxos_raft() {
+        exhaust(Protocol::PaxosRaft);
+    }
 }

@@ -7,22 +7,6 @@ use explore::revision_oracle::{follow, for_defect, run, scenario, small, with_gr
 /// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 100_000;
 
-#[test]
-fn small_searches_of_the_oracle_are_exhausted_without_a_violation() {
-    let mut states = 0;
-    for config in small().into_iter().chain(with_grants()) {
-        let start = std::time::Instant::now();
-        let report = run(&config);
-        if let Some(counterexample) = &report.counterexample {
-            panic!("{}:\n{counterexample}", config.name);
-        }
-        println!("{} {} {:?}", config.name, report.states, start.elapsed());
-        assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
-        states += report.states;
-    }
-    assert!(states > STATES_MIN, "{states} states in all");
-}
-
 /// Asserts that the search finds the defect as a violation of one of the invariants.
 #[track_caller]
 #[expect(clippy::print_stdout, reason = "test output")]
@@ -152,4 +136,25 @@ fn t23_idle_partition_with_a_grant_of_an_earlier_epoch_is_found() {
 #[test]
 fn t24_idle_source_of_a_split_is_found() {
     must_find(Defect::IdleDespiteSuccessor, &["R5:"]);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn small_searches_of_the_oracle_are_exhausted_without_a_violation() {
+        let mut states = 0;
+        for config in small().into_iter().chain(with_grants()) {
+            let start = std::time::Instant::now();
+            let report = run(&config);
+            if let Some(counterexample) = &report.counterexample {
+                panic!("{}:\n{counterexample}", config.name);
+            }
+            println!("{} {} {:?}", config.name, report.states, start.elapsed());
+            assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
+            states += report.states;
+        }
+        assert!(states > STATES_MIN, "{states} states in all");
+    }
 }

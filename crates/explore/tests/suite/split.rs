@@ -57,11 +57,6 @@ fn group_0_is_split_safely_in_every_order() {
 }
 
 #[test]
-fn two_ranges_are_merged_safely_in_every_order() {
-    exhaust(Source::Pair);
-}
-
-#[test]
 fn walks_complete_a_merge() {
     assert_eq!(missed_by_walks(Source::Pair), []);
 }
@@ -142,4 +137,14 @@ fn g13_merge_at_the_lower_compaction_floor_is_found() {
 #[test]
 fn g14_lease_of_the_upper_source_that_is_not_noted_for_the_target_is_found() {
     must_find(Defect::UpperNotesNotInherited, "P3:");
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn two_ranges_are_merged_safely_in_every_order() {
+        exhaust(Source::Pair);
+    }
 }

@@ -31,23 +31,8 @@ fn must_exhaust(searches: Vec<Config>) {
 }
 
 #[test]
-fn small_searches_of_batches_are_exhausted_without_a_violation() {
-    must_exhaust(explore::txn::batches());
-}
-
-#[test]
 fn small_searches_of_parallel_commit_are_exhausted_without_a_violation() {
     must_exhaust(small(CommitProtocol::Parallel));
-}
-
-#[test]
-fn small_searches_of_two_phase_commit_are_exhausted_without_a_violation() {
-    must_exhaust(small(CommitProtocol::TwoPhase));
-}
-
-#[test]
-fn small_searches_of_three_phase_commit_are_exhausted_without_a_violation() {
-    must_exhaust(small(CommitProtocol::ThreePhase));
 }
 
 #[test]
@@ -274,4 +259,30 @@ fn x21_new_leader_without_locks_is_found() {
 #[test]
 fn x25_batch_without_padding_is_found() {
     must_find(Defect::BlockWithoutPadding, CommitProtocol::Parallel, &["O", "W1:"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn small_searches_of_two_phase_commit_are_exhausted_without_a_violation() {
+        must_exhaust(small(CommitProtocol::TwoPhase));
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn small_searches_of_three_phase_commit_are_exhausted_without_a_violation() {
+        must_exhaust(small(CommitProtocol::ThreePhase));
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn small_searches_of_batches_are_exhausted_without_a_violation() {
+        must_exhaust(explore::txn::batches());
+    }
 }

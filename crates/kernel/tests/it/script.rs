@@ -1,5 +1,5 @@
 //! Golden traces. A script under `testscripts/` is a sequence of blocks: commands, a line `---`, and the trace they
-//! must leave. `REWRITE_TRACES=1 cargo test -p kernel` rewrites the traces; commit a changed one only when you can
+//! must leave. `REWRITE_TRACES=1 cargo test --test it script` rewrites the traces; commit a changed one only when you can
 //! explain it.
 //!
 //! The directory determines which protocol runs the script: one by its name, or `all` of them. Where their traces

@@ -404,12 +404,6 @@ fn the_targets_of_a_split_equal_the_original_at_every_revision() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
-fn many_more_splits_equal_their_originals() {
-    check(8_000);
-}
-
-#[test]
 fn the_planted_defects_of_the_copy_are_found() {
     use Defect::{CopiedPastPrepared, ImportAtAnyCursor, OpenedBeforeDrained, ReopenOfAnyAttempt, SealedPrepares};
     for defect in [OpenedBeforeDrained, CopiedPastPrepared, SealedPrepares, ImportAtAnyCursor, ReopenOfAnyAttempt] {
@@ -417,5 +411,15 @@ fn the_planted_defects_of_the_copy_are_found() {
         let is_found = std::panic::catch_unwind(|| check(2000)).is_err();
         plant(None);
         assert!(is_found, "{defect:?}");
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn many_more_splits_equal_their_originals() {
+        check(8_000);
     }
 }

@@ -172,14 +172,6 @@ fn chaos(protocol: Protocol, seed: u64) -> u64 {
     clients.iter().map(|client| client.ended).sum()
 }
 
-#[test]
-fn leases_end_with_all_their_keys_whatever_happens() {
-    for protocol in Protocol::ALL {
-        let ended: Vec<u64> = (0..4).map(|seed| chaos(*protocol, seed)).collect();
-        assert!(ended.iter().sum::<u64>() > 40, "{protocol}: {ended:?} are too few to judge");
-    }
-}
-
 /// What `chaos` finds with a defect, within a few seeds.
 fn complaint(defect: Defect) -> Option<String> {
     (0..20).find_map(|seed| {
@@ -199,5 +191,18 @@ fn broken_rules_are_noticed() {
     ] {
         let complaint = complaint(defect).unwrap_or_else(|| panic!("{} is not noticed", defect.id()));
         assert!(complaint.contains(words), "{}: {complaint}", defect.id());
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn leases_end_with_all_their_keys_whatever_happens() {
+        for protocol in Protocol::ALL {
+            let ended: Vec<u64> = (0..4).map(|seed| chaos(*protocol, seed)).collect();
+            assert!(ended.iter().sum::<u64>() > 40, "{protocol}: {ended:?} are too few to judge");
+        }
     }
 }

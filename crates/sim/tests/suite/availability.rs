@@ -17,48 +17,12 @@ fn scenario(config: Config) -> Scenario {
 }
 
 #[test]
-fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
-    // Seed 3 has five members.
-    for (seed, partitions) in [(0, 1), (1, 16), (3, 4)] {
-        let scenario = scenario(Config::new(seed).with_partitions(partitions));
-        for outage in Outage::ALL {
-            assert_eq!(scenario.check_faulty_follower(*outage), Ok(()), "{outage:?} with {partitions} partitions");
-        }
-    }
-}
-
-#[test]
 fn with_spread_leaders_the_others_take_over_from_a_faulty_member() {
     let scenario = scenario(Config { factor: Some(Factor::Three), ..Config::new(1) }.with_partitions(4));
     assert!(scenario.follower_leads_partition());
     for outage in [Outage::CutToLeader, Outage::CutFromFollowers, Outage::PowerLoss, Outage::StalledDisk] {
         let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
         assert!(recovery < 3 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
-    }
-}
-
-#[test]
-fn with_three_replicas_on_six_nodes_the_other_holders_take_over_from_a_faulty_member() {
-    let scenario = scenario(Config::new(1).with_partitions(4).with_placement());
-    assert!(scenario.follower_leads_partition());
-    for outage in [Outage::Killed, Outage::Paused] {
-        let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
-        assert!(recovery < 2 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
-    }
-}
-
-#[test]
-fn all_nodes_serve_within_five_seconds_after_a_link_breaks_for_good() {
-    let recovery = |defect, is_from_leader| {
-        let scenario = scenario(Config { defect, ..Config::new(1) }.with_partitions(4).with_placement());
-        scenario.recovery_from_broken_link(is_from_leader).unwrap_or_else(|failure| panic!("{defect:?}: {failure}"))
-    };
-    for (defect, is_from_leader) in [(Defect::ReachOfVotersOnly, false), (Defect::OracleIgnoresReach, true)] {
-        let (correct, planted) = (recovery(None, is_from_leader), recovery(Some(defect), is_from_leader));
-        assert!(
-            correct < Duration::from_secs(5) && planted > Duration::from_secs(5),
-            "{correct:?}, {defect:?} {planted:?}"
-        );
     }
 }
 
@@ -85,26 +49,10 @@ fn both_ways(pairs: impl IntoIterator<Item = (u64, u64)>) -> Vec<(NodeId, NodeId
     pairs.into_iter().flat_map(|(one, other)| [(NodeId(one), NodeId(other)), (NodeId(other), NodeId(one))]).collect()
 }
 
-#[test]
-fn a_largest_set_of_connected_nodes_serves_while_random_links_stay_broken() {
-    for (config, cuts) in [(placed(), 0..3), (unpartitioned(), 3..7), (colocated(), 7..9)] {
-        let scenario = broken_links(config);
-        for cut in cuts {
-            scenario.check(&scenario.draw(cut)).unwrap_or_else(|failure| panic!("cut {cut}: {failure}"));
-        }
-    }
-}
-
 /// One partition is on the nodes 1, 3 and 5, and moves from 3 over 5 to 1.
 #[test]
 fn a_node_outside_the_core_set_does_not_delay_the_batches_of_the_others() {
     assert_eq!(broken_links(placed()).check(&both_ways([(1, 3), (4, 5)])), Ok(()));
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_largest_set_of_connected_nodes_serves_under_every_set_of_up_to_three_broken_links() {
-    [unpartitioned(), colocated(), placed()].into_iter().for_each(check_up_to_three_broken_links);
 }
 
 fn check_up_to_three_broken_links(config: Config) {
@@ -131,36 +79,9 @@ fn a_single_leader_that_stays_at_a_broken_link_is_found() {
     assert_eq!(failure.map(|failure| failure.kind), Some(FailureKind::Availability));
 }
 
-#[test]
-fn the_rate_of_contended_transactions_returns_after_an_outage() {
-    let rates = |defect, outage, is_leader| {
-        let cluster = Saturated::new(Config { defect, ..Config::new(1) }.with_partitions(4)).unwrap();
-        cluster.rates(outage, is_leader).unwrap()
-    };
-    let (before, after) = rates(None, Outage::Paused, true);
-    assert!(5 * after >= 4 * before, "{before}/s before a pause of the leader, and {after}/s afterwards");
-    let (_, planted) = rates(Some(Defect::ReturnedRequestsPileUp), Outage::Paused, true);
-    assert!(5 * planted < before, "{planted}/s with the defect, and {before}/s without it");
-    let (before, after) = rates(None, Outage::Damaged, false);
-    assert!(5 * after >= 4 * before, "{before}/s before damage on a follower, and {after}/s afterwards");
-}
-
 fn services(seed: u64, defect: Option<Defect>) -> Services {
     let config = Config { defect, ..Config::new(seed) };
     Services::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
-}
-
-#[test]
-fn a_silent_node_delays_all_services_by_one_election() {
-    for (seed, outage) in [(0, Outage::Paused), (1, Outage::Isolated), (2, Outage::PowerLoss)] {
-        let services = services(seed, None);
-        // Partitions elect after one election timeout, and group 0 after up to two. The rest is for the retries.
-        for (victim, timeouts) in [(Victim::PartitionLeader, 1), (Victim::ClusterLeader, 2)] {
-            let bound = timeouts * Scenario::ELECTION_TIMEOUT + Scenario::ELECTION_TIMEOUT / 2;
-            let pause = services.longest_pause(victim, outage, bound);
-            assert!(pause.as_ref().is_ok_and(|pause| *pause < bound), "{victim:?}, {outage:?}: {pause:?}");
-        }
-    }
 }
 
 #[test]
@@ -262,5 +183,98 @@ fn entries_decided(commit: CommitProtocol, apply_us: u64) -> u64 {
 fn a_slow_state_machine_gets_each_step_of_a_transaction_once() {
     for commit in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
         assert_eq!(entries_decided(commit, 400_000), entries_decided(commit, 100), "{commit:?}");
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_largest_set_of_connected_nodes_serves_under_every_set_of_up_to_three_broken_links() {
+        [unpartitioned(), colocated(), placed()].into_iter().for_each(check_up_to_three_broken_links);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_faulty_follower_delays_the_others_by_less_than_an_election_timeout() {
+        // Seed 3 has five members.
+        for (seed, partitions) in [(0, 1), (1, 16), (3, 4)] {
+            let scenario = scenario(Config::new(seed).with_partitions(partitions));
+            for outage in Outage::ALL {
+                assert_eq!(scenario.check_faulty_follower(*outage), Ok(()), "{outage:?} with {partitions} partitions");
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn with_three_replicas_on_six_nodes_the_other_holders_take_over_from_a_faulty_member() {
+        let scenario = scenario(Config::new(1).with_partitions(4).with_placement());
+        assert!(scenario.follower_leads_partition());
+        for outage in [Outage::Killed, Outage::Paused] {
+            let recovery = scenario.recovery(outage).unwrap_or_else(|failure| panic!("{outage:?}: {failure}"));
+            assert!(recovery < 2 * Scenario::ELECTION_TIMEOUT, "{outage:?}: {recovery:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn all_nodes_serve_within_five_seconds_after_a_link_breaks_for_good() {
+        let recovery = |defect, is_from_leader| {
+            let scenario = scenario(Config { defect, ..Config::new(1) }.with_partitions(4).with_placement());
+            scenario.recovery_from_broken_link(is_from_leader).unwrap_or_else(|failure| panic!("{defect:?}: {failure}"))
+        };
+        for (defect, is_from_leader) in [(Defect::ReachOfVotersOnly, false), (Defect::OracleIgnoresReach, true)] {
+            let (correct, planted) = (recovery(None, is_from_leader), recovery(Some(defect), is_from_leader));
+            assert!(
+                correct < Duration::from_secs(5) && planted > Duration::from_secs(5),
+                "{correct:?}, {defect:?} {planted:?}"
+            );
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn the_rate_of_contended_transactions_returns_after_an_outage() {
+        let rates = |defect, outage, is_leader| {
+            let cluster = Saturated::new(Config { defect, ..Config::new(1) }.with_partitions(4)).unwrap();
+            cluster.rates(outage, is_leader).unwrap()
+        };
+        let (before, after) = rates(None, Outage::Paused, true);
+        assert!(5 * after >= 4 * before, "{before}/s before a pause of the leader, and {after}/s afterwards");
+        let (_, planted) = rates(Some(Defect::ReturnedRequestsPileUp), Outage::Paused, true);
+        assert!(5 * planted < before, "{planted}/s with the defect, and {before}/s without it");
+        let (before, after) = rates(None, Outage::Damaged, false);
+        assert!(5 * after >= 4 * before, "{before}/s before damage on a follower, and {after}/s afterwards");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_silent_node_delays_all_services_by_one_election() {
+        for (seed, outage) in [(0, Outage::Paused), (1, Outage::Isolated), (2, Outage::PowerLoss)] {
+            let services = services(seed, None);
+            // Partitions elect after one election timeout, and group 0 after up to two. The rest is for the retries.
+            for (victim, timeouts) in [(Victim::PartitionLeader, 1), (Victim::ClusterLeader, 2)] {
+                let bound = timeouts * Scenario::ELECTION_TIMEOUT + Scenario::ELECTION_TIMEOUT / 2;
+                let pause = services.longest_pause(victim, outage, bound);
+                assert!(pause.as_ref().is_ok_and(|pause| *pause < bound), "{victim:?}, {outage:?}: {pause:?}");
+            }
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_largest_set_of_connected_nodes_serves_while_random_links_stay_broken() {
+        for (config, cuts) in [(placed(), 0..3), (unpartitioned(), 3..7), (colocated(), 7..9)] {
+            let scenario = broken_links(config);
+            for cut in cuts {
+                scenario.check(&scenario.draw(cut)).unwrap_or_else(|failure| panic!("cut {cut}: {failure}"));
+            }
+        }
     }
 }

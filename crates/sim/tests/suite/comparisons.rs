@@ -16,45 +16,61 @@ fn a_fault_hits_the_leader_of_the_fault_free_run() {
     assert!(measurements.messages > 0 && measurements.bytes > 0);
 }
 
-#[test]
-fn only_raft_stalls_when_the_best_connected_node_lags() {
-    for protocol in Protocol::ALL {
-        let play = play(Script::ConstrainedElection, *protocol, 1);
-        assert_eq!(play.report.verdict, Verdict::Passed, "{protocol}");
-        let measurements = play.measurements.expect("a leader");
-        assert_eq!(measurements.new_leader_us.is_some(), *protocol != Protocol::Raft, "{protocol}: {measurements:?}");
-        assert_eq!(measurements.first_write_us.is_some(), *protocol != Protocol::Raft, "{protocol}: {measurements:?}");
-    }
-}
-
 fn row(fault: CommitFault, protocol: CommitProtocol, seeds: &[u64]) -> CommitRow {
     let row = CommitRow::play(fault, protocol, seeds, || {});
     assert_eq!(row.failures, [], "{protocol}, {}", fault.name());
     row
 }
 
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
-    let blocks = |protocol, seed| {
-        row(CommitFault::DecisionSilent, protocol, &[seed]).locked_us.map(|us| us > CommitFault::DURATION_US * 3 / 4)
-    };
-    for protocol in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
-        // In about half of the runs, the first transaction arrives only halfway through the fault.
-        let seed = (7..27).find(|seed| blocks(protocol, *seed) == Some(true)).expect("a blocked transaction");
-        assert_eq!(blocks(CommitProtocol::ThreePhase, seed), Some(false), "seed {seed}");
-    }
-}
+mod soak {
+    use super::*;
 
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
-    for protocol in CommitProtocol::ALL {
-        for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen] {
-            let row = row(fault, protocol, &[7, 8, 9, 10]);
-            let (latency, locked) = row.latency_us.zip(row.locked_us).expect("the fault hits a transaction");
-            // The lower bound shows that the fault has delayed the transaction.
-            assert!((latency..CommitFault::DURATION_US / 4).contains(&locked), "{row:?}");
+    #[test]
+    #[ignore = "soak"]
+    fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
+        let blocks = |protocol, seed| {
+            row(CommitFault::DecisionSilent, protocol, &[seed])
+                .locked_us
+                .map(|us| us > CommitFault::DURATION_US * 3 / 4)
+        };
+        for protocol in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
+            // In about half of the runs, the first transaction arrives only halfway through the fault.
+            let seed = (7..27).find(|seed| blocks(protocol, *seed) == Some(true)).expect("a blocked transaction");
+            assert_eq!(blocks(CommitProtocol::ThreePhase, seed), Some(false), "seed {seed}");
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
+        for protocol in CommitProtocol::ALL {
+            for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]
+            {
+                let row = row(fault, protocol, &[7, 8, 9, 10]);
+                let (latency, locked) = row.latency_us.zip(row.locked_us).expect("the fault hits a transaction");
+                // The lower bound shows that the fault has delayed the transaction.
+                assert!((latency..CommitFault::DURATION_US / 4).contains(&locked), "{row:?}");
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn only_raft_stalls_when_the_best_connected_node_lags() {
+        for protocol in Protocol::ALL {
+            let play = play(Script::ConstrainedElection, *protocol, 1);
+            assert_eq!(play.report.verdict, Verdict::Passed, "{protocol}");
+            let measurements = play.measurements.expect("a leader");
+            assert_eq!(
+                measurements.new_leader_us.is_some(),
+                *protocol != Protocol::Raft,
+                "{protocol}: {measurements:?}"
+            );
+            assert_eq!(
+                measurements.first_write_us.is_some(),
+                *protocol != Protocol::Raft,
+                "{protocol}: {measurements:?}"
+            );
         }
     }
 }

@@ -10,35 +10,6 @@ fn config(seed: u64, profile: Profile, ignores_tokens: bool) -> Config {
 }
 
 #[test]
-fn each_task_counts_once_whatever_happens_to_members_and_workers() {
-    let profiles = [Profile::Network, Profile::Crash, Profile::Clock, Profile::Members, Profile::Swarm];
-    let mut counters = Counters::default();
-    for (seed, profile) in (0..20).zip(profiles.into_iter().cycle()) {
-        let report = sim::run(&config(seed, profile, false));
-        assert_eq!(report.verdict, Verdict::Passed, "seed {seed} of {profile}");
-        counters.merge(&report.counters);
-    }
-    let (lost, reported) = (counters.get(Counter::TasksLost), counters.get(Counter::TaskReports));
-    assert!(lost > 20, "only {lost} runs were lost, of {reported} that were reported");
-}
-
-#[test]
-fn each_task_counts_once_when_the_partition_of_a_lane_has_no_majority() {
-    let spread = |seed| Config { distributes_keys: false, ..config(seed, Profile::Swarm, false) }.with_partitions(2);
-    // The two lanes and the keys that tasks change are in groups 1 and 2.
-    let is_silence =
-        |fault: &Fault| matches!(fault, Fault::Silence { group, for_us } if group.0 > 0 && *for_us > 2_000_000);
-    let has_silence = |config: &Config| sim::plan(config).faults.iter().any(|planned| is_silence(&planned.fault));
-    let mut silenced = 0;
-    for config in (0..2000).map(spread).filter(has_silence).take(4) {
-        let report = sim::run(&config);
-        assert_eq!(report.verdict, Verdict::Passed, "seed {}", config.seed);
-        silenced += report.effects[&FaultKind::Silence].1;
-    }
-    assert!(silenced > 0, "no partition was silent");
-}
-
-#[test]
 fn a_result_without_a_token_is_found() {
     let found = (0..20).find_map(|seed| match sim::run(&config(seed, Profile::Network, true)).verdict {
         Verdict::Failed(failure) => Some(failure),
@@ -46,4 +17,40 @@ fn a_result_without_a_token_is_found() {
     });
     let failure = found.expect("results without a token were not detected");
     assert_eq!(failure.kind, FailureKind::Jobs, "{failure}");
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn each_task_counts_once_whatever_happens_to_members_and_workers() {
+        let profiles = [Profile::Network, Profile::Crash, Profile::Clock, Profile::Members, Profile::Swarm];
+        let mut counters = Counters::default();
+        for (seed, profile) in (0..20).zip(profiles.into_iter().cycle()) {
+            let report = sim::run(&config(seed, profile, false));
+            assert_eq!(report.verdict, Verdict::Passed, "seed {seed} of {profile}");
+            counters.merge(&report.counters);
+        }
+        let (lost, reported) = (counters.get(Counter::TasksLost), counters.get(Counter::TaskReports));
+        assert!(lost > 20, "only {lost} runs were lost, of {reported} that were reported");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn each_task_counts_once_when_the_partition_of_a_lane_has_no_majority() {
+        let spread =
+            |seed| Config { distributes_keys: false, ..config(seed, Profile::Swarm, false) }.with_partitions(2);
+        // The two lanes and the keys that tasks change are in groups 1 and 2.
+        let is_silence =
+            |fault: &Fault| matches!(fault, Fault::Silence { group, for_us } if group.0 > 0 && *for_us > 2_000_000);
+        let has_silence = |config: &Config| sim::plan(config).faults.iter().any(|planned| is_silence(&planned.fault));
+        let mut silenced = 0;
+        for config in (0..2000).map(spread).filter(has_silence).take(4) {
+            let report = sim::run(&config);
+            assert_eq!(report.verdict, Verdict::Passed, "seed {}", config.seed);
+            silenced += report.effects[&FaultKind::Silence].1;
+        }
+        assert!(silenced > 0, "no partition was silent");
+    }
 }

@@ -52,13 +52,6 @@ fn a_replica_that_applies_entries_without_its_state_is_found() {
 }
 
 #[test]
-fn a_repair_that_relies_on_a_lagging_voter_is_found() {
-    let defect = Defect::RepairFromLaggard;
-    let configs = (1000..1060).map(|seed| config(seed, Profile::Disk, Some(defect)));
-    first(defect, configs, &[FailureKind::Liveness]);
-}
-
-#[test]
 fn a_full_batch_with_the_position_of_later_commands_is_found() {
     found(Defect::FullBatchHasLastMark, Profile::Crash, &[FailureKind::Agreement, FailureKind::History]);
 }
@@ -66,252 +59,6 @@ fn a_full_batch_with_the_position_of_later_commands_is_found() {
 #[test]
 fn a_write_that_passes_the_fence_is_found() {
     hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn forbidden_writes_after_an_election_and_in_a_batch_are_found() {
-    hunted(Defect::OracleForgetsAuthIndex, &[FailureKind::Forbidden]);
-    hunted(Defect::BatchIgnoresAuthIndex, &[FailureKind::Forbidden]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_state_apart_from_its_position_is_found_by_the_hashes() {
-    // The history check (a command applied twice) or the recovery from a disk copy may find it first.
-    let kinds = [FailureKind::Agreement, FailureKind::History, FailureKind::Recovery];
-    found(Defect::MarkApart, Profile::Crash, &kinds);
-    found(Defect::ApplyTwice, Profile::Crash, &kinds);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn an_unusable_snapshot_is_found_by_the_lack_of_progress() {
-    let kinds = [FailureKind::Availability, FailureKind::Liveness];
-    found(Defect::SnapshotWithoutMembership, Profile::Crash, &kinds);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn repeated_reads_of_a_slow_disk_are_found() {
-    hunted(Defect::LoadRepeated, &[FailureKind::Transfers]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn too_many_snapshots_at_a_time_are_found() {
-    hunted(Defect::SnapshotsSentUnbounded, &[FailureKind::Transfers]);
-    hunted(Defect::SnapshotsReceivedUnbounded, &[FailureKind::Transfers]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_target_that_differs_from_its_source_is_found_at_the_switch() {
-    hunted(Defect::CopiedPastPrepared, &[FailureKind::Split]);
-    hunted(Defect::SealedPrepares, &[FailureKind::Split]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_leader_that_waits_for_its_disk_is_found() {
-    found(Defect::TicksWaitForDisk, Profile::Disk, &[FailureKind::Availability]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_node_that_believes_the_wall_clock_is_found() {
-    found(Defect::WallClock, Profile::Clock, &[FailureKind::Availability, FailureKind::Liveness, FailureKind::Panic]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_deposed_leader_that_expires_leases_is_found() {
-    found(Defect::StaleExpiry, Profile::Network, &[FailureKind::Agreement]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_leader_that_expires_leases_without_confirmation_is_found() {
-    found(Defect::UnconfirmedExpiry, Profile::Calm, &[FailureKind::Agreement]);
-    hunted(Defect::OldConfirmation, &[FailureKind::Agreement]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_new_leader_that_ends_leases_too_early_is_found_by_the_histories() {
-    found(Defect::LeaseTimeKept, Profile::Network, &[FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_lock_without_a_recheck_is_found_by_the_histories() {
-    found(Defect::LockWithoutRecheck, Profile::Calm, &[FailureKind::History]);
-    // The lock checker finds it in most runs. In the others, the lease checker finds that the lease had ended.
-    let failures = (0..20).filter_map(|seed| {
-        let report = sim::run(&config(seed, Profile::Calm, Some(Defect::LockWithoutRecheck)));
-        report.verdict.failure().map(|failure| failure.detail.clone())
-    });
-    let by_locks = failures.filter(|words| words.starts_with("lock: lock ")).count();
-    assert!(by_locks >= 3, "the checker of locks found it in {by_locks} runs only");
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
-    for defect in [Defect::AgeIgnored, Defect::SessionIgnored, Defect::OneConfirmsAll] {
-        hunted(defect, &[FailureKind::History]);
-    }
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn an_import_that_loses_changes_or_breaks_leases_is_found() {
-    hunted(Defect::CursorBeforePartitions, &[FailureKind::Import]);
-    hunted(Defect::ImportWithoutNotes, &[FailureKind::Import]);
-    hunted(Defect::TimersWhileImporting, &[FailureKind::Import]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_lost_remote_write_that_is_reported_as_not_applied_is_found_by_the_histories() {
-    hunted(Defect::LostWriteNotApplied, &[FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_partition_that_is_missing_from_a_merge_is_found_by_the_histories() {
-    hunted(Defect::PartitionMissing, &[FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
-    hunted(Defect::SavedAfterRevision, &[FailureKind::Backup]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn an_unsupported_cluster_version_is_found_when_members_reach_it() {
-    found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_lease_that_is_removed_before_its_keys_is_found() {
-    hunted(Defect::RemovedTooSoon, &[FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
-    // The key of a lock may outlive its lease, so that contenders wait forever.
-    hunted(Defect::AbsentPartitionEnded, &[FailureKind::History, FailureKind::Liveness]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledger() {
-    for defect in [Defect::OldTopologyFollowed, Defect::ReplicaIdIsNodeId] {
-        hunted(defect, &[FailureKind::Placement]);
-    }
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_replica_that_is_unlisted_too_early_is_found_by_the_invariants_of_the_topology() {
-    hunted(Defect::UnlistedWhenOrdered, &[FailureKind::Panic]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_new_replica_that_serves_before_it_is_complete_is_found() {
-    hunted(Defect::NewReplicaServes, &[FailureKind::Agreement, FailureKind::Backup, FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_feed_that_passes_an_open_transaction_is_found_by_the_histories() {
-    hunted(Defect::FeedNewestWrite, &[FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_recovery_that_forgets_the_end_of_the_log_is_found() {
-    hunted(Defect::LogEndForgotten, &[FailureKind::Recovery]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_member_that_is_trusted_with_an_old_copy_of_its_data_is_found() {
-    hunted(Defect::OldCopyTrusted, &[FailureKind::Recovery]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_log_that_forgets_is_found_when_it_starts_or_before() {
-    let kinds = [FailureKind::Recovery];
-    found(Defect::DamageTruncated, Profile::Disk, &kinds);
-    found(Defect::DirectoryUnsynced, Profile::Crash, &kinds);
-    // Data lost by a sync is missing at the next start. If a later flush follows the gap, the log itself reports it.
-    found(Defect::SyncRetried, Profile::Disk, &[FailureKind::Recovery, FailureKind::Stopped]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_log_that_continues_after_half_a_batch_is_found() {
-    found(Defect::HalfBatch, Profile::Disk, &[FailureKind::Panic, FailureKind::Recovery]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn watches_that_lose_repeat_or_promise_too_much_are_found_by_the_histories() {
-    found(Defect::WatchFloorLost, Profile::Network, &[FailureKind::History]);
-    found(Defect::WatchHistoryTwice, Profile::Calm, &[FailureKind::History]);
-    found(Defect::WatchEarlyProgress, Profile::Calm, &[FailureKind::History]);
-    found(Defect::WatchStarved, Profile::Calm, &[FailureKind::History]);
-    found(Defect::WatchStartIgnored, Profile::Calm, &[FailureKind::History]);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn revisions_that_are_given_twice_or_too_low_are_found_when_they_are_given() {
-    for defect in [Defect::ClockBeforeEpochStart, Defect::ClockWithoutProof, Defect::OneRevisionPerRound] {
-        hunted(defect, &[FailureKind::Agreement]);
-    }
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_write_below_a_revision_that_was_read_is_found_at_once() {
-    for defect in [Defect::SettleAtCommit, Defect::ReadInParallel] {
-        hunted(defect, &[FailureKind::Agreement]);
-    }
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn watches_over_partitions_with_extra_or_missing_events_are_found() {
-    for defect in [Defect::WatchUnsettled, Defect::WatchRevisionSplit, Defect::WatchProgressUnsettled] {
-        hunted(defect, &[FailureKind::History]);
-    }
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn transactions_that_see_partial_writes_of_others_are_found() {
-    hunted(Defect::ReadPastPrepared, &[FailureKind::Agreement]);
-    hunted(Defect::KeysCompleteAll, &[FailureKind::Agreement]);
-    hunted(Defect::ReadLocksUntilVote, &[FailureKind::History]);
-    hunted(Defect::RangeLocksFirstKey, &[FailureKind::Liveness, FailureKind::History]);
-    let kinds = [FailureKind::Agreement, FailureKind::Availability, FailureKind::Liveness, FailureKind::History];
-    hunted(Defect::LoneAbort, &kinds);
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_majority_of_the_wrong_members_is_found_when_it_decides() {
-    found(Defect::NewQuorumOnly, Profile::Members, &[FailureKind::Agreement]);
-    found(Defect::LearnerVotes, Profile::Members, &[FailureKind::Agreement]);
 }
 
 #[test]
@@ -330,15 +77,6 @@ fn a_failing_run_shrinks_and_still_fails_in_the_same_way() {
     assert_eq!(sim::run(&shrunk.config).trace_hash, shrunk.report.trace_hash, "it can be run again");
     assert!(shrunk.describe().lines().count() > after.operations.len());
     assert!(sim::shrink(&Config { defect: None, ..config }, 10).is_none(), "nothing to shrink in a sound run");
-}
-
-#[test]
-#[ignore = "a long search: `cargo xtask soak --only searches`"]
-fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
-    let defect = Defect::CountStopsAtPrepared;
-    let config = |seed| config(seed, Profile::Network, Some(defect)).with_partitions(4).with_mostly_transactions();
-    // A snapshot counts its keys in the same way, and may come first.
-    first(defect, (0..60).map(config), &[FailureKind::Count, FailureKind::Backup]);
 }
 
 /// A waiting client times out at a paused member, and gets the lock at another one before the first resumes.
@@ -360,4 +98,280 @@ fn an_abandoned_call_that_deletes_the_key_of_a_holder_is_found() {
         Config { plan: Some(Plan { faults, operations: operations.into(), ..sim::plan(&config) }), ..config }
     };
     first(defect, (0..10).map(scripted), &[FailureKind::History]);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn forbidden_writes_after_an_election_and_in_a_batch_are_found() {
+        hunted(Defect::OracleForgetsAuthIndex, &[FailureKind::Forbidden]);
+        hunted(Defect::BatchIgnoresAuthIndex, &[FailureKind::Forbidden]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_state_apart_from_its_position_is_found_by_the_hashes() {
+        // The history check (a command applied twice) or the recovery from a disk copy may find it first.
+        let kinds = [FailureKind::Agreement, FailureKind::History, FailureKind::Recovery];
+        found(Defect::MarkApart, Profile::Crash, &kinds);
+        found(Defect::ApplyTwice, Profile::Crash, &kinds);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn an_unusable_snapshot_is_found_by_the_lack_of_progress() {
+        let kinds = [FailureKind::Availability, FailureKind::Liveness];
+        found(Defect::SnapshotWithoutMembership, Profile::Crash, &kinds);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn repeated_reads_of_a_slow_disk_are_found() {
+        hunted(Defect::LoadRepeated, &[FailureKind::Transfers]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn too_many_snapshots_at_a_time_are_found() {
+        hunted(Defect::SnapshotsSentUnbounded, &[FailureKind::Transfers]);
+        hunted(Defect::SnapshotsReceivedUnbounded, &[FailureKind::Transfers]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_target_that_differs_from_its_source_is_found_at_the_switch() {
+        hunted(Defect::CopiedPastPrepared, &[FailureKind::Split]);
+        hunted(Defect::SealedPrepares, &[FailureKind::Split]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_leader_that_waits_for_its_disk_is_found() {
+        found(Defect::TicksWaitForDisk, Profile::Disk, &[FailureKind::Availability]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_node_that_believes_the_wall_clock_is_found() {
+        found(
+            Defect::WallClock,
+            Profile::Clock,
+            &[FailureKind::Availability, FailureKind::Liveness, FailureKind::Panic],
+        );
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_deposed_leader_that_expires_leases_is_found() {
+        found(Defect::StaleExpiry, Profile::Network, &[FailureKind::Agreement]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_leader_that_expires_leases_without_confirmation_is_found() {
+        found(Defect::UnconfirmedExpiry, Profile::Calm, &[FailureKind::Agreement]);
+        hunted(Defect::OldConfirmation, &[FailureKind::Agreement]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_new_leader_that_ends_leases_too_early_is_found_by_the_histories() {
+        found(Defect::LeaseTimeKept, Profile::Network, &[FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_lock_without_a_recheck_is_found_by_the_histories() {
+        found(Defect::LockWithoutRecheck, Profile::Calm, &[FailureKind::History]);
+        // The lock checker finds it in most runs. In the others, the lease checker finds that the lease had ended.
+        let failures = (0..20).filter_map(|seed| {
+            let report = sim::run(&config(seed, Profile::Calm, Some(Defect::LockWithoutRecheck)));
+            report.verdict.failure().map(|failure| failure.detail.clone())
+        });
+        let by_locks = failures.filter(|words| words.starts_with("lock: lock ")).count();
+        assert!(by_locks >= 3, "the checker of locks found it in {by_locks} runs only");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn reads_that_are_older_than_their_level_allows_are_found_by_the_histories() {
+        for defect in [Defect::AgeIgnored, Defect::SessionIgnored, Defect::OneConfirmsAll] {
+            hunted(defect, &[FailureKind::History]);
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn an_import_that_loses_changes_or_breaks_leases_is_found() {
+        hunted(Defect::CursorBeforePartitions, &[FailureKind::Import]);
+        hunted(Defect::ImportWithoutNotes, &[FailureKind::Import]);
+        hunted(Defect::TimersWhileImporting, &[FailureKind::Import]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_lost_remote_write_that_is_reported_as_not_applied_is_found_by_the_histories() {
+        hunted(Defect::LostWriteNotApplied, &[FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_partition_that_is_missing_from_a_merge_is_found_by_the_histories() {
+        hunted(Defect::PartitionMissing, &[FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_snapshot_with_later_writes_is_found_when_it_is_restored() {
+        hunted(Defect::SavedAfterRevision, &[FailureKind::Backup]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn an_unsupported_cluster_version_is_found_when_members_reach_it() {
+        found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_lease_that_is_removed_before_its_keys_is_found() {
+        hunted(Defect::RemovedTooSoon, &[FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
+        // The key of a lock may outlive its lease, so that contenders wait forever.
+        hunted(Defect::AbsentPartitionEnded, &[FailureKind::History, FailureKind::Liveness]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn replicas_that_are_deleted_too_early_or_created_twice_are_found_by_their_ledger() {
+        for defect in [Defect::OldTopologyFollowed, Defect::ReplicaIdIsNodeId] {
+            hunted(defect, &[FailureKind::Placement]);
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_replica_that_is_unlisted_too_early_is_found_by_the_invariants_of_the_topology() {
+        hunted(Defect::UnlistedWhenOrdered, &[FailureKind::Panic]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_new_replica_that_serves_before_it_is_complete_is_found() {
+        hunted(Defect::NewReplicaServes, &[FailureKind::Agreement, FailureKind::Backup, FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_feed_that_passes_an_open_transaction_is_found_by_the_histories() {
+        hunted(Defect::FeedNewestWrite, &[FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_recovery_that_forgets_the_end_of_the_log_is_found() {
+        hunted(Defect::LogEndForgotten, &[FailureKind::Recovery]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_member_that_is_trusted_with_an_old_copy_of_its_data_is_found() {
+        hunted(Defect::OldCopyTrusted, &[FailureKind::Recovery]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_log_that_forgets_is_found_when_it_starts_or_before() {
+        let kinds = [FailureKind::Recovery];
+        found(Defect::DamageTruncated, Profile::Disk, &kinds);
+        found(Defect::DirectoryUnsynced, Profile::Crash, &kinds);
+        // Data lost by a sync is missing at the next start. If a later flush follows the gap, the log itself reports
+        // it.
+        found(Defect::SyncRetried, Profile::Disk, &[FailureKind::Recovery, FailureKind::Stopped]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_log_that_continues_after_half_a_batch_is_found() {
+        found(Defect::HalfBatch, Profile::Disk, &[FailureKind::Panic, FailureKind::Recovery]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn watches_that_lose_repeat_or_promise_too_much_are_found_by_the_histories() {
+        found(Defect::WatchFloorLost, Profile::Network, &[FailureKind::History]);
+        found(Defect::WatchHistoryTwice, Profile::Calm, &[FailureKind::History]);
+        found(Defect::WatchEarlyProgress, Profile::Calm, &[FailureKind::History]);
+        found(Defect::WatchStarved, Profile::Calm, &[FailureKind::History]);
+        found(Defect::WatchStartIgnored, Profile::Calm, &[FailureKind::History]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn revisions_that_are_given_twice_or_too_low_are_found_when_they_are_given() {
+        for defect in [Defect::ClockBeforeEpochStart, Defect::ClockWithoutProof, Defect::OneRevisionPerRound] {
+            hunted(defect, &[FailureKind::Agreement]);
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_write_below_a_revision_that_was_read_is_found_at_once() {
+        for defect in [Defect::SettleAtCommit, Defect::ReadInParallel] {
+            hunted(defect, &[FailureKind::Agreement]);
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn watches_over_partitions_with_extra_or_missing_events_are_found() {
+        for defect in [Defect::WatchUnsettled, Defect::WatchRevisionSplit, Defect::WatchProgressUnsettled] {
+            hunted(defect, &[FailureKind::History]);
+        }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn transactions_that_see_partial_writes_of_others_are_found() {
+        hunted(Defect::ReadPastPrepared, &[FailureKind::Agreement]);
+        hunted(Defect::KeysCompleteAll, &[FailureKind::Agreement]);
+        hunted(Defect::ReadLocksUntilVote, &[FailureKind::History]);
+        hunted(Defect::RangeLocksFirstKey, &[FailureKind::Liveness, FailureKind::History]);
+        let kinds = [FailureKind::Agreement, FailureKind::Availability, FailureKind::Liveness, FailureKind::History];
+        hunted(Defect::LoneAbort, &kinds);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_majority_of_the_wrong_members_is_found_when_it_decides() {
+        found(Defect::NewQuorumOnly, Profile::Members, &[FailureKind::Agreement]);
+        found(Defect::LearnerVotes, Profile::Members, &[FailureKind::Agreement]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_count_that_ignores_writes_after_an_open_transaction_is_found() {
+        let defect = Defect::CountStopsAtPrepared;
+        let config = |seed| config(seed, Profile::Network, Some(defect)).with_partitions(4).with_mostly_transactions();
+        // A snapshot counts its keys in the same way, and may come first.
+        first(defect, (0..60).map(config), &[FailureKind::Count, FailureKind::Backup]);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repair_that_relies_on_a_lagging_voter_is_found() {
+        let defect = Defect::RepairFromLaggard;
+        let configs = (1000..1060).map(|seed| config(seed, Profile::Disk, Some(defect)));
+        first(defect, configs, &[FailureKind::Liveness]);
+    }
 }

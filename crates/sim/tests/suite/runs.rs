@@ -82,14 +82,6 @@ fn idle_messages_do_not_grow_with_the_square_of_the_nodes() {
 }
 
 #[test]
-#[ignore = "takes six minutes"]
-fn messages_and_flushes_of_50_nodes_do_not_grow_with_their_square() {
-    for clients in [0, 20] {
-        check_linear_growth([25, 50], 256, clients);
-    }
-}
-
-#[test]
 fn the_recorded_history_exercises_every_checker() {
     let report = passes(&Config { read_levels: true, ..config(1, Profile::Calm, 20) });
     let history = report.recorded;
@@ -102,24 +94,6 @@ fn the_recorded_history_exercises_every_checker() {
     let mut writer = check::history::Writer::new(&mut file, &history.header).expect("memory");
     history.operations.iter().for_each(|operation| writer.write(operation).expect("memory"));
     assert_eq!(check::history::read(&file[..]).expect("own file"), history);
-}
-
-/// Covers every protocol, and every profile that requires progress.
-#[test]
-fn locks_have_one_holder_whatever_happens() {
-    for protocol in kernel::Protocol::ALL {
-        for profile in Profile::ALL.iter().filter(|profile| **profile != Profile::OverTheLimit) {
-            let mut judged = 0;
-            for seed in 0..2 {
-                let report = passes(&Config { protocol: *protocol, ..config(seed, *profile, 10) });
-                judged += match check::check(&report.recorded, check::Property::Lock, &check::Options::default()) {
-                    check::Verdict::Possible { judged } => judged,
-                    verdict => panic!("{protocol} in {profile}: {verdict:?}"),
-                };
-            }
-            assert!(judged > 10, "{protocol} in {profile} checks only {judged} lock operations");
-        }
-    }
 }
 
 #[test]
@@ -184,51 +158,9 @@ fn clock_faults_and_pauses_affect_only_speed() {
 }
 
 #[test]
-fn membership_changes_lose_no_data() {
-    let (counters, effects) = batch(Profile::Members, 0..16, 20);
-    let expected = [
-        Counter::JointMemberships,
-        Counter::MembersJoined,
-        Counter::MembersRemoved,
-        Counter::RemovedNodesStopped,
-        Counter::UnknownPeers,
-        Counter::DoneByJoined,
-        Counter::SnapshotsInstalled,
-    ];
-    met(&counters, &expected);
-    for kind in [sim::FaultKind::Join, sim::FaultKind::Leave, sim::FaultKind::Replace] {
-        assert!(effects.get(&kind).is_some_and(|had| *had > 0), "{} never had an effect", kind.name());
-    }
-}
-
-#[test]
 fn over_the_limit_service_ends_and_no_response_is_wrong() {
     let (counters, _) = batch(Profile::OverTheLimit, 0..6, 20);
     met(&counters, &[Counter::Refusals, Counter::NotApplied]);
-}
-
-#[test]
-fn the_swarm_finds_nothing() {
-    let (counters, effects) = batch(Profile::Swarm, 0..20, 20);
-    let everywhere = [
-        Counter::Elections,
-        Counter::SnapshotsInstalled,
-        Counter::Compactions,
-        Counter::LogCompactions,
-        Counter::Truncations,
-        Counter::Unknown,
-        Counter::Conflicts,
-        Counter::Sweeps,
-        Counter::Transfers,
-        Counter::Loads,
-        Counter::HashesCompared,
-        Counter::RevisionRefused,
-    ];
-    met(&counters, &everywhere);
-    for (kind, had) in effects {
-        // Not every cluster can do without a member.
-        assert!(had > 0 || kind == sim::FaultKind::Leave, "{} never had an effect", kind.name());
-    }
 }
 
 /// Under every protocol, and in every profile.
@@ -256,17 +188,6 @@ fn sixteen_partitions_look_like_one_store() {
     for seed in 0..3 {
         passes(&config(seed, Profile::Swarm, 10).with_partitions(16));
     }
-}
-
-#[test]
-fn nodes_serve_partitions_that_they_do_not_hold() {
-    let mut counters = Counters::default();
-    for (seed, partitions, profile) in [(0, 4, Profile::Calm), (1, 2, Profile::Crash), (2, 4, Profile::Network)] {
-        let config = Config { distributes_keys: true, ..config(seed, profile, 10) };
-        counters.merge(&passes(&config.with_partitions(partitions).with_placement()).counters);
-    }
-    met(&counters, &[Counter::AbsentTransactions, Counter::AbsentLeaseEnds]);
-    met(&counters, &[Counter::AbsentWatchEvents, Counter::AbsentLocks, Counter::AbsentBackups]);
 }
 
 /// The runs also check that no client gets an error or an unknown outcome.
@@ -322,37 +243,6 @@ fn an_import_equals_its_source_under_faults_in_every_kind_of_cluster() {
         }
     }
     met(&counters, &[Counter::ImportsInterrupted, Counter::StandbyReads, Counter::LeasesExpired, Counter::CallsServed]);
-}
-
-/// The runs also check that no client gets an error or an unknown outcome.
-#[test]
-fn clients_do_not_notice_that_partitions_are_split() {
-    let mut counters = Counters::default();
-    for (seed, partitions) in [(0, 1), (1, 1), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1), (7, 2)] {
-        let config = Config { distributes_keys: seed % 2 == 0, ..config(seed, Profile::Calm, 6) };
-        counters.merge(&passes(&config.with_partitions(partitions).with_growth()).counters);
-    }
-    met(&counters, &[Counter::SplitsOfOne, Counter::SplitsOfSeveral, Counter::SplitsByRule, Counter::SplitsAtKeys]);
-    met(&counters, &[Counter::SplitEventsCompared, Counter::GrowthsCancelled]);
-}
-
-/// The runs also check that no client gets an error or an unknown outcome, and that no retired group remains.
-#[test]
-fn clients_do_not_notice_that_ranges_are_split_and_merged_by_an_operator_and_by_the_planner() {
-    let run = |seed, goals: &[Goal]| {
-        let config = config(seed, Profile::Calm, 12).with_growth();
-        let faults = goals.iter().map(|goal| PlannedFault { at: 3_000_000, fault: Fault::Grow(*goal) });
-        let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
-        // Without its faults, an upgrade would never reach the cluster version that has ranges.
-        plan.shape.upgrades_from.is_none().then(|| passes(&Config { plan: Some(plan), ..config }).counters)
-    };
-    let manual =
-        [Goal::SplitAt("k02"), Goal::SplitAt("bank/2"), Goal::SplitAt("lock/0/8"), Goal::Merge(0), Goal::Merge(1)];
-    met(&run(0, &manual).expect("seed 0 has no upgrade"), &[Counter::Merges]);
-    // Clients add partition rules, which abort splits, so some runs end with too few partitions for a merge.
-    let expected = [Counter::AutomaticSplits, Counter::AutomaticMerges, Counter::GroupsRemoved];
-    let mut runs = (3..64).step_by(4).filter_map(|seed| run(seed, &[Goal::Auto]));
-    assert!(runs.any(|counters| expected.iter().all(|counter| counters.get(*counter) > 0)), "no run has {expected:?}");
 }
 
 /// In this run, a lock request waits for the copy of its lease in a partition that is then sealed.
@@ -435,4 +325,131 @@ fn the_page_is_self_contained_and_escaped() {
         assert!(!page.contains(outside), "the page contains {outside}");
     }
     assert!(page.contains("class=\"lead\"") && page.contains("class=\"done\"") && page.contains("&lt;script&gt;"));
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn messages_and_flushes_of_50_nodes_do_not_grow_with_their_square() {
+        for clients in [0, 20] {
+            check_linear_growth([25, 50], 256, clients);
+        }
+    }
+
+    /// Covers every protocol, and every profile that requires progress.
+    #[test]
+    #[ignore = "soak"]
+    fn locks_have_one_holder_whatever_happens() {
+        for protocol in kernel::Protocol::ALL {
+            for profile in Profile::ALL.iter().filter(|profile| **profile != Profile::OverTheLimit) {
+                let mut judged = 0;
+                for seed in 0..2 {
+                    let report = passes(&Config { protocol: *protocol, ..config(seed, *profile, 10) });
+                    judged += match check::check(&report.recorded, check::Property::Lock, &check::Options::default()) {
+                        check::Verdict::Possible { judged } => judged,
+                        verdict => panic!("{protocol} in {profile}: {verdict:?}"),
+                    };
+                }
+                assert!(judged > 10, "{protocol} in {profile} checks only {judged} lock operations");
+            }
+        }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn membership_changes_lose_no_data() {
+        let (counters, effects) = batch(Profile::Members, 0..16, 20);
+        let expected = [
+            Counter::JointMemberships,
+            Counter::MembersJoined,
+            Counter::MembersRemoved,
+            Counter::RemovedNodesStopped,
+            Counter::UnknownPeers,
+            Counter::DoneByJoined,
+            Counter::SnapshotsInstalled,
+        ];
+        met(&counters, &expected);
+        for kind in [sim::FaultKind::Join, sim::FaultKind::Leave, sim::FaultKind::Replace] {
+            assert!(effects.get(&kind).is_some_and(|had| *had > 0), "{} never had an effect", kind.name());
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_swarm_finds_nothing() {
+        let (counters, effects) = batch(Profile::Swarm, 0..20, 20);
+        let everywhere = [
+            Counter::Elections,
+            Counter::SnapshotsInstalled,
+            Counter::Compactions,
+            Counter::LogCompactions,
+            Counter::Truncations,
+            Counter::Unknown,
+            Counter::Conflicts,
+            Counter::Sweeps,
+            Counter::Transfers,
+            Counter::Loads,
+            Counter::HashesCompared,
+            Counter::RevisionRefused,
+        ];
+        met(&counters, &everywhere);
+        for (kind, had) in effects {
+            // Not every cluster can do without a member.
+            assert!(had > 0 || kind == sim::FaultKind::Leave, "{} never had an effect", kind.name());
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn nodes_serve_partitions_that_they_do_not_hold() {
+        let mut counters = Counters::default();
+        for (seed, partitions, profile) in [(0, 4, Profile::Calm), (1, 2, Profile::Crash), (2, 4, Profile::Network)] {
+            let config = Config { distributes_keys: true, ..config(seed, profile, 10) };
+            counters.merge(&passes(&config.with_partitions(partitions).with_placement()).counters);
+        }
+        met(&counters, &[Counter::AbsentTransactions, Counter::AbsentLeaseEnds]);
+        met(&counters, &[Counter::AbsentWatchEvents, Counter::AbsentLocks, Counter::AbsentBackups]);
+    }
+
+    /// The runs also check that no client gets an error or an unknown outcome.
+    #[test]
+    #[ignore = "slow"]
+    fn clients_do_not_notice_that_partitions_are_split() {
+        let mut counters = Counters::default();
+        for (seed, partitions) in [(0, 1), (1, 1), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1), (7, 2)] {
+            let config = Config { distributes_keys: seed % 2 == 0, ..config(seed, Profile::Calm, 6) };
+            counters.merge(&passes(&config.with_partitions(partitions).with_growth()).counters);
+        }
+        met(&counters, &[Counter::SplitsOfOne, Counter::SplitsOfSeveral, Counter::SplitsByRule, Counter::SplitsAtKeys]);
+        met(&counters, &[Counter::SplitEventsCompared, Counter::GrowthsCancelled]);
+    }
+
+    /// The runs also check that no client gets an error or an unknown outcome, and that no retired group remains.
+    #[test]
+    #[ignore = "slow"]
+    fn clients_do_not_notice_that_ranges_are_split_and_merged_by_an_operator_and_by_the_planner() {
+        let run = |seed, goals: &[Goal]| {
+            let config = config(seed, Profile::Calm, 12).with_growth();
+            let faults = goals.iter().map(|goal| PlannedFault { at: 3_000_000, fault: Fault::Grow(*goal) });
+            let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
+            // Without its faults, an upgrade would never reach the cluster version that has ranges.
+            plan.shape.upgrades_from.is_none().then(|| passes(&Config { plan: Some(plan), ..config }).counters)
+        };
+        let manual =
+            [Goal::SplitAt("k02"), Goal::SplitAt("bank/2"), Goal::SplitAt("lock/0/8"), Goal::Merge(0), Goal::Merge(1)];
+        met(&run(0, &manual).expect("seed 0 has no upgrade"), &[Counter::Merges]);
+        // Clients add partition rules, which abort splits, so some runs end with too few partitions for a merge.
+        let expected = [Counter::AutomaticSplits, Counter::AutomaticMerges, Counter::GroupsRemoved];
+        let mut runs = (3..64).step_by(4).filter_map(|seed| run(seed, &[Goal::Auto]));
+        assert!(
+            runs.any(|counters| expected.iter().all(|counter| counters.get(*counter) > 0)),
+            "no run has {expected:?}"
+        );
+    }
 }

@@ -84,43 +84,6 @@ fn a_missing_file_is_refused() {
 }
 
 #[test]
-fn a_flipped_byte_is_refused_or_harmless() {
-    let (origin, work) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
-    let engine = filled(origin.path());
-    let expected = rows(&*engine.view());
-    drop(engine);
-    let directory = work.path().join("copy");
-    copy(origin.path(), &directory);
-    let mut counts = [0, 0, 0];
-    for file in files(origin.path()) {
-        let name = file.strip_prefix(origin.path()).expect("below");
-        let good = std::fs::read(&file).expect("read");
-        let step = (good.len() / 150).max(1);
-        for at in (0..good.len()).step_by(step) {
-            let mut bad = good.clone();
-            bad[at] ^= 0x10;
-            std::fs::write(directory.join(name), &bad).expect("write");
-            match catch_unwind(AssertUnwindSafe(|| read_all(&directory))) {
-                Ok(Ok(found)) => {
-                    assert!(found == expected, "{name:?} byte {at} of {}: wrong rows are served", good.len());
-                    counts[0] += 1;
-                }
-                Ok(Err(fault)) => {
-                    check_refusal(&fault, name);
-                    counts[1] += 1;
-                }
-                Err(_) => counts[2] += 1,
-            }
-            // A start may have removed files that the damaged one did not name.
-            let _ = std::fs::remove_dir_all(&directory);
-            copy(origin.path(), &directory);
-        }
-    }
-    eprintln!("harmless {}, refused {}, panicked {}", counts[0], counts[1], counts[2]);
-    assert!(counts[1] > 100 && counts[2] == 0, "{counts:?}");
-}
-
-#[test]
 fn a_start_or_a_scrub_finds_every_flipped_byte_in_the_trailer_of_a_table() {
     let (origin, work) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
     assert_eq!(filled(origin.path()).scrub(&mut |_| true), Ok(()));
@@ -227,4 +190,46 @@ fn rows_that_cannot_be_stored_are_refused() {
     assert_eq!(rows(&*engine.view()), vec![], "half a batch was written");
     assert_eq!(engine.view().get(&[]), Ok(None));
     assert_eq!(engine.view().get(&vec![0; 70_000]), Ok(None));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_flipped_byte_is_refused_or_harmless() {
+        let (origin, work) = (tempfile::tempdir().expect("dir"), tempfile::tempdir().expect("dir"));
+        let engine = filled(origin.path());
+        let expected = rows(&*engine.view());
+        drop(engine);
+        let directory = work.path().join("copy");
+        copy(origin.path(), &directory);
+        let mut counts = [0, 0, 0];
+        for file in files(origin.path()) {
+            let name = file.strip_prefix(origin.path()).expect("below");
+            let good = std::fs::read(&file).expect("read");
+            let step = (good.len() / 150).max(1);
+            for at in (0..good.len()).step_by(step) {
+                let mut bad = good.clone();
+                bad[at] ^= 0x10;
+                std::fs::write(directory.join(name), &bad).expect("write");
+                match catch_unwind(AssertUnwindSafe(|| read_all(&directory))) {
+                    Ok(Ok(found)) => {
+                        assert!(found == expected, "{name:?} byte {at} of {}: wrong rows are served", good.len());
+                        counts[0] += 1;
+                    }
+                    Ok(Err(fault)) => {
+                        check_refusal(&fault, name);
+                        counts[1] += 1;
+                    }
+                    Err(_) => counts[2] += 1,
+                }
+                // A start may have removed files that the damaged one did not name.
+                let _ = std::fs::remove_dir_all(&directory);
+                copy(origin.path(), &directory);
+            }
+        }
+        eprintln!("harmless {}, refused {}, panicked {}", counts[0], counts[1], counts[2]);
+        assert!(counts[1] > 100 && counts[2] == 0, "{counts:?}");
+    }
 }

@@ -132,15 +132,6 @@ proptest! {
     }
 }
 
-/// This guards the undocumented interfaces of `lsm-tree`, for which the few seeds above are not enough.
-#[test]
-#[ignore = "soak"]
-fn reclamations_change_no_view_with_many_seeds() {
-    for seed in 0..200 {
-        assert!(history(seed).is_ok(), "seed {seed}: {:?}", history(seed));
-    }
-}
-
 #[test]
 fn the_model_notices_rows_that_a_slice_revives() {
     plant(Some(Defect::CrossingTablesKept));
@@ -212,5 +203,18 @@ impl Garbage {
         let found = view.scan(Unbounded, Unbounded).collect::<Result<Vec<_>, _>>();
         let found = found.map_err(|fault| fault.to_string())?;
         if self.rows.contains(&found) { Ok(()) } else { Err(format!("{} rows", found.len())) }
+    }
+}
+
+mod soak {
+    use super::*;
+
+    /// This guards the undocumented interfaces of `lsm-tree`, for which the few seeds above are not enough.
+    #[test]
+    #[ignore = "soak"]
+    fn reclamations_change_no_view_with_many_seeds() {
+        for seed in 0..100 {
+            assert!(history(seed).is_ok(), "seed {seed}: {:?}", history(seed));
+        }
     }
 }

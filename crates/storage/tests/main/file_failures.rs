@@ -115,26 +115,6 @@ fn check_engine(root: &Path, durable: &[u64; 2]) -> Result<(), String> {
     engine.reclaim_all(Effort::Thorough).map_err(|fault| fault.to_string())
 }
 
-#[test]
-fn the_engine_opens_after_the_failure_of_any_file_operation() {
-    fail_each_call(|_| (), use_engine, check_engine);
-}
-
-#[test]
-fn no_failure_of_a_file_operation_of_a_reclamation_loses_or_revives_a_row() {
-    let template = tempfile::tempdir().expect("a directory");
-    let expected = Garbage::write(template.path());
-    let work = |root: &Path, _: &mut ()| {
-        let engine = open_latest(root.join("engine"), Garbage::OPTIONS)?;
-        // After a full disk the engine is used further, which must not activate anything that has failed.
-        Garbage::free(&engine).or_else(|fault| if is_full(&fault) { Ok(()) } else { Err(fault) })?;
-        engine.write(Batch { rows: vec![("cabsent".into(), None)] })?;
-        engine.flush_all().or_else(|fault| if is_full(&fault) { Ok(()) } else { Err(fault) })
-    };
-    let prepare = |root: &Path| copy_engine(template.path(), &root.join("engine")).expect("a copy");
-    fail_each_call(prepare, work, |root, ()| expected.check(&root.join("engine")));
-}
-
 const ENTRY_BYTES: usize = 9000;
 
 fn open_log(root: &Path, may_create: bool) -> Result<(Wal, storage::wal::RecoveredLog), Fault> {
@@ -168,4 +148,30 @@ fn check_log(root: &Path, durable: &u64) -> Result<(), String> {
 #[test]
 fn the_log_opens_after_the_failure_of_any_file_operation() {
     fail_each_call(|_| (), use_log, check_log);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_engine_opens_after_the_failure_of_any_file_operation() {
+        fail_each_call(|_| (), use_engine, check_engine);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_failure_of_a_file_operation_of_a_reclamation_loses_or_revives_a_row() {
+        let template = tempfile::tempdir().expect("a directory");
+        let expected = Garbage::write(template.path());
+        let work = |root: &Path, _: &mut ()| {
+            let engine = open_latest(root.join("engine"), Garbage::OPTIONS)?;
+            // After a full disk the engine is used further, which must not activate anything that has failed.
+            Garbage::free(&engine).or_else(|fault| if is_full(&fault) { Ok(()) } else { Err(fault) })?;
+            engine.write(Batch { rows: vec![("cabsent".into(), None)] })?;
+            engine.flush_all().or_else(|fault| if is_full(&fault) { Ok(()) } else { Err(fault) })
+        };
+        let prepare = |root: &Path| copy_engine(template.path(), &root.join("engine")).expect("a copy");
+        fail_each_call(prepare, work, |root, ()| expected.check(&root.join("engine")));
+    }
 }
