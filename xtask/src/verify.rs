@@ -1,22 +1,17 @@
-//! `cargo xtask verify` runs all checks without changing any file; `cargo xtask fix` applies the automatic fixes.
+//! `cargo xtask verify` runs the quick checks without changing any file; `cargo xtask fix` applies the automatic fixes.
 
 use std::path::Path;
+use std::process::Command;
 
+use crate::conformance::run_command;
 use crate::{codegen, say, tidy};
 
-/// Checks formatting, lints, rustdoc, repository rules and generated code, then runs the tests. Stops at the first
-/// failure.
+/// Runs the stages of CI that need only Rust and take the least time.
 ///
 /// # Errors
-/// Which step failed.
+/// A stage fails.
 pub fn verify(root: &Path) -> Result<(), String> {
-    cargo(root, &["fmt", "--all", "--check"])?;
-    cargo(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
-    let document = ["doc", "--workspace", "--no-deps", "--document-private-items"];
-    crate::cargo(root, &document, &[("RUSTDOCFLAGS", "-D warnings")])?;
-    step("tidy", || tidy::run(root))?;
-    step("generated code is up to date", || codegen::run(true))?;
-    cargo(root, &["test", "--workspace"])
+    run_command(Command::new(root.join(".ci/run")).args(["lint", "build", "test"]))
 }
 
 /// Rewrites what a tool can rewrite: generated code, lints with a mechanical fix, over-long comments, format.
@@ -25,7 +20,10 @@ pub fn verify(root: &Path) -> Result<(), String> {
 /// Which step failed.
 pub fn fix(root: &Path) -> Result<(), String> {
     step("codegen", || codegen::run(false))?;
-    cargo(root, &["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"])?;
+    cargo(
+        root,
+        &["clippy", "--workspace", "--all-targets", "--all-features", "--fix", "--allow-dirty", "--allow-staged"],
+    )?;
     step("reflow", || reflow(root))?;
     cargo(root, &["fmt", "--all"])
 }

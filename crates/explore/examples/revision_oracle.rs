@@ -1,6 +1,6 @@
 //! Model-checks the revision oracle within the bounds given on the command line.
 //!
-//! `cargo run -p explore --profile planted --example revision_oracle -- writes=2,reads=1,clock_elections=1`. Each
+//! `cargo run -p explore --profile planted -F examples --example revision_oracle -- writes=2,clock_elections=1`. Each
 //! argument is one search.
 
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
 //! Runs searches and random walks over the transaction model; see [`USAGE`]. Exits with an error on a violation.
 //!
-//! `cargo run -p explore --profile planted --example txn -- --protocol parallel --walks 10000 --defect X4`
+//! `cargo run -p explore --profile planted -F examples --example txn -- --protocol parallel --walks 10000 --defect X4`
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 

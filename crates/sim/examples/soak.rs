@@ -1,6 +1,6 @@
 //! Runs many seeds, then plants defects that must be found. `cargo xtask soak` starts this.
 //!
-//! Usage: `cargo run -p sim --profile planted --example soak -- --seeds 400 --planted all`. To
+//! Usage: `cargo run -p sim --profile planted -F examples --example soak -- --seeds 400 --planted all`. To
 //! repeat one seed: `--first 17 --seeds 1 --workers 1 --trace`. For a fixed number of partitions: `--partitions 16`.
 //! For six nodes with three replicas of each partition: `--placed`. For those of which one is lost and recovered:
 //! `--lost-partition`. For clusters that grow and shrink: `--elastic`. For imports: `--import`. For clusters that get

@@ -1,6 +1,6 @@
 //! Golden traces. A script under `testscripts/` is a sequence of blocks: commands, a line `---`, and the trace they
-//! must leave. `REWRITE_TRACES=1 cargo test --test it script` rewrites the traces; commit a changed one only when you can
-//! explain it.
+//! must leave. `REWRITE_TRACES=1 cargo test --test it script` rewrites the traces; commit a changed one only when you
+//! can explain it.
 //!
 //! The directory determines which protocol runs the script: one by its name, or `all` of them. Where their traces
 //! differ, a block has several: `--- raft zab` begins the one that these two must leave.
