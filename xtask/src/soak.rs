@@ -77,9 +77,11 @@ fn run_searches(root: &Path) -> Result<(), String> {
     cargo(root, &arguments.iter().map(String::as_str).collect::<Vec<_>>(), &[])
 }
 
-/// The black-box tests in the modules named `soak`, except those of the part `releases`.
+/// The black-box tests in the modules named `soak`, except those of the part `releases`. Those at full size need the
+/// whole machine.
 fn run_scenarios(root: &Path) -> Result<(), String> {
-    cargo(root, &["test", "--test", "black_box", "--", "--ignored", "soak::", "--skip", "upgrade::"], &[])
+    let selection = ["--ignored", "soak::", "--skip=upgrade::", "--test-threads=1"];
+    cargo(root, &[&["test", "--test", "black_box", "--"], &selection[..]].concat(), &[])
 }
 
 /// CI usually finds its builds and tools in a cache, which could hide a missing step.
