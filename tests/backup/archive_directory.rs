@@ -3,7 +3,6 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use crate::support::archive::{TestArchive, endpoints, stop};
@@ -19,7 +18,7 @@ fn backup_run(archive: &TestArchive, cluster: &Cluster) -> Cli {
 }
 
 fn is_usable(wrapper: &[&str]) -> bool {
-    Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output().is_ok_and(|output| output.status.success())
+    test_machine::probe(&[wrapper, &["true"]].concat())
 }
 
 #[test]

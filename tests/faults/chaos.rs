@@ -4,7 +4,6 @@
 //! A fault lasts until it has had its effect: writes must succeed without the affected node, and through it once it has
 //! recovered. Scenarios that the machine does not permit are reported as skipped.
 
-use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -148,8 +147,7 @@ fn failing_fsync_stops_the_node_and_loses_nothing() {
         let inject = format!("inject=fdatasync:error=EIO:when={GOOD_SYNCS}+");
         let wrapper =
             ["strace", "-D", "-f", "-qqq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject];
-        let permitted = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").output();
-        if !permitted.is_ok_and(|output| output.status.success()) {
+        if !test_machine::probe(&[&wrapper[..], &["true"]].concat()) {
             return skip_for_lack_of("strace, and permission to trace");
         }
         let mut cluster = Cluster::prepare(3, &[]);
