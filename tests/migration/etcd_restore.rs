@@ -380,6 +380,10 @@ mod soak {
             say(&format!("export from {partitions} partitions: {export_took:.1?}, {export_peak_mib} MiB"));
             [saved, exported].iter().try_for_each(fs::remove_file).expect("the files");
             assert!(peak_mib < 300, "the restore took {peak_mib} MiB");
+            // The time limit is for an optimized server. The soak runs the debug build.
+            if !cfg!(debug_assertions) || std::env::var_os("SINEW_TEST_BINARY").is_some() {
+                assert!(took < Duration::from_secs(60), "the restore took {took:?}");
+            }
         }
     }
 }
