@@ -78,7 +78,9 @@ fn a_changed_file_a_deleted_file_and_an_older_commit_are_noticed() {
     machine.set_word("origin", "other");
     assert_eq!(machine.word("origin").as_deref(), Ok("other"));
 
-    machine.succeeds("", "git -C origin commit -am second && git clone origin fresh");
+    // The file has kept its size and date, so git notices the change only if it is made to read every file.
+    machine.succeeds("origin", "git add --renormalize . && git commit -m second");
+    machine.succeeds("", "git clone origin fresh");
     assert!(!machine.compiles("fresh"), "a fresh clone of what is built");
     assert_eq!(machine.word("older").as_deref(), Ok("first"));
     let head = "git rev-parse HEAD";
