@@ -27,7 +27,7 @@ const FLUSH_OVERHEAD_BYTES: u64 = 1 << 20;
 const HEADROOM_BYTES: u64 = 16 << 20;
 /// On a small disk the headroom is its size divided by this.
 const HEADROOM_DIVISOR: u64 = 64;
-/// How many table numbers are remembered before those of removed tables are pruned.
+/// How many table numbers are remembered one by one.
 const KNOWN_TABLES_MAX: usize = 4096;
 
 /// Kinds of work that write tables.
@@ -48,13 +48,26 @@ struct Failure {
     backoff: Duration,
 }
 
+/// The tables that must not be removed. It depends on no listing of the directory, which may be incomplete.
+struct KnownTables {
+    /// All below this number, which are older than any work that can still be cleaned up.
+    floor: u64,
+    /// The later ones that some version of the tree has had.
+    recent: BTreeSet<u64>,
+}
+
+impl KnownTables {
+    fn contains(&self, number: u64) -> bool {
+        number < self.floor || self.recent.contains(&number)
+    }
+}
+
 /// Tracks the work of a tree that ran out of disk space.
 pub(super) struct DiskFullState {
     tables: PathBuf,
     /// Held shared while tables are written, and exclusively while unfinished ones are removed.
     writing: RwLock<()>,
-    /// Tables that some version of the tree has had.
-    known: Mutex<BTreeSet<u64>>,
+    known: Mutex<KnownTables>,
     /// A piece of work has failed and may have left files behind.
     has_unfinished: AtomicBool,
     /// The list of tables on disk may name tables that the tree does not know.
@@ -66,10 +79,11 @@ pub(super) struct DiskFullState {
 impl DiskFullState {
     /// For the tree at `path`, which has these tables.
     pub(super) fn new(path: &Path, known: BTreeSet<u64>) -> Self {
+        let floor = known.last().map_or(0, |last| last + 1);
         Self {
             tables: path.join(TABLES),
             writing: RwLock::new(()),
-            known: Mutex::new(known),
+            known: Mutex::new(KnownTables { floor, recent: BTreeSet::new() }),
             has_unfinished: AtomicBool::new(false),
             is_uncertain: AtomicBool::new(false),
             failures: Mutex::default(),
@@ -99,10 +113,12 @@ impl DiskFullState {
     /// Records that the tree has, or is about to get, these tables. The caller holds the guard.
     pub(super) fn learn(&self, tables: impl Iterator<Item = u64>) {
         let mut known = self.known.lock();
-        known.extend(tables);
-        if known.len() > KNOWN_TABLES_MAX {
-            let existing: BTreeSet<u64> = numbers(&self.tables).collect();
-            known.retain(|number| existing.contains(number));
+        let floor = known.floor;
+        known.recent.extend(tables.filter(|number| *number >= floor));
+        while known.recent.len() > KNOWN_TABLES_MAX
+            && let Some(oldest) = known.recent.pop_first()
+        {
+            known.floor = oldest + 1;
         }
     }
 
@@ -110,7 +126,7 @@ impl DiskFullState {
     pub(super) fn forget(&self, tables: impl Iterator<Item = u64>) {
         let mut known = self.known.lock();
         for number in tables {
-            known.remove(&number);
+            known.recent.remove(&number);
         }
     }
 
@@ -156,7 +172,7 @@ impl DiskFullState {
             return true;
         }
         let known = self.known.lock();
-        for number in numbers(&self.tables).filter(|number| !known.contains(number)) {
+        for number in numbers(&self.tables).filter(|number| !known.contains(*number)) {
             let path = self.tables.join(number.to_string());
             // A cache of open files may still hold it, so removing the name alone would free nothing. A file that
             // cannot be removed is cleaned up at the next start.
@@ -228,5 +244,20 @@ mod tests {
         disk_full.keep_all_tables();
         disk_full.failed(Work::Flush, &no_space("flush", &tables, 0, 1));
         assert_eq!(left(), BTreeSet::from([1, 2, 3, 5]), "the list on disk may name 5");
+    }
+
+    #[test]
+    fn no_table_of_a_large_tree_is_removed_after_its_directory_could_not_be_listed() {
+        const COUNT: u64 = KNOWN_TABLES_MAX as u64 + 100;
+        let tree = tempfile::tempdir().expect("temporary directory");
+        let tables = tree.path().join(TABLES);
+        let disk_full = DiskFullState::new(tree.path(), BTreeSet::new());
+        disk_full.learn(1..=COUNT);
+        std::fs::create_dir(&tables).expect("create");
+        for number in 1..=COUNT + 1 {
+            std::fs::write(tables.join(number.to_string()), "").expect("write");
+        }
+        disk_full.failed(Work::Flush, &no_space("flush", &tables, 0, 1));
+        assert_eq!(numbers(&tables).count() as u64, COUNT);
     }
 }
