@@ -3,57 +3,41 @@
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use base::{ClusterVersion, Prng};
+use base::Prng;
+use test_machine::BadDisk;
 use tonic::Code;
 
-use crate::support::client::{prefix_request, put, swap_request};
+use crate::support::client::{prefix_request, put};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::commands::refused;
-use crate::support::damage::{invert, last_written, written};
+use crate::support::damage::{flip, invert, last_written, written};
 use crate::support::http;
 use crate::support::json_client::Http;
 use crate::support::load::Load;
 use crate::support::members::renew;
-use crate::support::metrics::{metrics, wait_log_compacted};
+use crate::support::metrics::metrics;
+use crate::support::repairs::{
+    compact_log, engine, fill, flush, flush_all, has_all, key, reports, started, wait_for_repairs,
+};
 use crate::support::scenario::{eventually, random_value, run, seed};
-use crate::support::versions::wait_for_format;
 
 const KEYS: usize = 24;
-const REPAIRED: &str = "the damaged data is repaired";
 
 /// A cluster with values in tables and in files of their own. Its cache is too small for them.
 async fn filled(size: usize, flags: &[&str], prng: &mut Prng) -> Cluster {
-    let cluster = Cluster::start_with(size, &[&["--cache-bytes=65536"], flags].concat()).await;
-    wait_for_format(&cluster, ClusterVersion::LATEST).await;
+    let cluster = started(size, flags).await;
     for number in 0..KEYS {
         let bytes = if number % 2 == 0 { 40_000 } else { 140_000 };
         put(&cluster.client(0), &format!("cold/{number}/key"), random_value(prng, bytes)).await;
     }
-    for at in 0..size {
-        flush(&cluster, at).await;
-    }
+    flush_all(&cluster).await;
     cluster
-}
-
-async fn flush(cluster: &Cluster, at: usize) {
-    cluster.succeeds(at, &["get", "--prefix", "cold/", "--keys-only"]).await;
-    cluster.succeeds(at, &["defrag"]).await;
-}
-
-/// Makes the leader release the head of its log, without changing any key.
-async fn compact_log(cluster: &Cluster, leader: usize) {
-    let client = cluster.client(leader);
-    for _ in 0..80 {
-        client.txn(swap_request("absent", 1, vec![0; 1_400_000])).await.expect("a failed comparison");
-    }
-    flush(cluster, leader).await;
-    wait_log_compacted(cluster, leader).await;
 }
 
 /// The directory of a member's tree.
 fn tree(cluster: &Cluster, at: usize) -> PathBuf {
-    let entries = fs::read_dir(cluster.nodes[at].data_dir.join("engine")).expect("an engine");
+    let entries = fs::read_dir(engine(cluster, at)).expect("an engine");
     entries.map(|entry| entry.expect("an entry").path()).find(|path| path.is_dir()).expect("a tree")
 }
 
@@ -72,10 +56,10 @@ fn damage(cluster: &Cluster, at: usize, directory: &str, mut offset: impl FnMut(
 async fn damage_until_found(cluster: &Cluster, at: usize, first: &str, prng: &mut Prng) {
     // The member may have no large values.
     for directory in [first, "tables", "tables"] {
-        let found_before = cluster.output(at).matches("repairing damaged data").count();
+        let found_before = cluster.output(at).matches("found damaged data").count();
         damage(cluster, at, directory, |size| prng.below(size));
         let is_intact = cluster.command(at, &["scrub"]).await.code == Some(0);
-        if !is_intact || cluster.output(at).matches("repairing damaged data").count() > found_before {
+        if !is_intact || cluster.output(at).matches("found damaged data").count() > found_before {
             return;
         }
     }
@@ -84,24 +68,9 @@ async fn damage_until_found(cluster: &Cluster, at: usize, first: &str, prng: &mu
 
 /// Waits until a member has finished so many repairs, and has all values.
 async fn repaired(cluster: &Cluster, at: usize, repairs: usize) {
-    eventually("the repair", || async {
-        let count = cluster.output(at).matches(REPAIRED).count();
-        if count >= repairs { Ok(()) } else { Err(format!("{count} repairs")) }
-    })
-    .await;
-    assert!(!cluster.nodes[at].data_dir.join("damaged").exists());
+    wait_for_repairs(cluster, at, repairs).await;
     let read = || async { cluster.client(at).range(prefix_request("cold/")).await.map_err(|it| it.to_string()) };
     assert_eq!(eventually("the values", read).await.kvs.len(), KEYS);
-    assert!(cluster.succeeds(at, &["scrub"]).await.contains("no damage"));
-}
-
-async fn reports(cluster: &Cluster, at: usize, expected: &str) {
-    eventually(expected, || async {
-        let errors = cluster.client(at).status().await.map_err(|status| status.to_string())?.errors.concat();
-        if errors.contains(expected) { Ok(()) } else { Err(errors) }
-    })
-    .await;
-    assert_eq!(metrics(cluster, at).await.sum("sinew_data_damaged"), 1.0);
 }
 
 /// Damages the leader of group 0, or each member in turn, while clients write.
@@ -152,7 +121,7 @@ fn the_only_member_reports_its_damage_and_keeps_its_data() {
     run(async {
         let cluster = filled(1, &["--scrub-interval=1s"], &mut seed(666)).await;
         damage(&cluster, 0, "large", |size| size / 2);
-        reports(&cluster, 0, "no other member has a copy; restore a backup").await;
+        reports(&cluster, 0, "no other member has a copy of its data; stop all members and run `sinew recover`").await;
         let (scrub, port) = (cluster.command(0, &["scrub"]).await, cluster.nodes[0].client_port);
         assert!(scrub.code == Some(1) && scrub.out.contains("/large/"), "{scrub:?}");
         assert!(cluster.command(0, &["status"]).await.out.contains("stored data is damaged"));
@@ -164,13 +133,58 @@ fn the_only_member_reports_its_damage_and_keeps_its_data() {
 }
 
 #[test]
-fn a_scrub_finds_damage_in_the_log() {
+fn a_scrub_finds_damage_in_the_log_and_the_segment_is_replaced() {
     run(async {
-        let cluster = filled(1, &["--partitions=1"], &mut seed(668)).await;
+        let mut cluster = filled(1, &["--partitions=1"], &mut seed(668)).await;
         let segment = last_written(&cluster.nodes[0].data_dir);
         invert(&segment, written(&segment) - 70_000, 1);
-        assert_eq!(cluster.command(0, &["scrub"]).await.code, Some(1));
-        reports(&cluster, 0, "the log cannot be repaired").await;
+        let scrub = cluster.command(0, &["scrub"]).await;
+        assert!(scrub.code == Some(1) && scrub.out.contains("/wal/"), "{scrub:?}");
+        repaired(&cluster, 0, 0).await;
+        cluster.kill(0);
+        cluster.restart(0);
+        repaired(&cluster, 0, 0).await;
+    });
+}
+
+#[test]
+fn a_repair_fetches_only_the_damaged_partition_and_the_others_are_served_meanwhile() {
+    run(async {
+        let Some(disk) = BadDisk::new() else { return };
+        let (mut cluster, prng) = (started(3, &["--partitions=8"]).await, &mut seed(670));
+        cluster.kill(2);
+        disk.start(|| cluster.restart(2));
+        cluster.wait_ready().await;
+        let mut pairs = fill(&cluster, 0..320, 8000, prng).await;
+        flush_all(&cluster).await;
+        pairs.extend(fill(&cluster, (0..320).step_by(3), 8000, prng).await);
+        pairs.extend(fill(&cluster, 320..324, 140_000, prng).await);
+        for key in (1..320).step_by(5).map(key) {
+            cluster.client(0).delete(&key).await.expect("a delete");
+            pairs.remove(&key);
+        }
+        for (repairs, damaged) in [(1, key(320)), (2, key(163))] {
+            flush_all(&cluster).await;
+            let data_bytes = cluster.client(2).status().await.expect("a status").db_size as f64;
+            flip(&engine(&cluster, 2), &pairs[&damaged]);
+            // A snapshot is received into this directory, so the repair cannot finish yet.
+            let received = engine(&cluster, 2).join("00000002");
+            disk.delay_syncs(&received, Duration::MAX);
+            cluster.command(2, &["scrub"]).await;
+            reports(&cluster, 2, "receiving 1 of its replicas from the others, and serves the rest").await;
+            let (client, written) = (cluster.client(2), fill(&cluster, 400..420, 100, prng).await);
+            for (key, value) in &written {
+                eventually("a write", || async { client.put(key, value.clone()).await.map_err(|it| it.to_string()) })
+                    .await;
+                assert!(client.get(key).await.expect("a read").kvs[0].value == value);
+            }
+            pairs.extend(written);
+            disk.delay_syncs(&received, Duration::ZERO);
+            wait_for_repairs(&cluster, 2, repairs).await;
+            let received = metrics(&cluster, 2).await.sum("sinew_peer_received_bytes_total");
+            assert!(received > 0.05 * data_bytes && received <= 0.3 * data_bytes, "{received} of {data_bytes} bytes");
+            has_all(&cluster, 2, &pairs).await;
+        }
     });
 }
 
@@ -256,6 +270,29 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn damage_that_a_snapshot_replaces_is_reported_as_repaired() {
+        run(async {
+            let mut cluster = filled(3, &["--partitions=1"], &mut seed(671)).await;
+            let leader = cluster.leader().await;
+            let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
+            cluster.kill(behind);
+            compact_log(&cluster, leader).await;
+            flush(&cluster, other).await;
+            [leader, other].into_iter().for_each(|at| cluster.pause(at));
+            damage(&cluster, behind, "large", |size| size / 2);
+            cluster.restart(behind);
+            eventually("the scrub", || async {
+                let scrub = cluster.command(behind, &["scrub"]).await;
+                if scrub.out.contains("/large/") { Ok(()) } else { Err(format!("{scrub:?}")) }
+            })
+            .await;
+            [leader, other].into_iter().for_each(|at| cluster.resume(at));
+            repaired(&cluster, behind, 1).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn a_repair_waits_for_an_intact_copy_and_serves_no_client_meanwhile() {
         run(async {
             let mut cluster = filled(3, &["--partitions=1"], &mut seed(667)).await;
@@ -278,7 +315,6 @@ mod slow {
                 assert!(reply.status == 503 && reply.body.contains("is repairing its data"), "{path}: {}", reply.body);
             }
             cluster.kill(1);
-            refused(&["recover", cluster.nodes[1].data_dir.to_str().expect("UTF-8")], "was repairing");
 
             (1..3).for_each(|at| cluster.restart(at));
             repaired(&cluster, 0, 1).await;

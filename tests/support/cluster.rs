@@ -203,10 +203,13 @@ impl Cluster {
         waitid(WaitId::Pid(process.pid()), stopped).expect("a child process");
     }
 
+    pub(crate) fn pid(&self, at: usize) -> i32 {
+        self.nodes[at].process.as_ref().expect("the node is running").pid().as_raw_nonzero().get()
+    }
+
     /// The most resident memory that a node has had since it started.
     pub(crate) fn peak_resident_bytes(&self, at: usize) -> usize {
-        let pid = self.nodes[at].process.as_ref().expect("the node is running").pid().as_raw_nonzero();
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the status of a process");
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid(at))).expect("the status of a process");
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
         1024 * line.and_then(|it| it.trim().parse::<usize>().ok()).expect("a number")
     }

@@ -49,3 +49,26 @@ pub(crate) fn invert(file: &Path, offset: u64, count: usize) -> Vec<u8> {
     handle.write_all_at(&inverted, offset).expect("a damaged file");
     bytes
 }
+
+/// All files below a directory, in order. Those that a running member deletes meanwhile may be among them.
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut found: Vec<PathBuf> =
+        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    found.sort();
+    found
+}
+
+/// The files below a directory that contain a value which does not compress, with an offset within its last copy.
+pub(crate) fn find(directory: &Path, value: &[u8]) -> Vec<(PathBuf, u64)> {
+    let part = &value[value.len() / 2..][..8];
+    let offset = |file: &Path| fs::read(file).ok()?.windows(part.len()).rposition(|window| window == part);
+    files(directory).into_iter().filter_map(|file| offset(&file).map(|offset| (file, offset as u64))).collect()
+}
+
+/// Flips a byte of a value, in each file below a directory that has it.
+pub(crate) fn flip(directory: &Path, value: &[u8]) {
+    let found = find(directory, value);
+    assert!(!found.is_empty(), "the value is not in {}", directory.display());
+    found.iter().for_each(|(file, offset)| drop(invert(file, *offset, 1)));
+}

@@ -39,6 +39,7 @@ pub(crate) mod ports;
 pub(crate) mod proxy;
 pub(crate) mod raw_grpc;
 pub(crate) mod releases;
+pub(crate) mod repairs;
 pub(crate) mod scenario;
 pub(crate) mod stored;
 pub(crate) mod versions;

@@ -6,6 +6,7 @@ use std::path::Path;
 use base::ClusterVersion;
 
 use crate::support::cluster::Cluster;
+use crate::support::commands::done;
 use crate::support::scenario::eventually;
 
 /// The format of a data directory, which is the cluster version that it has reached.
@@ -24,4 +25,15 @@ pub(crate) fn check_format(cluster: &Cluster, version: ClusterVersion) -> Result
 /// Waits until the data directories of all members have this format.
 pub(crate) async fn wait_for_format(cluster: &Cluster, version: ClusterVersion) {
     eventually("all members reach the cluster version", || async { check_format(cluster, version) }).await;
+}
+
+/// Waits for the last format of the program under test, which may be an earlier release.
+pub(crate) async fn wait_for_last_format(cluster: &Cluster) {
+    let version = done(&["version"]);
+    let expected = format!("sinew-data {}", version.split('.').nth(1).expect("a minor version"));
+    eventually("all members reach the last cluster version", || async {
+        let formats: Vec<_> = cluster.nodes.iter().map(|node| format(&node.data_dir)).collect();
+        if formats.iter().all(|format| *format == expected) { Ok(()) } else { Err(format!("{formats:?}")) }
+    })
+    .await;
 }

@@ -78,7 +78,8 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                     tokio::spawn(Arc::clone(&path.feeds).run(stop.clone()));
                     tokio::spawn(Arc::clone(&path.feeds).poll_waiters(stop.clone()));
                     let (stores, maintenance) = (Arc::clone(&path.state.stores), Arc::clone(&path.state.maintenance));
-                    tokio::spawn(filling::run(stores, maintenance, Arc::clone(&mailbox), stop.clone()));
+                    let damage = Arc::clone(&path.state.damage);
+                    tokio::spawn(filling::run(stores, maintenance, damage, Arc::clone(&mailbox), stop.clone()));
                     tokio::spawn(reaper::task(&path, stop.clone()));
                     tokio::spawn(Arc::clone(&thread.console.recorder).run(Arc::clone(&path.state)));
                 }

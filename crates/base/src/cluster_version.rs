@@ -90,6 +90,8 @@ impl ClusterVersion {
     pub const QUOTA_EVENTS: Self = Self(5);
     /// Learners of group 0 catch up before they list or revoke leases, so they may receive grants with a delay.
     pub const DEFERRED_GRANTS: Self = Self(5);
+    /// A leader reminds a follower of what it has acknowledged, and members verify their replicas for each other.
+    pub const DAMAGE_CHECKS: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 /// An error after which the node cannot continue. It is returned to the host, which stops, and is never retried: after
-/// a failed fsync, for example, the page cache cannot be trusted. Only damage to the engine's files may be repaired.
+/// a failed fsync, for example, the page cache cannot be trusted. Only damaged files may be repaired.
 /// Errors for clients are values, not faults.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Fault {
@@ -31,6 +31,12 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Whether stored data is corrupt or unreadable, as opposed to a failure of the machine.
+    #[must_use]
+    pub const fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt { .. })
+    }
+
     /// What is wrong, without the advice that follows a semicolon.
     #[must_use]
     pub fn finding(&self) -> String {

@@ -124,6 +124,14 @@ defects! {
     CoreWithoutMajority = "C39",
     /// A leader hands over to a voter that is cut off from the majority of the group.
     SuccessorWithoutMajority = "C40",
+    /// A member vouches for a replica that it has not verified since the other member found its damage.
+    UnverifiedReplicaVouches = "C41",
+    /// A member vouches for a replica that it knows to be damaged.
+    DamagedReplicaVouches = "C42",
+    /// A member gives up its replicas for other damage than that for which it has the approval.
+    StaleApproval = "C43",
+    /// A follower concludes from the reminder of an earlier leader that it has lost entries.
+    ReminderOfEarlierLeader = "C44",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.
@@ -174,6 +182,8 @@ defects! {
     LiveRecordsDropped = "S11",
     /// A slice keeps the tables that cross its bounds as they are, although it drops the deletions above them.
     CrossingTablesKept = "S12",
+    /// A log with a damaged part is used without proof that it still has its promises and unapplied entries.
+    GapUnchecked = "S13",
     /// A count at a past revision ignores what was written after a transaction that is still open.
     CountStopsAtPrepared = "M1",
     /// No partition is compacted unless all are available.

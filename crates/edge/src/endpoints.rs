@@ -80,7 +80,7 @@ impl HttpEndpoints for EdgeEndpoints {
             client_connections: edge.clients.count(),
             copy: edge.copy().map(|copy| {
                 let stats = copy.store.engine.stats();
-                let size_bytes = stats.disk_bytes + stats.memtable_bytes;
+                let size_bytes = stats.disk_bytes.0 + stats.memtable_bytes;
                 CopyGauges { size_bytes, state: copy.state().ok(), watches: copy.publisher.counts() }
             }),
         };

@@ -263,6 +263,9 @@ impl Turn<'_> {
         replica.check();
         let status = replica.status();
         self.transition.round = self.transition.round.max(status.ballot.round);
+        if replica.has_lost_entries() {
+            self.violation("believes that it has lost entries".to_owned());
+        }
         if status.suspicious > 0 {
             self.violation("received a message that no correct replica sends".to_owned());
         }
@@ -552,6 +555,7 @@ fn notice_message(situations: &mut Situations, message: &Message) {
         | Body::SnapshotInstalled { .. }
         | Body::FetchMark { .. }
         | Body::FetchMarkReply { .. }
+        | Body::Reminder { .. }
         | Body::Removed { .. } => {}
     }
 }

@@ -37,6 +37,7 @@ pub(crate) fn broken_promise(disk: &Disk, commit: Index, message: &Message) -> O
         | Body::TimeoutNow { .. }
         | Body::FetchMark { .. }
         | Body::FetchMarkReply { .. }
+        | Body::Reminder { .. }
         | Body::Removed { .. } => true,
     };
     (!is_kept).then(|| {

@@ -108,6 +108,7 @@ fn body_text(body: &Body) -> String {
         | Body::SnapshotInstalled { .. }
         | Body::FetchMark { .. }
         | Body::FetchMarkReply { .. }
+        | Body::Reminder { .. }
         | Body::Removed { .. } => format!("{body:?}"),
     }
 }

@@ -118,6 +118,7 @@ fn reports_at_most(body: &Body, durable: Ballot) -> bool {
         | Body::TimeoutNow { .. }
         | Body::FetchMark { .. }
         | Body::FetchMarkReply { .. }
+        | Body::Reminder { .. }
         | Body::Removed { .. } => false,
     }
 }

@@ -96,7 +96,7 @@ impl Replica {
     /// removal is in its log but not known to be committed still campaigns, without a vote of its own: those that
     /// stay may all lack entries that only it has (thesis 4.2.2).
     pub(crate) fn is_electable(&self) -> bool {
-        self.removed.is_none() && self.votes_in_own_log() && !self.is_disk_stalled()
+        self.removed.is_none() && !self.has_lost_entries && self.votes_in_own_log() && !self.is_disk_stalled()
     }
 
     fn votes_in_own_log(&self) -> bool {

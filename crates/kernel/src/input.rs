@@ -60,7 +60,7 @@ fn body_is_plausible(ballot: Ballot, body: &Body) -> bool {
         Body::ReadIndexReply { at, .. } => at.is_ok_and(reachable) || at.is_err(),
         Body::TimeoutNow { last } => reachable(last.index),
         Body::SnapshotInstalled { position } | Body::FetchMark { base: position } => reachable(position.index),
-        Body::Removed { index } => reachable(*index),
+        Body::Removed { index } | Body::Reminder { matched: index } => reachable(*index),
         Body::FetchMarkReply { mark } => {
             reachable(mark.position.index) && mark.membership.index <= mark.position.index && mark.membership.is_sound()
         }

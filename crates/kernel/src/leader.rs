@@ -21,7 +21,7 @@ use crate::policy::LeaderPhase;
 use crate::progress::Progress;
 use crate::quorum::{has_quorum, may_be_quorum, quorum_index};
 use crate::read::ReadRounds;
-use crate::ready::Refusal;
+use crate::ready::{Refusal, Role};
 use crate::replica::{Replica, RoleState};
 
 /// A voter that lags by more entries would hold up proposals for too long while it catches up.
@@ -268,10 +268,15 @@ impl Replica {
             self.suspicious += 1;
             return;
         }
-        peer.last_contact = self.now;
+        let acknowledged = peer.matched;
+        // A follower that may have lost entries may also have forgotten a vote, so its response confirms nothing.
+        let is_doubtful = !reply.ok && reply.hint.index < acknowledged;
+        if !is_doubtful {
+            peer.last_contact = self.now;
+            peer.confirmed = peer.confirmed.max(reply.confirm_seq);
+        }
         peer.is_quiesced = false;
         peer.priority = reply.priority;
-        peer.confirmed = peer.confirmed.max(reply.confirm_seq);
         if reply.ok {
             // A follower of release 0.3 accepts only what connects to its staged entries, even if they are committed.
             let is_staged = reply.hint.stamp == reply.ballot;
@@ -289,6 +294,9 @@ impl Replica {
             } else {
                 peer.rejected(meeting, reply.confirm_seq, !self.config.protocol.keeps_stamps());
             }
+        }
+        if is_doubtful {
+            self.send(reply.from, self.promised, Body::Reminder { matched: acknowledged });
         }
         self.complete_reads();
     }
@@ -328,10 +336,19 @@ impl Replica {
 
     /// Hands leadership to voter `to`: proposals are refused until it leads, or until an election timeout has passed.
     pub fn transfer_leadership(&mut self, now: Instant, to: ReplicaId) -> Result<(), Refusal> {
+        if self.role() == Role::LeaderElect {
+            return Err(Refusal::NotReady);
+        }
+        self.resign(now, to)
+    }
+
+    /// Like [`Self::transfer_leadership`], also before the epoch start is applied. It is for a leader whose state
+    /// machine is stuck.
+    pub fn resign(&mut self, now: Instant, to: ReplicaId) -> Result<(), Refusal> {
         self.advance(now);
         self.wake_leader();
         let RoleState::Leader(leadership) = &mut self.role else { return Err(self.not_leader()) };
-        if self.log.applied() < leadership.epoch_start || leadership.transfer.as_ref().is_some_and(|t| t.to != to) {
+        if self.commit < leadership.epoch_start || leadership.transfer.as_ref().is_some_and(|t| t.to != to) {
             return Err(Refusal::NotReady);
         }
         if to == self.config.replica || !self.timeline.effective().voters.contains(&to) {

@@ -34,6 +34,7 @@ mod image;
 mod input;
 mod leader;
 mod log;
+mod lost_entries;
 mod membership_change;
 mod output;
 mod peers;

@@ -172,4 +172,9 @@ pub enum Body {
         /// The mark after a committed entry.
         mark: Mark,
     },
+    /// A leader reminds a follower of its acknowledgement, after a rejection that seems to contradict it.
+    Reminder {
+        /// The index up to which the receiver has acknowledged the log in this ballot.
+        matched: Index,
+    },
 }

@@ -85,6 +85,15 @@ pub struct Recovered {
     pub lacks_state: bool,
 }
 
+impl Recovered {
+    /// An empty log that begins after a state.
+    #[must_use]
+    pub fn after(mark: Mark) -> Self {
+        let base = mark.position;
+        Self { promised: base.stamp, commit: base.index, base, last: base.index, mark, ..Self::default() }
+    }
+}
+
 /// Names a read request; unique for the replica's lifetime, chosen by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadId(pub u64);

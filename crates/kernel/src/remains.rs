@@ -4,7 +4,7 @@
 //! replicas that would know are gone. Acknowledged entries that are not in this log are lost.
 
 use base::planted::{Defect, planted};
-use base::{Fault, Instant};
+use base::{Fault, Index, Instant};
 use bytes::Bytes;
 
 use crate::config::Config;
@@ -17,6 +17,8 @@ use crate::replica::Replica;
 pub struct Remains {
     /// The commands that have an effect, in order.
     pub commands: Vec<Bytes>,
+    /// The index of each of them.
+    pub indexes: Vec<Index>,
     /// The position after them, with the last membership.
     pub mark: Mark,
 }
@@ -29,15 +31,17 @@ impl Remains {
     pub fn read(config: Config, recovered: Recovered) -> Result<Self, Fault> {
         let Replica { log, mut timeline, commit, .. } = Replica::new(config, recovered, Instant(0))?;
         let mut commands = Vec::new();
+        let mut indexes = Vec::new();
         for entry in log.iter_from(timeline.mark().position.index.next()) {
             if entry.index > commit && planted(Defect::LogEndForgotten) {
                 break;
             }
             if timeline.hand_out(entry) && entry.kind == EntryKind::Command {
                 commands.push(entry.payload.clone());
+                indexes.push(entry.index);
             }
         }
-        Ok(Self { commands, mark: timeline.mark().clone() })
+        Ok(Self { commands, indexes, mark: timeline.mark().clone() })
     }
 }
 
@@ -45,7 +49,7 @@ impl Remains {
 mod tests {
     use std::time::Duration;
 
-    use base::{Ballot, GroupId, Index, NodeId, ReplicaId};
+    use base::{Ballot, GroupId, NodeId, ReplicaId};
 
     use super::*;
     use crate::config::Protocol;

@@ -52,6 +52,8 @@ pub struct Replica {
     pub(crate) installing: bool,
     /// The state machine is lost, see `repair`.
     pub(crate) lacks_state: bool,
+    /// The log lacks entries that this replica has acknowledged, see `lost_entries`.
+    pub(crate) has_lost_entries: bool,
     pub(crate) role: RoleState,
     /// The leader of the ballot `promised`, if known.
     pub(crate) leader: Option<ReplicaId>,
@@ -151,6 +153,7 @@ impl Replica {
             applying_bytes: 0,
             installing: false,
             lacks_state: recovered.lacks_state,
+            has_lost_entries: false,
             role: RoleState::Follower,
             leader: None,
             voted_for: None,
@@ -185,7 +188,7 @@ impl Replica {
     /// [`Status::suspicious`].
     pub fn step(&mut self, now: Instant, message: Message) {
         self.advance(now);
-        if self.removed.is_some() {
+        if self.removed.is_some() || self.has_lost_entries {
             return;
         }
         if !self.is_plausible(&message) {
@@ -227,6 +230,7 @@ impl Replica {
             Body::Removed { index } => self.on_removed(index),
             Body::FetchMark { base } => self.on_fetch_mark(from, ballot, base),
             Body::FetchMarkReply { mark } => self.on_fetch_mark_reply(mark),
+            Body::Reminder { matched } => self.on_reminder(ballot, matched),
         }
     }
 

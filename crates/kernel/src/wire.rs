@@ -129,6 +129,7 @@ const FETCH_LOG: u8 = 12;
 const FETCH_LOG_REPLY: u8 = 13;
 const FETCH_MARK: u8 = 14;
 const FETCH_MARK_REPLY: u8 = 15;
+const REMINDER: u8 = 16;
 
 const fn body_tag(body: &Body) -> u8 {
     match body {
@@ -147,6 +148,7 @@ const fn body_tag(body: &Body) -> u8 {
         Body::FetchLogReply { .. } => FETCH_LOG_REPLY,
         Body::FetchMark { .. } => FETCH_MARK,
         Body::FetchMarkReply { .. } => FETCH_MARK_REPLY,
+        Body::Reminder { .. } => REMINDER,
     }
 }
 
@@ -183,6 +185,7 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
         }
         Body::FetchMark { base } => base.put(out),
         Body::FetchMarkReply { mark } => put_mark(out, mark),
+        Body::Reminder { matched } => matched.put(out),
     }
 }
 
@@ -235,6 +238,7 @@ fn body(reader: &mut Reader, tag: u8) -> Result<Body, DecodeError> {
         FETCH_LOG_REPLY => Body::FetchLogReply { from: reader.read("from")?, entries: entries(reader)? },
         FETCH_MARK => Body::FetchMark { base: reader.read("base")? },
         FETCH_MARK_REPLY => Body::FetchMarkReply { mark: mark(reader)? },
+        REMINDER => Body::Reminder { matched: reader.read("matched")? },
         _ => return Err(reader.error("body tag")),
     })
 }

@@ -92,6 +92,7 @@ fn messages_have_these_bytes() {
     check(Body::FetchMark { base: at(5, 6, 2) }, 14, &[5, 6, 2]);
     let mark = Mark { position: at(8, 3, 1), max_origin: Ballot::new(3, NodeId(1)), membership: membership().into() };
     check(Body::FetchMarkReply { mark }, 15, &[[8, 3, 1, 3, 1].as_slice(), &MEMBERSHIP].concat());
+    check(Body::Reminder { matched: Index(4) }, 16, &[4]);
 }
 
 fn membership() -> Membership {

@@ -13,13 +13,15 @@ use tokio::sync::mpsc;
 
 use crate::clock::{self, random};
 use crate::host::applied_events::AppliedEvents;
-use crate::host::applier::{self, Applier, ApplyDispatcher};
+use crate::host::applier::{self, Applier};
+use crate::host::apply_dispatcher::ApplyDispatcher;
 use crate::host::apply_thread::ApplyThread;
 use crate::host::compaction;
 use crate::host::disk_thread::DiskThread;
 use crate::host::install_thread::InstallThread;
 use crate::host::io_thread::IoThread;
 use crate::host::log::{Log, LogWriter};
+use crate::host::log_care::LogCare;
 use crate::host::log_thread;
 use crate::host::maintenance;
 use crate::host::node_thread::{HeldChanges, NodeThread};
@@ -99,14 +101,16 @@ impl HostThreads<'_> {
         let starts = Starts::begin(data.disk(), *me, introduction::start_id())?;
         let (peer_records, data) = (PeerRecords { known, starts }, Arc::new(data));
         let known = initial_events(&stores)?;
-        member_list.reached(mvcc::cluster_version(&*stores.cluster())?);
+        member_list.reached(match self.state.damage.lacks(GroupId::META) {
+            true => data_format,
+            false => mvcc::cluster_version(&*stores.cluster())?,
+        });
         let oracle_start = stores.routing.founded().oracle_start();
         let (log_jobs, log_receiver) = std_mpsc::channel();
         let (apply_jobs, mut apply_receiver) = mpsc::unbounded_channel();
         let (io_jobs, io_receiver) = std_mpsc::channel();
         let first_lsn = wal.next_lsn();
         let reader = wal.reader();
-        let mut threads = Vec::new();
 
         let log = Log::new(wal, Arc::clone(metrics));
         let writer = LogWriter::new(Arc::clone(&log), log_jobs);
@@ -132,10 +136,6 @@ impl HostThreads<'_> {
             Arc::clone(&received),
             node_sender.clone(),
         );
-        threads.push(self.spawn("disk", move || watch.run(usage, &stop))?);
-        let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
-        threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
-
         let applied = Arc::new(AppliedEvents::new(node_sender.clone()));
         let applier = Arc::new(Applier::open(applier::Dependencies {
             stores: Arc::clone(&stores),
@@ -153,6 +153,19 @@ impl HostThreads<'_> {
             files,
             received: Arc::clone(&received),
         })?);
+
+        // The engine has been read, so a start that meets damage has failed before it has any thread.
+        let care = LogCare {
+            log: Arc::clone(&log),
+            engine: Arc::clone(stores.engine()),
+            maintenance: Arc::clone(maintenance),
+            node: node_sender.clone(),
+            is_damaged: false,
+        };
+        let mut threads = vec![self.spawn("disk", move || watch.run(usage, care, &stop))?];
+        let (sender, space) = (node_sender.clone(), Arc::clone(&self.state.disk));
+        threads.push(self.spawn("wal", move || log_thread::run(&log, &log_receiver, &sender, &space))?);
+
         let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
         let (installs, install_receiver) = std_mpsc::channel();
         let installer = InstallThread {
@@ -162,14 +175,19 @@ impl HostThreads<'_> {
             stop: self.failure.watch(),
         };
         threads.push(self.spawn("install", move || installer.run(&install_receiver))?);
-        let apply = ApplyThread { applier, outbox: Outbox::new(mailboxes), installs, stop: self.failure.watch() };
+        let apply = ApplyThread {
+            applier,
+            outbox: Outbox::new(mailboxes),
+            installs,
+            stop: self.failure.watch(),
+            blocked: Default::default(),
+        };
         threads.push(self.spawn("apply", move || apply.run(&mut apply_receiver))?);
 
         let scrub = ScrubThread {
             maintenance: Arc::clone(maintenance),
             stores: Arc::clone(&stores),
             log: reader.clone(),
-            damage: Arc::clone(&self.state.damage),
             interval: config.scrub_interval,
         };
         threads.push(self.spawn("scrub", move || {
@@ -177,7 +195,8 @@ impl HostThreads<'_> {
             Ok(())
         })?);
 
-        let io = IoThread::new(Arc::clone(stores.engine()), reader, node_sender.clone(), apply_jobs, received);
+        let (engine, damage) = (Arc::clone(stores.engine()), Arc::clone(&self.state.damage));
+        let io = IoThread::new(engine, reader, node_sender.clone(), apply_jobs, received, damage);
         threads.push(self.spawn("io", move || {
             // The lock on the data directory is held as long as any thread uses it.
             let _data = data;
@@ -258,6 +277,7 @@ impl HostThreads<'_> {
                     removed: None,
                     leader_changes: None,
                     replicas_due: base::Instant::default(),
+                    progress_due: base::Instant::default(),
                     report_due: base::Instant::default(),
                     changes: HeldChanges::default(),
                     throttle,

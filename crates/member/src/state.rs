@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use api::etcdserverpb::ResponseHeader;
-use base::{NodeId, Revision};
+use base::{Fault, GroupId, NodeId, Revision};
+use kernel::Status;
 use tokio::sync::watch;
 
 use crate::access::Access;
@@ -85,34 +86,31 @@ impl MemberState {
     /// The error of a read. If it has met damage that another member may not have, its client should try that one.
     pub fn read_error(&self, error: Error) -> Error {
         match error {
-            Error::Fault(_) if !self.damage.is_intact() && self.member_list.members().len() > 1 => {
-                Error::unavailable("sinew: the data of this member is damaged; use another member")
-            }
+            Error::Fault(_) if self.damage.is_intact() => error,
+            Error::Fault(_) if self.member_list.members().len() > 1 => Error::unavailable(
+                "sinew: the data of this member is damaged; use another member, or see `sinew status`",
+            ),
+            Error::Fault(_) => Error::from(Fault::Corrupt {
+                place: "the only member".to_owned(),
+                detail: "`sinew status` names the file, and `sinew recover` salvages the other keys".to_owned(),
+            }),
             error => error,
         }
     }
 
-    /// What other members need to know of this one.
-    pub fn health(&self) -> Health {
-        let unreachable = self.node_status.unreachable().into_iter().map(|id| id.0).collect();
-        let applied = self.stores.applied().into_iter().map(|(group, index)| (group.0, index.0)).collect();
-        Health { member_id: self.me.0, is_intact: self.damage.is_intact(), unreachable, applied }
+    /// The members other than this one that vote in a group.
+    pub(crate) fn other_voters(&self, group: GroupId) -> Vec<NodeId> {
+        let mut voters: Vec<NodeId> = match self.topology.get().rows.get(&group) {
+            Some(row) => row.voters().collect(),
+            None => self.node_status.look(|Status { membership, .. }| {
+                membership.all_voters().filter_map(|voter| membership.nodes.get(&voter).copied()).collect()
+            }),
+        };
+        if voters.is_empty() {
+            // The membership was lost with the engine.
+            voters = self.member_list.members().into_iter().map(|member| member.id).collect();
+        }
+        voters.retain(|voter| *voter != self.me);
+        voters
     }
-}
-
-/// The response to [`HEALTH`](crate::request::HEALTH).
-#[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Health {
-    /// The responding member.
-    #[prost(uint64, tag = "1")]
-    pub member_id: u64,
-    /// See [`Damage::is_intact`].
-    #[prost(bool, tag = "2")]
-    pub is_intact: bool,
-    /// See [`NodeStatus::unreachable`].
-    #[prost(uint64, repeated, tag = "3")]
-    pub unreachable: Vec<u64>,
-    /// The applied index of each of its replicas, by group.
-    #[prost(btree_map = "uint64, uint64", tag = "4")]
-    pub applied: std::collections::BTreeMap<u64, u64>,
 }

@@ -98,6 +98,7 @@ pub use snapshot::merge_partitions::Saved;
 pub use snapshot::restore::{
     BUMP_REVISION, is_about, is_about_users, is_dropped_on_restore, is_origin, restored, state_in, with_origin,
 };
+pub use snapshot::salvaged::{describe_rows, recount, without_history};
 pub use snapshot::saved_keys::SavedKeys;
 pub use snapshot::saved_metadata::KeySummary;
 pub use snapshot::saved_rows::saved_value;

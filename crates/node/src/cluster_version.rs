@@ -149,6 +149,7 @@ impl PeerMessage {
             Self::Group(Message { body: Body::FetchMark { .. } | Body::FetchMarkReply { .. }, .. }) => {
                 ClusterVersion::REPAIRS
             }
+            Self::Group(Message { body: Body::Reminder { .. }, .. }) => ClusterVersion::DAMAGE_CHECKS,
             Self::Group(_)
             | Self::ForwardReply { reply: ForwardResult::Accepted { .. } | ForwardResult::Refused(_), .. }
             | Self::SnapshotChunk { to: None, .. }

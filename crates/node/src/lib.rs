@@ -81,4 +81,4 @@ pub use protocol::{
     TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;
-pub use snapshot::repair::{AppliedIndexes, applied_index, last_copy};
+pub use snapshot::repair::{AppliedIndexes, ReplicaHealth, applied_index, better_leader, is_approved, last_copy};

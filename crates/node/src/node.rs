@@ -55,6 +55,8 @@ pub struct Node {
     early_allocator: Option<Allocator>,
     /// How often the leader or the ballot of any group has changed, or the set of unresponsive members.
     leader_changes: u64,
+    /// A group whose replica has lost entries that it had acknowledged.
+    lost_entries: Option<GroupId>,
     /// The number of the next batch for the log.
     next_lsn: Lsn,
     next_poll: Instant,
@@ -112,6 +114,7 @@ impl Node {
             partitioned: None,
             early_allocator: Some(allocator),
             leader_changes: 0,
+            lost_entries: None,
             next_lsn: first_lsn,
             next_poll: now,
             last_turn: now,
@@ -201,6 +204,12 @@ impl Node {
             Event::Checkpointed { group, index } => {
                 if let Some(group) = turn.groups.touch(group) {
                     group.checkpointed = index;
+                    self.log_retention.on_checkpoint();
+                }
+            }
+            Event::EntryUnreadable { group, index } => {
+                if let Some(group) = turn.groups.touch(group) {
+                    group.unreadable = group.unreadable.max(index);
                     self.log_retention.on_checkpoint();
                 }
             }
@@ -375,6 +384,9 @@ impl Node {
         if group.replica.node_of(message.from).is_none_or(|node| node == from) {
             group.replica.step(turn.now, message);
             self.snapshots.on_group_message(group);
+            if group.replica.has_lost_entries() {
+                self.lost_entries = Some(group.id);
+            }
         }
     }
 

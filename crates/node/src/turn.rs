@@ -66,13 +66,14 @@ impl Turn {
 
     /// Whether a group is a partition of the cluster of which this node has no replica that it can rely on. A replica
     /// that is joining or leaving may lag arbitrarily, so it counts only if it leads, or if it votes according to both
-    /// the row and its own log. What it has applied is still true.
+    /// the row and its own log, and has its state. What it has applied is still true.
     pub(crate) fn is_absent(&self, group: GroupId) -> bool {
         let Some(row) = self.config.topology.rows.get(&group) else { return false };
         let Some(replica) = self.groups.get(group).map(|group| &group.replica) else { return true };
         let id = replica.replica_id();
         let votes_in_row = row.members().iter().any(|member| member.id == id && member.is_voter);
-        !(replica.is_leader() || votes_in_row && replica.membership().is_voter(id) && !replica.is_removed())
+        let votes = votes_in_row && replica.membership().is_voter(id) && !replica.is_removed();
+        !(replica.is_leader() || votes && !replica.lacks_state())
     }
 
     /// The leader of any group, as far as this node knows. For an absent partition, it also starts a search; what was

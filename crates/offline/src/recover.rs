@@ -1,13 +1,19 @@
 //! Creates a single-member cluster or a snapshot from the data directories of stopped members, after the others are
-//! permanently lost.
+//! permanently lost, or when damage cannot be repaired.
 //!
 //! Invariant: the original data is kept unchanged. The new directory is built from copies of the engines, and replaces
-//! the original in one step. A recovery that fails or is interrupted loses nothing, and can be repeated. No partition
-//! is left out unless the operator allows it.
+//! the original in one step. A recovery that fails or is interrupted loses nothing, and can be repeated. No partition,
+//! key or log entry is left out unless the operator allows it.
+//!
+//! `survivors` opens each directory. `replica` rebuilds one group from them, and `unknown` tracks the rows that damage
+//! has taken. `replayed` combines the groups that `selection` chooses.
 
 pub(crate) mod at_start;
+mod replayed;
+mod replica;
 mod selection;
 mod survivors;
+mod unknown;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -21,7 +27,8 @@ use node::backup::{BUMP_REVISION, Backup};
 use placement::PartitionCount;
 use storage::{DataDir, FirstMembers, Identity, recovery_swap};
 
-use self::survivors::{Replayed, Survivor, describe, identity};
+use self::replayed::Replayed;
+use self::survivors::{Survivor, describe, identity};
 use crate::output::write_snapshot;
 use crate::progress::Unobserved;
 use crate::seed_data::{Continuation, InitialMember};
@@ -37,6 +44,8 @@ pub struct RecoverOptions<'a> {
     pub snapshot: Option<&'a Path>,
     /// Whether partitions that no directory holds become empty. Otherwise the recovery is refused.
     pub allows_missing: bool,
+    /// Whether the recovery continues without what damage has taken from every directory. Otherwise it is refused.
+    pub allows_loss: bool,
     /// The amount added to the revision.
     pub bump: i64,
     /// Whether to report the result only, and change nothing.
@@ -47,7 +56,15 @@ impl<'a> RecoverOptions<'a> {
     /// The recovery of one directory that holds everything.
     #[must_use]
     pub const fn of(data_dir: &'a Path) -> Self {
-        Self { data_dir, other_dirs: &[], snapshot: None, allows_missing: false, bump: BUMP_REVISION, dry_run: false }
+        Self {
+            data_dir,
+            other_dirs: &[],
+            snapshot: None,
+            allows_missing: false,
+            allows_loss: false,
+            bump: BUMP_REVISION,
+            dry_run: false,
+        }
     }
 }
 
@@ -69,6 +86,10 @@ pub struct Recovered {
     pub sources: Vec<RecoverySource>,
     /// The partitions that no directory holds. Their keys are lost.
     pub missing: Vec<GroupId>,
+    /// The damage in the directories.
+    pub damage: Vec<String>,
+    /// The key ranges, other rows and log entries of which no directory has an intact copy.
+    pub losses: Vec<String>,
     /// The partitions that were taken from a replica which the cluster had already replaced.
     pub outdated: Vec<GroupId>,
     /// Whether the planner chose the members of the old cluster.
@@ -91,7 +112,7 @@ pub struct Recovered {
 ///
 /// # Errors
 /// [`Fault::Refused`] if a path is not a member's data directory or is in use, if the directories are not of distinct
-/// members of one cluster, or if they lack a partition; [`Fault::Corrupt`]; [`Fault::Io`].
+/// members of one cluster, or if they lack a partition or other data; [`Fault::Corrupt`]; [`Fault::Io`].
 pub fn recover(options: &RecoverOptions<'_>) -> Result<Recovered, Fault> {
     if let Some(file) = options.snapshot.filter(|file| file.exists()) {
         return Err(Fault::Refused(format!("{} already exists: a snapshot never overwrites a file", file.display())));
@@ -166,6 +187,20 @@ fn write(options: &RecoverOptions<'_>, survivors: &[Survivor], new_dir: &Path) -
     if !missing.is_empty() && !options.allows_missing {
         return Err(incomplete(survivors, &replayed));
     }
+    let place = |(group, loss): (GroupId, String)| match group {
+        GroupId::META if replayed.count() == 1 => loss,
+        GroupId::META => format!("group 0: {loss}"),
+        partition => format!("partition {}: {loss}", partition.0),
+    };
+    let losses: Vec<String> = replayed.losses().into_iter().map(place).collect();
+    if !losses.is_empty() && !options.allows_loss {
+        return Err(Fault::Refused(format!(
+            "because of damage, no data directory has an intact and current copy of:\n  {}\nNothing was changed. Pass \
+             the data directories of more members, restore a snapshot with `sinew snapshot restore`, or continue \
+             without this data with `sinew recover --allow-missing-data`",
+            losses.join("\n  ")
+        )));
+    }
     let backup = replayed.backup()?;
     let state = mvcc::state(&*backup.rows)?;
     let source = |survivor: &Survivor| RecoverySource {
@@ -177,6 +212,8 @@ fn write(options: &RecoverOptions<'_>, survivors: &[Survivor], new_dir: &Path) -
     let recovered = Recovered {
         sources: survivors.iter().map(source).collect(),
         missing,
+        damage: survivors.iter().flat_map(|survivor| survivor.damage.clone()).collect(),
+        losses,
         outdated: replayed.outdated()?,
         was_managed: replayed.is_managed()?,
         repartitioned: (founded != *replayed.founded()).then(|| founded.founding_count()),

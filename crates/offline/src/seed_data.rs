@@ -142,10 +142,11 @@ impl NewStores {
         OfflineImport::begin(cluster, partitions.collect(), place, floor, |group| self.mark_row(group))
     }
 
-    /// The disk space that the stores take, as the quota counts it.
+    /// The size of the stores, as the quota counts it.
     pub(crate) fn bytes(&self) -> Result<u64, Fault> {
         self.engine.flush_all()?;
-        Ok(self.engine.stats().disk_bytes)
+        while !self.engine.survey() {}
+        Ok(self.engine.group_sizes().values().map(|size| size.bytes()).sum())
     }
 
     /// Copies the rows into a store with a single partition.
@@ -204,4 +205,22 @@ fn begin_logs(data: &DataDir, identity: &Identity, groups: &[GroupId], position:
     let records: Vec<_> = groups.iter().map(|group| (*group, begin.clone())).collect();
     wal.append(lsn, &records)?;
     wal.sync().map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_size_of_compressed_stores_is_what_the_quota_counts() {
+        let directory = tempfile::tempdir().unwrap();
+        let marks = [(GroupId::META, Mark::default())].into();
+        let stores = NewStores::open(directory.path().to_owned(), marks, Layout::default(), Revision(1)).unwrap();
+        let rows =
+            |take: TakeRow<'_>| (0..100).try_for_each(|n| take(format!("c{n:03}").into(), vec![1; 20_000].into()));
+        stores.copy(Continuation::Unchanged, rows).unwrap();
+        let bytes = stores.bytes().unwrap();
+        assert!((1_900_000..2_200_000).contains(&bytes), "{bytes}");
+        assert!(stores.engine.stats().disk_bytes.0 < 200_000);
+    }
 }

@@ -3,7 +3,7 @@
 //! This crate determines the member's identity (`bootstrap`, `identity`, `conflicts`), opens its data (`open_data`),
 //! and connects the threads of the crates `member` and `api_server`. ARCHITECTURE.md describes those threads.
 //!
-//! `repair` sets a damaged engine aside. `shutdown` transfers leadership, and stops the threads.
+//! `repair` removes damage from an engine that is not in use. `shutdown` transfers leadership, and stops the threads.
 //!
 //! Invariant: every error that prevents a start is returned before a client is accepted.
 
@@ -48,6 +48,7 @@ use member::startup::{StartError, client_threads};
 use member::state::MemberState;
 use member::watch::{ClusterPartitions, CountLimit, LocalHub, Publisher};
 use node::Event;
+use storage::LsmEngine;
 use tokio::sync::{mpsc, watch};
 use tracing::info;
 
@@ -93,8 +94,28 @@ impl Server {
         let certificates = Certificates::load(config.client_tls.as_ref(), config.peer_tls.as_ref());
         let certificates = Arc::new(certificates.map_err(StartError::Config)?);
         let config = Arc::new(bootstrap::resolve(config, &certificates)?);
+        loop {
+            let mut engine = None;
+            let error = match Self::try_start(&config, &certificates, &mut engine) {
+                Ok(server) => return Ok(server),
+                Err(error) => error,
+            };
+            let (StartError::Storage(fault), Some(engine)) = (&error, engine) else { return Err(error) };
+            // Each repetition removes damaged files.
+            if !engine.is_damage(fault) || !repair::for_start(&config.data_dir, engine)? {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Sets `engine` as soon as that is open, since any later step may meet its damage.
+    fn try_start(
+        config: &Arc<Config>,
+        certificates: &Arc<Certificates>,
+        engine: &mut Option<Arc<LsmEngine>>,
+    ) -> Result<Self, StartError> {
         let (client_tls, peer_tls) = (certificates.client.as_ref(), certificates.peer.as_ref());
-        let options = BindOptions::of(&config);
+        let options = BindOptions::of(config);
         let listen = |addresses, tls, who| listen(addresses, tls, &options, who);
         // Bound first, so that a node with a busy port is not admitted to a cluster.
         let client_listeners = listen(&config.listen_client, client_tls, "clients")?;
@@ -103,15 +124,15 @@ impl Server {
         let listen_http = |addresses, who| sockets::listen_if_possible(addresses, client_tls, &options, who);
         let mut http_listeners = listen_http(&config.listen_http, "health and metrics")?;
         let gateway_listeners = listen_http(&config.listen_client_http, "HTTP clients")?;
-        let member = identify(&config, &certificates)?;
+        let member = identify(config, certificates)?;
         let member_list = Arc::clone(&member.member_list);
         let client_addresses = local_addresses(&client_listeners);
         let client_urls = with_ports(&config.advertise_client_urls, &config.listen_client, &client_addresses);
         member_list.record_handshake(member_list.me().id, config.name.clone(), client_urls);
         let http_addresses = [local_addresses(&http_listeners), local_addresses(&gateway_listeners)].concat();
-        let opened = open_data::open(&config, &certificates, &member)?;
-        offline::record_start(&config)?;
-        conflicts::refuse_clone(&config, &certificates, &member_list, &opened.data)?;
+        let opened = open_data::open(config, certificates, &member, engine)?;
+        offline::record_start(config)?;
+        conflicts::refuse_clone(config, certificates, &member_list, &opened.data)?;
         let peer_listeners = listen(&config.listen_peer, peer_tls, "peers")?;
         if config.initial_cluster_state.is_auto() {
             bootstrap::delete_drained(&config.data_dir);
@@ -140,11 +161,12 @@ impl Server {
         };
         let hubs: Vec<_> = mailboxes.iter().map(|(mailbox, _)| new_hub(mailbox)).collect();
         let disk = Arc::<DiskSpace>::default();
-        let replicas_left = opened.groups.iter().filter(|start| start.recovered.lacks_state).count();
-        let damage = Damage::new(Arc::clone(opened.stores.engine()), opened.repaired.clone(), replicas_left);
+        let lacking = opened.groups.iter().filter(|start| start.recovered.lacks_state).map(|start| start.config.group);
+        let (engine, log) = (Arc::clone(opened.stores.engine()), opened.wal.reader());
+        let damage = Damage::new(engine, log, opened.repaired.clone(), lacking.collect());
         let state = Arc::new(MemberState {
             me: member_list.me().id,
-            config: Arc::clone(&config),
+            config: Arc::clone(config),
             stores: Arc::clone(&opened.stores),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
@@ -168,12 +190,12 @@ impl Server {
             clients: Arc::default(),
             hot_prefixes: Arc::default(),
             readiness: watch::Sender::default(),
-            certificates: Arc::clone(&certificates),
+            certificates: Arc::clone(certificates),
             incarnation: opened.data.identity().incarnation,
             started_unix_ms: member::clock::unix_ms(),
             started: std::time::Instant::now(),
         });
-        if state.stores.routing.epoch() > 0 {
+        if state.stores.routing.epoch() > 0 || state.damage.lacks_state() && state.stores.routing.has_several() {
             state.locator.enable();
             state.publisher.enable_feed();
         }
@@ -190,7 +212,7 @@ impl Server {
         let outbound = Arc::new(Connections::new(dials, DEAD_PEER_TIMEOUT, 4 * config.request_timeout()));
         let shared = Shared::new(&state, &outbound);
         let console = Arc::default();
-        let record_instance = bootstrap::record_instance_when_ready(Arc::clone(&config), state.readiness.subscribe());
+        let record_instance = bootstrap::record_instance_when_ready(Arc::clone(config), state.readiness.subscribe());
         let mut startup_task = Some(Box::pin(record_instance) as _);
         let mut client_threads = Vec::new();
         for (number, (((mailbox, _), batches), hub)) in mailboxes.iter().zip(deliveries).zip(hubs).enumerate() {

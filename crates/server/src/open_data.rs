@@ -1,6 +1,5 @@
 //! Opens the data directory: the engine's state, and the log that continues from it.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, NodeId, ReplicaId};
@@ -17,17 +16,18 @@ use node::GroupStart;
 use placement::{PartitionMap, Row, Topology};
 use storage::disk::SyncMode;
 use storage::wal::WalOptions;
-use storage::{DamagedEngines, DataDir, EngineOptions, Identity, KnownPeers, LsmEngine, ReserveFile, Wal, wal_dir};
+use storage::{DamagedEngines, DataDir, EngineOptions, Identity, LsmEngine, ReserveFile, Wal, wal_dir};
 use tracing::warn;
 
 use crate::identity::{self, MemberIdentity};
 use crate::repair::{self, Salvage};
 
-/// Opens the data directory, or creates it at the first start.
+/// Opens the data directory, or creates it at the first start. Sets `opened_engine` as soon as that is open.
 pub(crate) fn open(
     config: &Config,
     certificates: &Certificates,
     member: &MemberIdentity,
+    opened_engine: &mut Option<Arc<LsmEngine>>,
 ) -> Result<Opened, StartError> {
     let member_list = &member.member_list;
     let me = member_list.me();
@@ -53,7 +53,7 @@ pub(crate) fn open(
     if let Some(path) = &config.wal_dir {
         wal_dir::keep_in(&data, path)?;
     }
-    let engine = open_engine(config, &data)?;
+    let engine = Arc::clone(opened_engine.insert(Arc::new(open_engine(config, &data)?)));
     let damaged = DamagedEngines::of(&config.data_dir);
     let salvage = Salvage::open(&damaged)?;
     // The state may come from a snapshot with a higher cluster version.
@@ -91,7 +91,8 @@ pub(crate) fn open(
             // The first entry of the log names the initial members.
             None => Mark::default(),
         };
-        let is_complete = is_original || is_complete(&engine, group, replica, &mark, &member.partitioning.map)?;
+        let is_complete =
+            !lacks_state && (is_original || is_complete(&engine, group, replica, &mark, &member.partitioning.map)?);
         if is_complete || group == GroupId::META { &mut complete } else { &mut filling }.push(group);
         let recovered = Recovered { lacks_state, ..log.group(&mut wal, group, mark)? };
         let config = kernel::Config {
@@ -106,8 +107,7 @@ pub(crate) fn open(
         };
         groups.push(GroupStart { config, recovered });
     }
-    let stores =
-        Arc::new(Stores::holding(Arc::new(engine), member.partitioning.clone(), Arc::clone(&topology), &complete)?);
+    let stores = Arc::new(Stores::holding(engine, member.partitioning.clone(), Arc::clone(&topology), &complete)?);
     filling.into_iter().try_for_each(|partition| stores.add_filling(partition))?;
     identity::find_others(config, certificates, member, &groups[0].recovered)?;
     if let Some(first) = &member.unwritten {
@@ -118,35 +118,14 @@ pub(crate) fn open(
     Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, repaired, data })
 }
 
-/// Opens the engine. If a start cannot read it and there are other members, it is replaced by an empty one.
+/// Opens the engine. If it is too damaged for that and there are other members, it is replaced by an empty one.
 fn open_engine(config: &Config, data: &DataDir) -> Result<LsmEngine, Fault> {
-    let options = EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() };
-    let (fault, members) = match LsmEngine::open(data.engine(), options) {
-        Ok(engine) => match (read_at_start(&engine), engine.damage()) {
-            (Err(_), Some(damage)) => (damage, mvcc::members(&*engine.view()).ok()),
-            _ => return Ok(engine),
-        },
-        Err(fault @ Fault::Corrupt { .. }) => (fault, None),
-        Err(fault) => return Err(fault),
-    };
-    let has_peers = match members {
-        Some(members) => members.len() > 1,
-        None => !KnownPeers::open(data.disk())?.is_empty(),
-    };
-    if repair::set_aside(data.path(), has_peers, &fault)? {
-        LsmEngine::open(data.engine(), options)
-    } else {
-        Err(fault)
+    let open =
+        || LsmEngine::open(data.engine(), EngineOptions { cache_bytes: config.cache_bytes, ..Default::default() });
+    match open() {
+        Err(fault) if fault.is_corruption() && repair::set_aside(data.path(), &fault)? => open(),
+        opened => opened,
     }
-}
-
-/// Reads what a start needs of each group.
-fn read_at_start(engine: &LsmEngine) -> Result<(), Fault> {
-    // The rows about keys and their history are read only for requests.
-    let ranges = engine.groups().into_iter().flat_map(Space::ranges).filter(|range| !mvcc::is_key_row(&range.start));
-    let view = engine.view();
-    let mut rows = ranges.flat_map(|range| view.scan(Bound::Included(range.start), Bound::Excluded(range.end)));
-    rows.try_for_each(|row| row.map(drop))
 }
 
 /// The groups and the topology of a new data directory. For an existing one, which lists its own, just group 0.

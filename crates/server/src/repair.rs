@@ -1,27 +1,123 @@
-//! Sets a damaged engine aside, and starts the replicas that have lost their state with it (decision 0052).
+//! Removes damage from an engine that is not in use, and starts the replicas that have lost their state with it
+//! (decision 0052).
 //!
-//! Invariant: the log is never touched, and the only member of a cluster keeps its engine.
+//! Invariant: the log is never touched, and a copy of the engine is durable before any readable row is removed. Without
+//! an approval, that happens only if the member cannot start otherwise, and has peers.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use base::{ClusterVersion, Fault, GroupId, ReplicaId};
 use kernel::{Mark, Position};
+use member::shared::damage::Approval;
 use mvcc::{Engine as _, Space};
-use storage::{DamagedEngines, DataDir, EngineOptions, LsmEngine};
-use tracing::{debug, error};
+use storage::disk::{OsDisk, SyncMode, is_full};
+use storage::{DamagedEngines, DamagedFile, DataDir, EngineOptions, KnownPeers, LsmEngine};
+use tracing::{debug, error, info, warn};
 
-/// Sets the engine aside, unless no member could replace it. Returns whether it did. Nobody may use the engine.
-pub(crate) fn set_aside(data_dir: &Path, has_peers: bool, damage: &Fault) -> Result<bool, Fault> {
-    if !has_peers || DataDir::format_of(data_dir)? < Some(ClusterVersion::REPAIRS) {
+/// How long a repair waits for the last reads of the damaged engine.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Sets an engine aside that cannot be opened, unless no member could replace it. Returns whether it did.
+pub(crate) fn set_aside(data_dir: &Path, damage: &Fault) -> Result<bool, Fault> {
+    if !may_give_up(data_dir, None)? {
         return Ok(false);
     }
-    let (engines, found) = (DamagedEngines::of(data_dir), damage.finding());
-    engines.add(&DataDir::engine_of(data_dir), &found)?;
-    error!(
-        damage = found, kept_in = %engines.path().display(),
-        "repairing damaged data: this member keeps voting, and serves clients again when it has received its replicas"
-    );
+    let engines = DamagedEngines::of(data_dir);
+    engines.add(&DataDir::engine_of(data_dir), &damage.finding())?;
+    announce(&engines, damage);
     Ok(true)
+}
+
+/// Removes the damage that has made a start fail. Returns whether it removed any.
+pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool, Fault> {
+    let engine = take(engine)?;
+    let _lock = DataDir::lock(data_dir)?;
+    let damage = match engine.scrub(&mut |_| true) {
+        Ok(()) => return Ok(false),
+        Err(fault) if fault.is_corruption() => fault,
+        Err(fault) => return Err(fault),
+    };
+    let (complete, incomplete): (Vec<_>, Vec<_>) =
+        engine.damaged_files().into_iter().partition(DamagedFile::has_all_rows);
+    if !complete.is_empty() {
+        error!(damage = damage.finding(), "found damaged data");
+        engine.remove_damaged(&complete)?;
+        info!("the damaged data is repaired");
+        return Ok(true);
+    }
+    let members = mvcc::members(&*engine.view()).ok().map(|members| members.len());
+    if !may_give_up(data_dir, members)? {
+        return Ok(false);
+    }
+    let engines = DamagedEngines::of(data_dir);
+    engines.add_copy(engine.root(), &damage.finding())?;
+    engine.remove_damaged(&incomplete)?;
+    announce(&engines, &damage);
+    Ok(true)
+}
+
+/// Carries out an approved repair, after the member has stopped. If that is no longer possible, nothing is removed, and
+/// the next start finds the damage again.
+pub(crate) fn approved(data_dir: &Path, engine: Arc<LsmEngine>, approval: &Approval) -> Result<(), Fault> {
+    let engine = take(engine)?;
+    let _lock = DataDir::lock(data_dir)?;
+    let files = engine.damaged_files();
+    let Some(damage) = files.first().map(|file| &file.fault) else { return Ok(()) };
+    // A replica may have been created since the approval.
+    let replicas = DataDir::identity_of(data_dir)?.into_iter().flat_map(|identity| identity.replicas);
+    let mut unapproved = replicas.map(|(group, ..)| group).filter(|group| !approval.groups.contains(group));
+    let is_affected = |group| Space::of(group).is_ok_and(|space| files.iter().any(|file| file.affects(space)));
+    let is_approved = node::is_approved(&approval.files, &files) && !unapproved.any(is_affected);
+    let engines = DamagedEngines::of(data_dir);
+    let remove = || {
+        engine.flush_all()?;
+        engines.add_copy(engine.root(), &damage.finding())?;
+        if is_approved {
+            engine.remove_damaged(&files)?;
+            announce(&engines, damage);
+        }
+        Ok(())
+    };
+    remove().or_else(|fault: Fault| {
+        if !is_full(&fault) && !engine.is_damage(&fault) {
+            return Err(fault);
+        }
+        warn!(%fault, "cannot remove the damaged data; the member starts with it");
+        Ok(())
+    })
+}
+
+/// Waits until nothing else uses the engine.
+pub(crate) fn take(mut engine: Arc<LsmEngine>) -> Result<LsmEngine, Fault> {
+    let until = Instant::now() + CLOSE_TIMEOUT;
+    while Instant::now() < until {
+        engine = match Arc::try_unwrap(engine) {
+            Ok(engine) if !engine.has_views() => return Ok(engine),
+            Ok(engine) => Arc::new(engine),
+            Err(shared) => shared,
+        };
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(Fault::Refused("the damaged engine is still in use; start the member again".to_owned()))
+}
+
+/// Whether another member could send what is given up. `members` is their number, if that can be read.
+fn may_give_up(data_dir: &Path, members: Option<usize>) -> Result<bool, Fault> {
+    let has_peers = match members {
+        Some(count) => count > 1,
+        None => !KnownPeers::open(Arc::new(OsDisk::new(data_dir, SyncMode::Durable)))?.is_empty(),
+    };
+    Ok(has_peers && DataDir::format_of(data_dir)? >= Some(ClusterVersion::REPAIRS))
+}
+
+fn announce(engines: &DamagedEngines, damage: &Fault) {
+    error!(
+        damage = damage.finding(), kept_in = %engines.path().display(),
+        "repairing damaged data: this member keeps voting, and fetches the affected replicas from the others"
+    );
 }
 
 /// What can still be read from the engines that were set aside, newest first.

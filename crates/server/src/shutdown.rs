@@ -1,5 +1,6 @@
 //! Graceful shutdown: transfers leadership, lets open requests finish, and stops the threads.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -7,15 +8,12 @@ use std::time::{Duration, Instant};
 use base::{Fault, GroupId, NodeId};
 use member::state::MemberState;
 use node::{Condition, Event, Request};
-use storage::DataDir;
 use tracing::{info, warn};
 
 use crate::{Control, Server, repair};
 
 /// How long a stopping leader waits for its successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a repair waits for the last reads of the damaged engine.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Server {
@@ -29,30 +27,24 @@ impl Server {
         self.stop(false);
     }
 
-    /// Shuts down after a fault, and sets the engine aside if it is damaged and other members can replace it. Returns
-    /// whether it did; the next start then repairs the member.
+    /// Shuts down after a fault, and removes damage from the engine if that is approved. Returns whether the fault is
+    /// damage, which the next start repairs.
     ///
     /// # Errors
-    /// The engine cannot be moved.
+    /// The engine cannot be changed.
     pub fn stop_for_repair(mut self) -> Result<bool, Fault> {
         self.stop(true);
-        let MemberState { config, damage, member_list, stores, .. } = &*self.control.state;
+        let MemberState { config, damage, stores, .. } = &*self.control.state;
+        let (data_dir, engine, approval) = (config.data_dir.clone(), Arc::clone(stores.engine()), damage.approval());
         // Another fault, such as a removal from the cluster, may have come first.
-        let Some(fault) = damage.in_engine().filter(|_| matches!(self.failure.wait(), Err(Fault::Corrupt { .. })))
-        else {
-            return Ok(false);
-        };
-        let (data_dir, has_peers) = (config.data_dir.clone(), member_list.members().len() > 1);
-        let (is_closed, until) = (stores.engine().is_closed(), Instant::now() + CLOSE_TIMEOUT);
+        let Err(fault @ Fault::Corrupt { .. }) = self.failure.wait() else { return Ok(false) };
         drop(self);
-        while !is_closed() {
-            if Instant::now() >= until {
-                return Err(Fault::Refused("the damaged engine is still in use; start the member again".to_owned()));
-            }
-            std::thread::sleep(POLL_INTERVAL);
+        match approval {
+            Some(approval) => repair::approved(&data_dir, engine, &approval).map(|()| true),
+            // Damage stops a thread only in rows that a start needs too.
+            None if engine.is_damage(&fault) => repair::take(engine).map(|_| true),
+            None => Ok(false),
         }
-        let _lock = DataDir::lock(&data_dir)?;
-        repair::set_aside(&data_dir, has_peers, &fault)
     }
 
     fn stop(&mut self, is_graceful: bool) {

@@ -183,11 +183,11 @@ pub enum Fault {
         /// The seed that selects the bits.
         seed: u64,
     },
-    /// The node finds its state damaged, and restarts with its log alone.
+    /// The node finds some replicas damaged. It restarts without their state as soon as other voters have a copy.
     DamageState {
         /// The affected node.
         node: NodeId,
-        /// Whether it can still read the log position and the membership of each state.
+        /// Whether it can still read the log position and the membership of each state. Otherwise all are damaged.
         keeps_marks: bool,
         /// The time until it restarts.
         down_us: u64,

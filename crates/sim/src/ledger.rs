@@ -104,10 +104,10 @@ impl ShadowLog {
     }
 
     /// The change that recovery makes when the state machine is at `mark`: it resets a log that does not reach the mark
-    /// or has a different history there.
-    fn connection(&self, mark: Position) -> Option<Change> {
+    /// or has a different history there. A log with damage begins at the mark.
+    fn connection(&self, mark: Position, is_damaged: bool) -> Option<Change> {
         let connects = mark.index == self.base.index || self.get(mark.index).is_some_and(|key| key.stamp >= mark.stamp);
-        (!connects).then_some(Change::Compact { base: mark, keep_suffix: false })
+        (!connects || is_damaged).then_some(Change::Compact { base: mark, keep_suffix: connects })
     }
 
     /// Describes how a recovered state differs from this one.
@@ -147,9 +147,10 @@ impl Logs {
     }
 
     /// The changes that recovery makes to the logs, given these state machines.
-    fn connections(&self, found: &BTreeMap<GroupId, Recovered>) -> Vec<(GroupId, Change)> {
-        let connection =
-            |(group, found): (&GroupId, &Recovered)| Some((*group, self.of(*group).connection(found.mark.position)?));
+    fn connections(&self, found: &BTreeMap<GroupId, Recovered>, is_damaged: bool) -> Vec<(GroupId, Change)> {
+        let connection = |(group, found): (&GroupId, &Recovered)| {
+            Some((*group, self.of(*group).connection(found.mark.position, is_damaged)?))
+        };
         found.iter().filter_map(connection).collect()
     }
 
@@ -215,13 +216,13 @@ impl Ledger {
 
     /// Checks a recovered state. It must be the synced state plus a prefix of the pending batches, each complete with
     /// the records of all groups.
-    pub(crate) fn recovered(&mut self, found: &BTreeMap<GroupId, Recovered>) -> Result<(), String> {
+    pub(crate) fn recovered(&mut self, found: &BTreeMap<GroupId, Recovered>, is_damaged: bool) -> Result<(), String> {
         let mut candidate = self.durable.clone();
         let mut pending = std::mem::take(&mut self.pending);
         let mut first_difference = None;
         loop {
             let mut connected = candidate.clone();
-            let connections = candidate.connections(found);
+            let connections = candidate.connections(found, is_damaged);
             connected.apply(&connections);
             match connected.difference(found) {
                 None => {
@@ -242,7 +243,7 @@ impl Ledger {
     /// Checks that the state recovered from a crashed copy of the disk is the synced state.
     pub(crate) fn audit(&self, found: &BTreeMap<GroupId, Recovered>) -> Result<(), String> {
         let mut durable = self.durable.clone();
-        durable.apply(&durable.connections(found));
+        durable.apply(&durable.connections(found, false));
         durable.difference(found).map_or(Ok(()), Err)
     }
 
@@ -292,6 +293,7 @@ impl Ledger {
             | Body::TimeoutNow { .. }
             | Body::FetchMark { .. }
             | Body::FetchMarkReply { .. }
+            | Body::Reminder { .. }
             | Body::Removed { .. } => Ok(false),
         }
     }
@@ -386,20 +388,20 @@ mod tests {
             let found = Recovered { entries, last: Index(of_other), ..Recovered::default() };
             BTreeMap::from([(GROUP, recovered(last).remove(&GROUP).expect("the group")), (other, found)])
         };
-        assert!(both().recovered(&with(3, 0)).is_ok());
-        assert!(both().recovered(&with(4, 1)).is_ok());
-        assert!(both().recovered(&with(4, 0)).is_err());
-        assert!(both().recovered(&with(3, 1)).is_err());
+        assert!(both().recovered(&with(3, 0), false).is_ok());
+        assert!(both().recovered(&with(4, 1), false).is_ok());
+        assert!(both().recovered(&with(4, 0), false).is_err());
+        assert!(both().recovered(&with(3, 1), false).is_err());
     }
 
     #[test]
     fn a_start_may_find_more_than_was_synced_and_never_less() {
-        assert!(ledger().recovered(&recovered(2)).is_ok());
-        assert!(ledger().recovered(&recovered(3)).is_ok());
-        assert!(ledger().recovered(&recovered(1)).is_err());
+        assert!(ledger().recovered(&recovered(2), false).is_ok());
+        assert!(ledger().recovered(&recovered(3), false).is_ok());
+        assert!(ledger().recovered(&recovered(1), false).is_err());
         let mut other = recovered(2);
         other.get_mut(&GROUP).expect("the group").entries[1].payload = Bytes::from_static(b"other");
-        assert!(ledger().recovered(&other).is_err());
+        assert!(ledger().recovered(&other, false).is_err());
         assert!(ledger().audit(&recovered(2)).is_ok());
         assert!(ledger().audit(&recovered(1)).is_err());
     }

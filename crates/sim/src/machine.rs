@@ -7,6 +7,7 @@
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +67,16 @@ pub(crate) struct InjectedFaults {
     pub(crate) wiped: bool,
     /// Its removal was requested.
     pub(crate) removed: bool,
+}
+
+/// Damage in the engine that is known, and not yet being repaired.
+#[derive(Clone, Debug)]
+pub(crate) struct DamagedState {
+    pub(crate) groups: BTreeSet<GroupId>,
+    /// Whether the engine can still be opened. Otherwise all its replicas are lost, and their marks too.
+    pub(crate) keeps_marks: bool,
+    /// The downtime of the restart that begins the repair.
+    pub(crate) down_us: u64,
 }
 
 /// One turn's records of all groups.
@@ -237,8 +248,11 @@ pub(crate) struct Machine {
     /// The ledger and checkpoints from before the disk was wiped. Other nodes may still receive those promises.
     pub(crate) wiped: Option<(Ledger, Checkpoints)>,
     pub(crate) injected: InjectedFaults,
+    pub(crate) damaged: Option<DamagedState>,
     /// During a repair, the marks that can be read from the damaged state.
     pub(crate) salvage: Option<BTreeMap<GroupId, Mark>>,
+    /// Whether it serves its other replicas during a repair. That needs group 0, and remote calls for the rest.
+    serves_in_repair: bool,
     /// The highest cluster version that any of its processes has reached, as the data directory records it.
     pub(crate) data_format: ClusterVersion,
     /// An earlier copy of the disk, kept to be put back.
@@ -281,7 +295,9 @@ impl Machine {
             ledger: Ledger::default(),
             wiped: None,
             injected: InjectedFaults::default(),
+            damaged: None,
             salvage: None,
+            serves_in_repair: false,
             data_format: ClusterVersion::FIRST,
             copy: None,
             copied_in: None,
@@ -360,17 +376,33 @@ impl Machine {
         self.engine.crash();
     }
 
-    /// Replaces the engine with an empty one, and begins a repair.
-    pub(crate) fn set_state_aside(&mut self, keeps_marks: bool) -> Result<(), Fault> {
+    /// Removes the state of the damaged replicas, and begins a repair.
+    pub(crate) fn set_state_aside(&mut self, damaged: &DamagedState) -> Result<(), Fault> {
         let mut marks = self.salvage.take().unwrap_or_default();
-        for group in self.groups().filter(|_| keeps_marks) {
-            marks.extend(mvcc::mark(&*self.view(group))?.map(decode_mark).transpose()?.map(|mark| (group, mark)));
-        }
-        (self.engine, self.salvage) = (Arc::default(), Some(marks));
-        if !keeps_marks {
+        if damaged.keeps_marks {
+            for group in self.groups().filter(|group| damaged.groups.contains(group)) {
+                let view = self.view(group);
+                marks.extend(mvcc::mark(&*view)?.map(decode_mark).transpose()?.map(|mark| (group, mark)));
+                let rows = view.scan(Bound::Unbounded, Bound::Unbounded).map(|row| row.map(|(key, _)| (key, None)));
+                self.store(group).write(mvcc::Batch { rows: rows.collect::<Result<_, _>>()? })?;
+            }
+            self.engine.checkpoint();
+        } else {
+            self.engine = Arc::default();
             self.directory.forget();
         }
+        self.salvage = Some(marks);
         Ok(())
+    }
+
+    /// Whether a replica has damage that prevents a snapshot.
+    pub(crate) fn is_damaged(&self, group: GroupId) -> bool {
+        self.damaged.as_ref().is_some_and(|damaged| damaged.groups.contains(&group))
+    }
+
+    /// Whether a running replica lacks its state.
+    pub(crate) fn lacks(&self, group: GroupId) -> bool {
+        self.process.as_ref().and_then(|process| process.node.replica(group)).is_some_and(kernel::Replica::lacks_state)
     }
 
     /// Whether one of its replicas may lack its state.
@@ -380,14 +412,14 @@ impl Machine {
 
     /// Whether its process is running, and may serve data.
     pub(crate) const fn has_data(&self) -> bool {
-        self.process.is_some() && !self.is_repairing()
+        self.process.is_some() && (!self.is_repairing() || self.serves_in_repair)
     }
 
     /// Replaces the disk and the engine with empty ones.
     pub(crate) fn wipe(&mut self, seed: u64) {
         self.disk = MemDisk::new(seed);
         self.engine = Arc::default();
-        self.salvage = None;
+        (self.damaged, self.salvage) = (None, None);
         self.data_format = ClusterVersion::FIRST;
         self.wiped = Some((std::mem::take(&mut self.ledger), std::mem::take(&mut self.checkpoints)));
         self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
@@ -473,7 +505,9 @@ impl Machine {
         if !finished {
             Identity { incarnation, is_ready: true, holdings: None }.write(&*disk)?;
         }
-        self.ledger.recovered(&recovered).map_err(StartError::Forgot)?;
+        self.ledger.recovered(&recovered, wal.reader().damage().is_some()).map_err(StartError::Forgot)?;
+        let is_placed = self.is_partitioned() && !topology.rows.is_empty() && self.has_remote_calls(config);
+        self.serves_in_repair = is_placed && !recovered[&GroupId::META].lacks_state;
         let peers = KnownPeers::open(Arc::clone(&disk))?;
         let knows_starts = self.understands(shape) > ClusterVersion::FIRST;
         let starts = knows_starts.then(|| Starts::begin(disk, self.id, random.rotate_left(7))).transpose()?;
@@ -547,6 +581,7 @@ impl Machine {
         let is_target = |group| splits.iter().flat_map(|split| &split.targets).any(|it| it.group() == group);
         let is_readable = |group: &GroupId| {
             self.replica_id(*group).is_some_and(|id| id.0 == self.id.0 || recovered[group].mark.membership.is_voter(id))
+                && !(self.serves_in_repair && recovered[group].lacks_state)
                 && !(is_target(*group) && groups[*group].state.state().is_unopened())
         };
         Freshness::holding(all().count(), all().filter(is_readable))

@@ -270,18 +270,24 @@ impl<'a> Draw<'a> {
         })
     }
 
-    /// In a third of the runs with faults of disks, any node may find its state damaged. A partition that is to lose
-    /// its majority needs the state of its last holder.
+    /// In a third of the runs with faults of disks, any nodes may find their states damaged. A partition that is to
+    /// lose its majority needs the state of its last holder.
     fn damaged_states(&mut self) -> Vec<PlannedFault> {
         self.prng = stream(self.config.seed, 68);
         let is_possible = matches!(self.config.profile, Profile::Disk | Profile::Swarm) && !self.config.loses_partition;
         let count = if is_possible && percent(&mut self.prng, 33) { 1 + self.end / 5_000_000 } else { 0 };
-        let damage = |_| {
-            let (node, keeps_marks) = (self.node(), percent(&mut self.prng, 50));
-            let fault = Fault::DamageState { node, keeps_marks, down_us: log_uniform(&mut self.prng, 10_000, 500_000) };
-            PlannedFault { at: between(&mut self.prng, WARM_UP_US, self.end - 1), fault }
-        };
-        (0..count).map(damage).collect()
+        let mut faults = Vec::new();
+        for _ in 0..count {
+            let mut at = between(&mut self.prng, WARM_UP_US, self.end - 1);
+            // Further damage comes at the same time, or during the repair.
+            for _ in 0..*pick(&mut self.prng, &[1, 1, 2, 5]) {
+                let (node, keeps_marks) = (self.node(), percent(&mut self.prng, 60));
+                let down_us = log_uniform(&mut self.prng, 10_000, 500_000);
+                faults.push(PlannedFault { at, fault: Fault::DamageState { node, keeps_marks, down_us } });
+                at = (at + log_uniform(&mut self.prng, 1_000, 600_000)).min(self.end - 1);
+            }
+        }
+        faults
     }
 
     fn choose_kinds(&mut self) -> Vec<FaultKind> {

@@ -88,7 +88,7 @@ enum Action {
     Migrate(Box<MigrateArgs>),
     /// Compare the keys, leases, users and roles of two stores
     Verify(Box<VerifyArgs>),
-    /// Create a new cluster from the data of one surviving member
+    /// Create a new cluster from the data of surviving or damaged members
     Recover(RecoverArgs),
     /// Measure the throughput and latency of a cluster
     Bench(Box<BenchArgs>),

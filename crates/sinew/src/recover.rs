@@ -32,12 +32,13 @@ majority of them would continue as the old cluster, alongside this one.";
 Use this command when a majority of the members is permanently lost. If enough
 of them can be restarted with their data, restart them instead: that loses no
 writes. If only some partitions have lost their majority, use `sinew partition
-recover`.
+recover`. Use it also if data is damaged and no member can repair it.
 
 Stop the surviving members first. With several data directories, each partition
 is taken from the one that has the most of its log. All of that data is kept,
 including writes that may not have been committed. Writes that were not
-replicated to these members are lost.
+replicated to these members are lost. Damaged keys are taken from whichever
+directory has an intact and current copy, so pass all directories.
 
 The first directory becomes a cluster of one, with all data. If that is too much
 for one member, write a snapshot, and restore it on several members with
@@ -61,6 +62,9 @@ pub(crate) struct RecoverArgs {
     /// Accept the loss of the partitions that are in none of the directories
     #[arg(long)]
     allow_missing_partitions: bool,
+    /// Accept the loss of the keys and log entries that are damaged in all of the directories
+    #[arg(long)]
+    allow_missing_data: bool,
     /// Increase the revision by this amount. Choose a value greater than the number of revisions that this member may
     /// have missed. 0 is treated as 1
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
@@ -78,6 +82,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<(), Failure> {
         other_dirs: &arguments.other_dirs,
         snapshot: arguments.snapshot.as_deref(),
         allows_missing: arguments.allow_missing_partitions,
+        allows_loss: arguments.allow_missing_data,
         bump: arguments.bump_revision,
         dry_run: arguments.dry_run,
     };
@@ -107,8 +112,8 @@ fn report(options: &RecoverOptions<'_>, recovered: &Recovered) -> String {
 
 /// What the directories hold, and what they lack.
 fn findings(recovered: &Recovered) -> Vec<String> {
-    let Recovered { sources, missing, outdated, keys, revision, .. } = recovered;
-    let mut lines = Vec::new();
+    let Recovered { sources, missing, damage, losses, outdated, keys, revision, .. } = recovered;
+    let mut lines: Vec<String> = damage.iter().map(|found| format!("Damage: {found}.")).collect();
     if let [RecoverySource { member, name, .. }] = &sources[..] {
         lines.push(format!("Member {:x} ({name}) holds {keys} keys, up to revision {revision}.", member.0));
     } else {
@@ -121,6 +126,17 @@ fn findings(recovered: &Recovered) -> Vec<String> {
     lines.push(format!("Writes after revision {revision} may be missing if only the lost members held them."));
     if !missing.is_empty() {
         lines.push(format!("ALL KEYS of these partitions are missing: {}.", numbers(missing)));
+    }
+    if !losses.is_empty() {
+        lines.push(
+            "This data is MISSING because of the damage, apart from keys that were written again since:".to_owned(),
+        );
+        lines.extend(losses.iter().map(|loss| format!("  {loss}")));
+    } else if !damage.is_empty() {
+        lines.push(
+            "No key is lost to the damage: the directories and their logs together have an intact copy of each."
+                .to_owned(),
+        );
     }
     if !outdated.is_empty() {
         lines.push(format!(
@@ -158,6 +174,7 @@ fn command(options: &RecoverOptions<'_>) -> String {
     arguments.extend(options.other_dirs.iter().map(|data_dir| data_dir.display().to_string()));
     arguments.extend(options.snapshot.map(|file| format!("--snapshot {}", file.display())));
     arguments.extend(options.allows_missing.then(|| "--allow-missing-partitions".to_owned()));
+    arguments.extend(options.allows_loss.then(|| "--allow-missing-data".to_owned()));
     arguments.join(" ")
 }
 
@@ -180,6 +197,8 @@ mod tests {
         Recovered {
             sources: vec![source(0xab, "one", &[0])],
             missing: Vec::new(),
+            damage: Vec::new(),
+            losses: Vec::new(),
             outdated: Vec::new(),
             was_managed: false,
             repartitioned: None,

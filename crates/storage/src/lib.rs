@@ -39,7 +39,9 @@ pub mod wal_dir;
 pub use damaged_engines::DamagedEngines;
 pub use dir_watch::DirWatch;
 pub use disk::{Disk, File, FreeSpace, MemDisk, OsDisk};
-pub use engine::{Built, Effort, EngineBuilder, EngineOptions, LsmEngine, Pressure, Reclamation, pace_compactions};
+pub use engine::{
+    Built, DamagedFile, Effort, EngineBuilder, EngineOptions, LsmEngine, Pressure, Reclamation, pace_compactions,
+};
 pub use first_members::FirstMembers;
 pub use free_space::ReserveFile;
 pub use layout::{DataDir, Identity};

@@ -6,8 +6,8 @@
 //! member whose list was found to be outdated records that, and never starts from this data again: otherwise it could
 //! keep restarting until the start that its peers remember is older than its whole list.
 //!
-//! A long-running member adds a start periodically. A copy made since the latest start cannot be detected, because its
-//! list is the one that the peers expect.
+//! A long-running member adds a start periodically. A copy made since the latest start has the list that the peers
+//! expect, so only a leader that remembers its acknowledgements can detect it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -148,9 +148,17 @@ impl Starts {
     pub fn lacks(&mut self, id: u64) -> Result<bool, Fault> {
         let is_outdated = !self.noted.own.ids.contains(&id);
         if is_outdated {
-            self.store(Contents { is_outdated, ..self.noted.clone() })?;
+            self.mark_outdated()?;
         }
         Ok(is_outdated)
+    }
+
+    /// Durably marks this data as an old copy, which can never be started again.
+    ///
+    /// # Errors
+    /// [`Fault::Io`].
+    pub fn mark_outdated(&mut self) -> Result<(), Fault> {
+        self.store(Contents { is_outdated: true, ..self.noted.clone() })
     }
 
     fn store(&mut self, noted: Contents) -> Result<(), Fault> {

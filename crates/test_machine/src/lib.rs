@@ -3,11 +3,14 @@
 //! Invariant: a skipped test is always reported, and in CI a missing tool or privilege fails the test. Only a probe may
 //! decide that something is missing: any other error during the setup is a failure.
 
+mod bad_disk;
+pub mod failing_calls;
 mod small_disk;
 
 use std::io::Write as _;
 use std::process::Command;
 
+pub use bad_disk::BadDisk;
 pub use small_disk::SmallDisk;
 
 /// Reports that the calling test does not apply to this run, which CI accepts too.

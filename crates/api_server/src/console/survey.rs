@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use member::clock;
 use member::errors;
 use member::metrics::calls::kv::KvCalls;
+use member::request::health::{Health, HealthRequest};
 use member::request::{LimitEditor, NodeClient, OnLearner, Peers, Reports, RequestPath, TopologyEditor, fetch_report};
 use member::shared::node_status::learns;
 use member::state::MemberState;
@@ -197,7 +198,7 @@ impl Surveyor {
         for node in &mut placement.nodes {
             members.get(&node.id).and_then(|member| member.resources).unwrap_or_default().add_to(node);
         }
-        self.peers.add_unreachable(self.state.health(), &mut placement.nodes).await;
+        self.peers.add_unreachable(Health::of(&self.state, &HealthRequest::default()), &mut placement.nodes).await;
         let routing = self.state.stores.routing.get();
         Survey {
             map: routing.map().with_splits(&cluster.topology.splits).unwrap_or_else(|_| routing.map().clone()),

@@ -48,8 +48,9 @@ impl pb::insight_server::Insight for InsightService {
     }
 
     async fn scrub(&self, _: Request<pb::ScrubRequest>) -> Result<Response<pb::ScrubResponse>, Status> {
-        let bytes = self.state.maintenance.scrubs.run().await.map_err(|fault| Error::unavailable(fault.to_string()))?;
-        Ok(Response::new(pb::ScrubResponse { bytes, damage: self.state.damage.problem().unwrap_or_default() }))
+        let found = self.state.maintenance.scrubs.run().await.map_err(|fault| Error::unavailable(fault.to_string()))?;
+        let damage = self.state.damage.after_scrub(found.damage).unwrap_or_default();
+        Ok(Response::new(pb::ScrubResponse { bytes: found.bytes, damage }))
     }
 }
 

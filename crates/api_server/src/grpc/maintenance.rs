@@ -1,5 +1,6 @@
 //! The `etcdserverpb.Maintenance` service: status, alarms, hashes, snapshots and administrative operations.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -39,7 +40,6 @@ fn is_version(text: &str) -> bool {
 /// Lists the partitions held here that lack a leader or a replica, or lag. A problem that also affects group 0 concerns
 /// a whole member or the cluster, and is reported as such. Split targets and retired groups are not partitions.
 fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bool) -> Vec<String> {
-    const NAMED_MAX: usize = 8;
     let is_led = status.look(|status| status.leader.is_some());
     let is_partition = |group: &GroupId| *group != GroupId::META && partitions.contains(group);
     let all = status.leaders().into_iter().filter(|(group, _)| is_partition(group)).count();
@@ -50,12 +50,31 @@ fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bo
         ("its replica stays behind the leader", status.lagging()),
     ];
     let problems = problems.map(|(what, groups)| (what, groups.into_iter().filter(is_partition).collect::<Vec<_>>()));
-    let messages = problems.iter().filter(|(_, groups)| is_led && !groups.is_empty()).map(|(what, groups)| {
-        let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
-        let more = if groups.len() > NAMED_MAX { " and more" } else { "" };
-        format!("{what} in {} of {all} partitions{scope}: {}{more}", groups.len(), named.join(", "))
-    });
+    let messages = problems
+        .iter()
+        .filter(|(_, groups)| is_led && !groups.is_empty())
+        .map(|(what, groups)| format!("{what} in {} of {all} partitions{scope}: {}", groups.len(), numbers(groups)));
     messages.collect()
+}
+
+/// Lists the replicas that do not apply their logs, and group 0 if it lags. `lacking` are those without their state.
+fn progress_problem(status: &NodeStatus, lacking: BTreeSet<GroupId>) -> Option<String> {
+    let stalled = status.stalled();
+    let (groups, cause): (Vec<GroupId>, _) = match stalled.is_empty() {
+        false => {
+            (stalled.into_keys().collect(), "it cannot apply its log, because its disk hangs, is full or is damaged")
+        }
+        true if !lacking.is_empty() => (lacking.into_iter().collect(), "it waits for snapshots"),
+        true => (vec![status.lagging().take(&GroupId::META)?], "it stays behind the leader"),
+    };
+    let noun = if groups.len() == 1 { "group" } else { "groups" };
+    Some(format!("it makes no progress in {noun} {}: {cause}", numbers(&groups)))
+}
+
+fn numbers(groups: &[GroupId]) -> String {
+    const NAMED_MAX: usize = 8;
+    let named: Vec<_> = groups.iter().take(NAMED_MAX).map(|group| group.0.to_string()).collect();
+    format!("{}{}", named.join(", "), if groups.len() > NAMED_MAX { " and more" } else { "" })
 }
 
 /// The text of an alarm in the status of a member, as etcd prints it.
@@ -138,8 +157,8 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
         let alarms = quota.alarms().into_iter().map(alarm_text);
         let problems = partition_problems(node_status, &stores.routing.partitions(), stores.holds_all());
         let settings = certificates.expired().into_iter().chain(node_status.address_problem());
-        let errors =
-            no_leader.into_iter().chain(problems).chain(alarms).chain(damage.problem()).chain(settings).collect();
+        let own = damage.problem().into_iter().chain(progress_problem(node_status, damage.lacking()));
+        let errors = no_leader.into_iter().chain(problems).chain(alarms).chain(own).chain(settings).collect();
         let is_learner = node_status.is_learner();
         Ok(Response::new(node_status.look(|status| pb::StatusResponse {
             header,

@@ -13,6 +13,7 @@ use member::access::caller::FromMember;
 use member::clock;
 use member::limits::USAGE;
 use member::peer::call::{ADMIT, Incoming};
+use member::request::health::Health;
 use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, HEALTH, LIST_LIMITS, REPORT, RequestPath, own_report};
 use member::state::MemberState;
 use prost::Message;
@@ -92,7 +93,7 @@ impl MemberCalls {
                 acks.catch_up(Revision(decode_request::<CatchUpRequest>(message)?.get_ref().revision)).await?;
                 encode_response(Ok(Response::new(CatchUpResponse {})))
             }
-            HEALTH => encode_response(Ok(Response::new(state.health()))),
+            HEALTH => encode_response(Ok(Response::new(Health::of(state, decode_request(message)?.get_ref())))),
             REPORT => encode_response(Ok(Response::new(own_report(state.me, &state.node_status)))),
             LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
             CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),

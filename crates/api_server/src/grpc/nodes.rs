@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use member::access::join_token;
 use member::clock::unix_ms;
 use member::errors::{self, Error};
+use member::request::health::{Health, HealthRequest};
 use member::request::{
     Authorizer, Context, NodeClient, Partitioned, Peers, Proposal, Reports, RequestPath, TopologyEditor,
 };
@@ -166,7 +167,7 @@ impl pb::nodes_server::Nodes for NodesService {
         for node in &mut listed.nodes {
             resources.get(&node.id).copied().unwrap_or_default().add_to(node);
         }
-        self.peers.add_unreachable(self.state.health(), &mut listed.nodes).await;
+        self.peers.add_unreachable(Health::of(&self.state, &HealthRequest::default()), &mut listed.nodes).await;
         Ok(Response::new(listed))
     }
 

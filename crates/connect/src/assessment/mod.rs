@@ -88,10 +88,14 @@ pub fn fence_advice(standby: u64) -> String {
     )
 }
 
+fn reports(status: &StatusResponse, problem: ServerError) -> bool {
+    status.errors.iter().any(|error| ServerError::parse(error) == Some(problem))
+}
+
 impl<'a> Assessment<'a> {
     /// Which requests succeed.
     pub fn availability(&self) -> Availability<'a> {
-        let lacks_a_voter = self.groups().iter().any(|voters| self.count_alive(voters) < voters.len());
+        let lacks_a_voter = self.groups().iter().any(|voters| self.count_progressing(voters) < voters.len());
         let (lost, all) = self.lost_partitions();
         let has_quorum = self.read_failure.is_none() || self.voters_alive() > self.voters().len() / 2;
         match self.read_failure {
@@ -108,7 +112,7 @@ impl<'a> Assessment<'a> {
 
     /// How many more voters may fail before the cluster or one of its partitions stops.
     pub fn failures_left(&self) -> usize {
-        let spare = |voters: &Vec<u64>| self.count_alive(voters).saturating_sub(voters.len() / 2 + 1);
+        let spare = |voters: &Vec<u64>| self.count_progressing(voters).saturating_sub(voters.len() / 2 + 1);
         self.groups().iter().map(spare).min().filter(|_| self.read_failure.is_none()).unwrap_or(0)
     }
 
@@ -210,6 +214,12 @@ impl<'a> Assessment<'a> {
 
     fn count_alive(&self, ids: &[u64]) -> usize {
         self.members.iter().filter(|member| ids.contains(&member.id) && member.status.is_some()).count()
+    }
+
+    /// Like [`Self::count_alive`], without the members that have a replica which makes no progress.
+    fn count_progressing(&self, ids: &[u64]) -> usize {
+        let statuses = self.members.iter().filter(|member| ids.contains(&member.id)).filter_map(|member| member.status);
+        statuses.filter(|status| !reports(status, ServerError::NoProgress)).count()
     }
 
     /// Of the partitions that the cluster manages, the number without a majority and the total.

@@ -5,7 +5,7 @@
 use api::sinew::v1::PartitionPlacement;
 use api::sinew::v1::node::State;
 
-use super::{Assessment, LAG_ENTRIES_MAX};
+use super::{Assessment, LAG_ENTRIES_MAX, reports};
 use crate::server_error::ServerError;
 
 /// Why nodes cannot be stopped now.
@@ -17,7 +17,7 @@ pub enum Hazard<'a> {
     LosesMajority {
         /// Their numbers. 0 is group 0.
         groups: Vec<u32>,
-        /// Their other voters that are down, cut off or far behind.
+        /// Their other voters that are down, cut off, damaged or far behind.
         impaired: Vec<u64>,
     },
     /// This partition has no leader, so the progress of its replicas is unknown.
@@ -61,8 +61,7 @@ impl<'a> Assessment<'a> {
         if let Some(partition) = partitions.iter().find(|partition| partition.leader == 0) {
             return Some(Hazard::NoLeader(partition.number));
         }
-        let mut errors = self.statuses().flat_map(|status| &status.errors);
-        if errors.any(|error| ServerError::parse(error) == Some(ServerError::ReplicasMissing))
+        if self.statuses().any(|status| reports(status, ServerError::ReplicasMissing))
             && partitions.iter().all(|partition| partition.lagging.is_empty())
         {
             return Some(Hazard::UnknownReplicas);
@@ -96,11 +95,13 @@ impl<'a> Assessment<'a> {
         }
     }
 
-    /// Whether a member responds, follows a leader of group 0 closely, and is reachable by its peers.
+    /// Whether a member responds, follows a leader of group 0 closely, and is reachable by its peers. Its replicas must
+    /// make progress, and have no damage.
     fn works(&self, id: u64) -> bool {
         let status = self.members.iter().find(|member| member.id == id).and_then(|member| member.status);
         let node = self.placement.and_then(|placement| placement.nodes.iter().find(|node| node.id == id));
         status.is_some_and(|status| status.leader != 0 && self.lag(status) <= LAG_ENTRIES_MAX)
+            && status.is_some_and(|it| !reports(it, ServerError::NoProgress) && !reports(it, ServerError::DataDamaged))
             && node.is_none_or(|node| node.reachable)
     }
 }

@@ -92,7 +92,13 @@ impl Report {
     async fn gather(settings: &Settings) -> Result<Self, Failure> {
         let client = Client::new(settings);
         // A serializable read, because the list is also needed when there is no quorum.
-        let known = client.members(false).await.map_err(with_advice)?;
+        let known = match client.members(false).await {
+            Ok(known) => known,
+            Err(failure) if failure.server_error() == Some(ServerError::Repairing) => {
+                return Err(with_problems(&client, settings, failure).await);
+            }
+            Err(failure) => return Err(with_advice(failure)),
+        };
         let mut members = known.members;
         members.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
         let urls: Vec<String> =
@@ -446,6 +452,20 @@ fn with_advice(failure: Failure) -> Failure {
         }
         other => other,
     }
+}
+
+/// Adds what the endpoints report about themselves. A member responds to that even while it refuses all other calls.
+async fn with_problems(client: &Client, settings: &Settings, failure: Failure) -> Failure {
+    let statuses = for_each(&settings.endpoints, |url| {
+        let client = client.only(&url);
+        async move { client.try_status().await }
+    });
+    let mut lines = vec![failure.reason()];
+    for (url, status) in settings.endpoints.iter().zip(statuses.await) {
+        let problems = status.map_or_else(|error| vec![error.to_string()], |status| status.errors);
+        lines.extend(problems.iter().map(|problem| format!("{}: {}", printable(url), printable(problem))));
+    }
+    Failure::Request(lines.join("\n"))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod exhausted;
 mod lease_ends;
 mod moves;
 mod planted;
+mod repairs;
 mod revision_oracle;
 mod split;
 mod txn;

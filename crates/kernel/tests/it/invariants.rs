@@ -118,6 +118,7 @@ impl Invariants {
         for (number, host) in &world.hosts {
             if let Some(replica) = &host.replica {
                 assert!(replica.status().suspicious == 0, "{number} received an impossible message");
+                assert!(!replica.has_lost_entries(), "{number} believes that it has lost entries");
             }
         }
     }
@@ -259,6 +260,7 @@ pub(crate) fn assert_durable(world: &World, message: &Message) {
         | Body::FetchLogReply { .. }
         | Body::FetchMark { .. }
         | Body::FetchMarkReply { .. }
+        | Body::Reminder { .. }
         | Body::Removed { .. } => {}
     }
 }

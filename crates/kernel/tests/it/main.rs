@@ -3,6 +3,7 @@
 mod catch_up;
 mod disk;
 mod invariants;
+mod lost_entries;
 mod promotion;
 mod repair;
 mod script;

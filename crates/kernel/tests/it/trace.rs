@@ -78,7 +78,7 @@ fn body(body: &Body) -> String {
         Body::TimeoutNow { last } => format!("TimeoutNow last={}", position(*last)),
         Body::SnapshotInstalled { position } => format!("SnapshotInstalled {}", self::position(*position)),
         Body::Removed { index } => format!("Removed members@{index}"),
-        Body::FetchMark { .. } | Body::FetchMarkReply { .. } => format!("{body:?}"),
+        Body::FetchMark { .. } | Body::FetchMarkReply { .. } | Body::Reminder { .. } => format!("{body:?}"),
     }
 }
 

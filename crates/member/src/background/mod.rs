@@ -3,7 +3,8 @@
 //! - `auto_compaction`: how long history is retained.
 //! - `quota_alarm`, `quota_advice`: the alarm of the storage quota, and an early warning.
 //! - `quota_usage`: measures the prefixes that have quotas.
-//! - `member_comparison`: corruption checks. `repair`: when a member with a damaged engine restarts.
+//! - `member_comparison`: corruption checks. `repair`: what a member does about a damaged engine.
+//! - `handover`: gives up leadership while this member cannot write or apply.
 //! - `events`, `history_id`, `lease_end_limit`: record events, the history ID and the limit for deletes in the log.
 //! - `certificates`: reloads them, and warns before they expire.
 //! - `readiness`: detects the end of the startup. `copiers`: runs the copies of splits and merges.
@@ -18,8 +19,8 @@ use crate::shared::mailbox::Mailbox;
 pub mod auto_compaction;
 pub mod certificates;
 mod copiers;
-mod disk_full_handover;
 mod events;
+mod handover;
 mod history_id;
 mod lease_end_limit;
 mod member_comparison;
@@ -43,7 +44,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(repair::Repair::new(path).run(stop.clone()));
     tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
-    tokio::spawn(disk_full_handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
+    tokio::spawn(handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
     tokio::spawn(peer_address::AddressCheck::new(state).run(stop.clone()));
     if let Some(keys) = state.access.token_keys() {

@@ -122,6 +122,8 @@ impl QuotaAlarm {
             let disk = self.state.disk.space_level();
             match step(disk, taken, quota, is_raised, state.warned) {
                 AlarmAction::Nothing => {}
+                // The repair needs its space only for a while, and the other members can accept writes meanwhile.
+                AlarmAction::Raise if disk > SpaceLevel::Ample && self.state.damage.repaired().is_some() => {}
                 AlarmAction::Warn => {
                     warn!(
                         taken,

@@ -1,5 +1,5 @@
 //! Runs decided commands on the state machines, and reports the results to clients, watches and the node. The apply
-//! thread does this; the node thread may run an inexpensive command, see [`ApplyDispatcher`]. The install thread
+//! thread does this; the node thread may run an inexpensive command, see `apply_dispatcher`. The install thread
 //! replaces, adds or removes the state machine of one group while the others continue.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,14 +8,13 @@ use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId, Index, Revision};
 use kernel::Mark;
-use mvcc::{AddedRules, Auth, Command, Machine, ScanLimit, Space, View};
+use mvcc::{AddedRules, Auth, Machine, ScanLimit, Space, View};
 use node::moves::ReplicaChange;
 use node::{CommittedCommand, Event, KeyStatus, SnapshotId};
 use parking_lot::Mutex;
 use placement::Topology;
 use storage::disk::is_full;
 use storage::{Built, DataDir, Pressure};
-use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
 use crate::access::state::AuthState;
@@ -33,8 +32,6 @@ use crate::shared::quota::StorageQuota;
 use crate::store::{Stores, topology_in};
 use crate::watch::Publisher;
 
-/// The largest command, in bytes, that the node thread runs itself.
-const SMALL_BYTES_MAX: usize = 4096;
 /// Enough for the encoded mark of a group with five members.
 const MARK_BYTES: usize = 192;
 
@@ -48,15 +45,10 @@ pub(crate) struct Decided {
 }
 
 impl Decided {
-    /// Whether the commands are inexpensive, unless counting their keys must step over many deleted rows.
-    fn is_small(&self) -> bool {
-        match &self.commands[..] {
-            [] => true,
-            [task] if task.payload.len() <= SMALL_BYTES_MAX => {
-                Command::decode(task.payload.clone()).is_ok_and(|command| command.is_point())
-            }
-            _ => false,
-        }
+    /// Adds the next commands of the same group.
+    pub(super) fn append(&mut self, more: Self) {
+        self.commands.extend(more.commands);
+        self.mark = more.mark;
     }
 }
 
@@ -66,12 +58,16 @@ pub(crate) struct Round {
     pub(crate) groups: VecDeque<Decided>,
     /// The events of the other commands.
     pub(crate) events: Vec<Event>,
+    /// The commands that cannot be applied, because they need damaged rows.
+    pub(crate) blocked: Vec<Decided>,
 }
 
 /// A job for the apply thread.
 pub(crate) enum ApplyJob {
     /// Run the commands of one turn of the node.
     Apply(Vec<Decided>),
+    /// Try again to run the commands that have met damage.
+    Retry,
     /// Pass a snapshot to the install thread, once all earlier jobs are done.
     Install(Received),
     /// Pass a change to the install thread, once all earlier jobs are done.
@@ -126,7 +122,15 @@ struct Machines {
 enum Replacement {
     Done,
     /// Nothing has changed.
-    DiskFull(Fault),
+    Failed(Fault),
+}
+
+/// The result of running a batch of commands.
+enum Batch {
+    /// So many of them are applied.
+    Applied(usize),
+    /// None is applied, because they have reached the scan limit or met damage.
+    Interrupted,
 }
 
 impl Applier {
@@ -178,8 +182,12 @@ impl Applier {
     pub(crate) fn apply(&self, round: &mut Round, outbox: &mut Outbox) -> Result<(), Fault> {
         let mut machines = self.machines.lock();
         while let Some(decided) = round.groups.front_mut() {
-            let count = self.apply_group(&mut machines, decided, None, outbox, &mut round.events)?;
-            decided.commands.drain(..count.expect("there is no scan limit"));
+            let Batch::Applied(count) = self.apply_group(&mut machines, decided, None, outbox, &mut round.events)?
+            else {
+                round.blocked.extend(round.groups.pop_front());
+                continue;
+            };
+            decided.commands.drain(..count);
             if !decided.commands.is_empty() {
                 self.finish_round(Vec::new(), outbox);
                 return Ok(());
@@ -191,14 +199,17 @@ impl Applier {
     }
 
     /// Like [`Self::apply`], unless the calling thread would have to wait or to scan much. Returns whether it did.
-    fn try_apply(&self, decided: &Decided, outbox: &mut Outbox) -> Result<bool, Fault> {
+    pub(super) fn try_apply(&self, decided: &Decided, outbox: &mut Outbox) -> Result<bool, Fault> {
         // An installation blocks all writers of the engine while it syncs the new list of tables.
         let Some(mut machines) = self.machines.try_lock().filter(|machines| !machines.is_installing) else {
             return Ok(false);
         };
         let mut events = Vec::new();
         let is_applied = self.pressure() == Pressure::None
-            && self.apply_group(&mut machines, decided, Some(ScanLimit::BRIEF), outbox, &mut events)?.is_some();
+            && matches!(
+                self.apply_group(&mut machines, decided, Some(ScanLimit::BRIEF), outbox, &mut events)?,
+                Batch::Applied(_)
+            );
         if is_applied {
             self.finish_round(events, outbox);
         }
@@ -217,14 +228,15 @@ impl Applier {
         machines.by_group.remove(&group)
     }
 
-    /// Makes a received snapshot the group's state, or reports it as failed if it does not fit on the disk. This takes
-    /// time proportional to the group's rows; other groups continue to apply. All its earlier commands must be applied.
+    /// Makes a received snapshot the group's state, or reports it as failed if the disk is full or the old rows are
+    /// damaged. This takes time proportional to the group's rows; other groups continue to apply. All its earlier
+    /// commands must be applied.
     pub(crate) fn install(&self, snapshot: Received) -> Result<(), Fault> {
         let Received { group, id, built } = snapshot;
         let replaced = self.suspend(group).expect("a group that receives a snapshot has a state machine");
         let (machine, events) = match self.replace_rows(group, built)? {
             Replacement::Done => self.publish_installed(group, id)?,
-            Replacement::DiskFull(fault) => {
+            Replacement::Failed(fault) => {
                 warn!(%group, %fault, "cannot install the snapshot; the leader will send it again");
                 (replaced, vec![Event::SnapshotFailed { id }])
             }
@@ -239,8 +251,19 @@ impl Applier {
         Ok(())
     }
 
+    /// Reports a snapshot as failed, because earlier commands of its group cannot be applied.
+    pub(super) fn refuse(&self, snapshot: &Received) {
+        self.dependencies.received.lock().remove(&snapshot.group);
+        self.dependencies.applied.push_and_wake(vec![Event::SnapshotFailed { id: snapshot.id }]);
+    }
+
+    /// Whether work that has failed with this fault can be repeated when there is disk space, or after a repair.
+    pub(super) fn is_temporary(&self, fault: &Fault) -> bool {
+        is_full(fault) || self.dependencies.stores.engine().is_damage(fault)
+    }
+
     /// Creates, deletes or recovers a replica, and returns the events for the node. All earlier work of the group must
-    /// be done. After a disk-full fault the group has no replica, and the call can be repeated.
+    /// be done. After a [temporary](Self::is_temporary) fault the group has no replica, and the call can be repeated.
     pub(super) fn change_replica(&self, change: &Change) -> Result<Vec<Event>, Fault> {
         let Dependencies { stores, files, publisher, key_waits, .. } = &self.dependencies;
         let group = change.group;
@@ -282,11 +305,15 @@ impl Applier {
         let (engine, space) = (self.dependencies.stores.engine(), Space::of(group)?);
         // Without other groups the engine switches to the new tree. If that fails, either tree may be current on disk.
         let may_switch = engine.groups().iter().chain([&space]).all(|space| space.is_first());
-        let before = engine.applied_mark(space)?;
+        let before = match engine.applied_mark(space) {
+            Err(fault) if engine.is_damage(&fault) => return Ok(Replacement::Failed(fault)),
+            before => before?,
+        };
         match self.dependencies.maintenance.sweep_lock.exclude(group, || engine.install(built)) {
             Ok(()) => Ok(Replacement::Done),
-            Err(fault) if is_full(&fault) && !may_switch && engine.applied_mark(space)? == before => {
-                Ok(Replacement::DiskFull(fault))
+            Err(fault) if may_switch && is_full(&fault) => Err(fault),
+            Err(fault) if self.is_temporary(&fault) && engine.applied_mark(space)? == before => {
+                Ok(Replacement::Failed(fault))
             }
             Err(fault) => Err(fault),
         }
@@ -346,7 +373,7 @@ impl Applier {
         }
     }
 
-    /// Applies one batch, and returns the number of its commands. Has no effect if they reach `limit`.
+    /// Applies one batch.
     fn apply_group(
         &self,
         machines: &mut Machines,
@@ -354,7 +381,7 @@ impl Applier {
         limit: Option<ScanLimit>,
         outbox: &mut Outbox,
         events: &mut Vec<Event>,
-    ) -> Result<Option<usize>, Fault> {
+    ) -> Result<Batch, Fault> {
         let Decided { group, since, .. } = *decided;
         let machine = machines.by_group.get_mut(&group).expect("a group applies nothing while it installs a snapshot");
         let stores = &self.dependencies.stores;
@@ -364,7 +391,11 @@ impl Applier {
         let (keys_before, was_fenced) = (KeyStatus::of(&machine.state()), machine.is_fenced());
         let is_standby = group == GroupId::META && machine.import().is_some();
         let rules_before = Arc::clone(machine.rules());
-        let mut apply = machine.begin(store.view())?;
+        let interrupted = |fault| if stores.engine().is_damage(&fault) { Ok(Batch::Interrupted) } else { Err(fault) };
+        let mut apply = match machine.begin(store.view()) {
+            Ok(apply) => apply,
+            Err(fault) => return interrupted(fault),
+        };
         apply.bound_responses(crate::memory::responses_bytes_max());
         // What a target imports is not news.
         let has_waits = || self.dependencies.key_waits.any() && (group == GroupId::META || stores.is_live(group));
@@ -386,7 +417,11 @@ impl Applier {
             Ok(())
         };
         let result = if let Some(limit) = limit { limit.apply(run) } else { Some(run()) };
-        let Some(()) = result.transpose()? else { return Ok(None) };
+        match result {
+            Some(Ok(())) => {}
+            Some(Err(fault)) => return interrupted(fault),
+            None => return Ok(Batch::Interrupted),
+        }
         let (commands, rest) = decided.commands.split_at(count);
         let mark = commands.last().filter(|_| !rest.is_empty()).map_or(&decided.mark, |last| &last.mark);
         let index = mark.position.index;
@@ -467,7 +502,7 @@ impl Applier {
         let changed = followed.into_iter().chain(changed).chain(stepped).chain(reloaded);
         let raised = (version > version_before).then_some(Event::ClusterVersionReached { group, version });
         events.extend(changed.chain(raised).chain(rest.is_empty().then_some(Event::Applied { group, index })));
-        Ok(Some(count))
+        Ok(Batch::Applied(count))
     }
 
     /// Publishes that a split has sealed, reopened or retired a store.
@@ -540,161 +575,4 @@ pub(crate) fn loaded_events(group: GroupId, view: &dyn View) -> Result<[Event; 4
         Event::reservation_of(group, view)?,
         Event::ClusterVersionReached { group, version: mvcc::cluster_version(view)? },
     ])
-}
-
-/// Divides decided commands between the node thread and the apply thread.
-///
-/// Invariant: the commands of a group run in the order in which they were decided.
-#[derive(Default)]
-struct Order {
-    /// The last position of each group that the apply thread was given and has not reported yet.
-    dispatched: BTreeMap<GroupId, Index>,
-    /// Commands that the node thread is to run.
-    small: Option<Decided>,
-}
-
-impl Order {
-    /// Adds decided commands; returns those that go to the apply thread now.
-    fn take(&mut self, decided: Decided, may_wait: bool) -> impl Iterator<Item = Decided> + use<> {
-        let is_next = self.small.is_none() && !self.dispatched.contains_key(&decided.group);
-        let ready = if is_next && may_wait && decided.is_small() {
-            self.small = Some(decided);
-            [None, None]
-        } else {
-            [self.small.take(), Some(decided)]
-        };
-        ready.iter().flatten().for_each(|decided| self.mark_dispatched(decided));
-        ready.into_iter().flatten()
-    }
-
-    /// Records that these commands go to the apply thread.
-    fn mark_dispatched(&mut self, decided: &Decided) {
-        self.dispatched.insert(decided.group, decided.mark.position.index);
-    }
-
-    fn applied(&mut self, group: GroupId, index: Index) {
-        if self.dispatched.get(&group).is_some_and(|dispatched| *dispatched <= index) {
-            self.dispatched.remove(&group);
-        }
-    }
-}
-
-/// The node thread's side of the applier. While the disk is fast, the node thread runs a single small command itself:
-/// waking the apply thread would take longer. All other commands of a turn go to that thread as one job, so that it
-/// applies them in one round and wakes the clients once.
-pub(crate) struct ApplyDispatcher {
-    applier: Arc<Applier>,
-    thread: UnboundedSender<ApplyJob>,
-    order: Order,
-    /// The commands of this turn for the apply thread.
-    unsent: Vec<Decided>,
-}
-
-impl ApplyDispatcher {
-    pub(crate) fn new(applier: Arc<Applier>, thread: UnboundedSender<ApplyJob>) -> Self {
-        Self { applier, thread, order: Order::default(), unsent: Vec::new() }
-    }
-
-    /// Accepts decided commands from the node.
-    pub(crate) fn take(&mut self, decided: Decided, is_disk_fast: bool) {
-        self.unsent.extend(self.order.take(decided, is_disk_fast && self.unsent.is_empty()));
-    }
-
-    /// Gives the apply thread its commands, at the end of a turn.
-    pub(crate) fn send_to_thread(&mut self) {
-        if !self.unsent.is_empty() {
-            // The thread is gone only when it failed, which stops the node, or while the process stops.
-            drop(self.thread.send(ApplyJob::Apply(std::mem::take(&mut self.unsent))));
-        }
-    }
-
-    /// Whether there is a command for the node thread to run.
-    pub(crate) fn has_small(&self) -> bool {
-        self.order.small.is_some()
-    }
-
-    /// Runs that command, unless this thread would have to wait or to scan much; then the apply thread gets it.
-    pub(crate) fn run_small(&mut self, outbox: &mut Outbox) -> Result<(), Fault> {
-        let Some(small) = &self.order.small else { return Ok(()) };
-        match self.applier.try_apply(small, outbox)? {
-            true => self.order.small = None,
-            false => self.flush(),
-        }
-        Ok(())
-    }
-
-    /// Gives the apply thread all commands, even one that the node thread was to run, so that they precede later jobs.
-    pub(crate) fn flush(&mut self) {
-        if let Some(decided) = self.order.small.take() {
-            self.order.mark_dispatched(&decided);
-            self.unsent.push(decided);
-        }
-        self.send_to_thread();
-    }
-
-    /// Records that the group's state machine has reached `index`.
-    pub(crate) fn applied(&mut self, group: GroupId, index: Index) {
-        self.order.applied(group, index);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use base::LeaseId;
-    use mvcc::{DeleteRange, Put};
-
-    use super::*;
-
-    fn task(command: &Command) -> CommittedCommand {
-        CommittedCommand { payload: command.encode(), reply: None, mark: Mark::default() }
-    }
-
-    fn put(value_bytes: usize) -> CommittedCommand {
-        task(&Command::Put(Put { key: b"k".as_slice().into(), value: vec![0; value_bytes].into(), ..Put::default() }))
-    }
-
-    fn decided(group: u64, index: u64, commands: Vec<CommittedCommand>) -> Decided {
-        let mut mark = Mark::default();
-        mark.position.index = Index(index);
-        Decided { group: GroupId(group), commands, mark, since: Instant::now() }
-    }
-
-    fn indexes(ready: impl Iterator<Item = Decided>) -> Vec<u64> {
-        ready.map(|decided| decided.mark.position.index.0).collect()
-    }
-
-    #[test]
-    fn only_a_single_cheap_command_runs_on_the_node_thread() {
-        let range = DeleteRange { key: b"a".as_slice().into(), range_end: b"z".as_slice().into(), prev_kv: false };
-        let grant = mvcc::LeaseGrant { id: LeaseId(1), ttl_s: 60 };
-        for (commands, small) in [
-            (vec![], true),
-            (vec![put(100)], true),
-            (vec![task(&Command::LeaseGrant(grant))], true),
-            (vec![put(100), put(100)], false),
-            (vec![put(SMALL_BYTES_MAX)], false),
-            (vec![task(&Command::DeleteRange(range))], false),
-            (vec![CommittedCommand { payload: b"nonsense".as_slice().into(), ..put(1) }], false),
-        ] {
-            let mut order = Order::default();
-            let ready = order.take(decided(0, 1, commands), true);
-            assert_eq!((indexes(ready).is_empty(), order.small.is_some()), (small, small));
-        }
-        assert_eq!(indexes(Order::default().take(decided(0, 1, vec![put(1)]), false)), [1], "the disk is slow");
-    }
-
-    #[test]
-    fn commands_of_a_group_run_in_the_order_of_their_decision() {
-        let mut order = Order::default();
-        assert!(indexes(order.take(decided(0, 5, vec![put(1)]), true)).is_empty());
-        // In the same turn: the command that was kept goes first.
-        assert_eq!(indexes(order.take(decided(0, 6, vec![put(1)]), true)), [5, 6]);
-        assert_eq!(indexes(order.take(decided(0, 7, vec![put(1)]), true)), [7], "6 is not done yet");
-        assert!(indexes(order.take(decided(1, 3, vec![put(1)]), true)).is_empty(), "groups do not wait for each other");
-        order.small = None;
-        order.applied(GroupId(0), Index(6));
-        assert_eq!(indexes(order.take(decided(0, 8, vec![put(1)]), true)), [8]);
-        order.applied(GroupId(0), Index(8));
-        assert!(indexes(order.take(decided(0, 9, vec![put(1)]), true)).is_empty());
-    }
 }

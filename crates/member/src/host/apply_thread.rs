@@ -1,13 +1,15 @@
 //! The apply thread: applies committed commands to the engine, in one atomic batch per group, and responds to the
 //! clients that wait for them.
+//!
+//! Invariant: no command is skipped. One that meets damage blocks its own group, while the others continue.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use base::Fault;
+use base::{Fault, GroupId};
 use storage::Pressure;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
@@ -26,6 +28,8 @@ pub(crate) struct ApplyThread {
     pub(crate) outbox: Outbox,
     pub(crate) installs: Sender<InstallJob>,
     pub(crate) stop: watch::Receiver<bool>,
+    /// The waiting commands of each group that has met damage.
+    pub(crate) blocked: BTreeMap<GroupId, Decided>,
 }
 
 impl ApplyThread {
@@ -33,16 +37,24 @@ impl ApplyThread {
     pub(crate) fn run(mut self, jobs: &mut UnboundedReceiver<ApplyJob>) -> Result<(), Fault> {
         let mut next = None;
         while let Some(job) = next.take().or_else(|| jobs.blocking_recv()) {
+            let mut waiting = VecDeque::new();
             match job {
                 ApplyJob::Apply(turn) => {
-                    let mut waiting = VecDeque::from(turn);
+                    waiting = turn.into();
                     next = gather(&mut waiting, jobs);
-                    if self.apply(waiting)?.is_break() {
-                        return Ok(());
-                    }
+                }
+                ApplyJob::Retry => waiting.extend(std::mem::take(&mut self.blocked).into_values()),
+                ApplyJob::Install(snapshot) if self.blocked.contains_key(&snapshot.group) => {
+                    self.applier.refuse(&snapshot);
                 }
                 ApplyJob::Install(snapshot) => self.hand_over(InstallJob::Snapshot(snapshot)),
-                ApplyJob::ChangeReplica(change) => self.hand_over(InstallJob::Replica(change)),
+                ApplyJob::ChangeReplica(change) => {
+                    self.blocked.remove(&change.group);
+                    self.hand_over(InstallJob::Replica(change));
+                }
+            }
+            if self.apply(waiting)?.is_break() {
+                break;
             }
         }
         Ok(())
@@ -51,7 +63,13 @@ impl ApplyThread {
     /// Applies commands in as few rounds as possible. Breaks if the node stops.
     fn apply(&mut self, mut waiting: VecDeque<Decided>) -> Result<ControlFlow<()>, Fault> {
         while let Some(groups) = next_round(&mut waiting) {
-            let mut round = Round { groups: groups.into(), events: Vec::new() };
+            let mut round = Round { groups: VecDeque::new(), events: Vec::new(), blocked: Vec::new() };
+            for decided in groups {
+                match self.blocked.get_mut(&decided.group) {
+                    Some(earlier) => earlier.append(decided),
+                    None => round.groups.push_back(decided),
+                }
+            }
             while !round.groups.is_empty() {
                 std::thread::sleep(self.applier.take_write_delay());
                 if self.wait_for_flushes().is_break() {
@@ -60,6 +78,7 @@ impl ApplyThread {
                 }
                 self.applier.apply(&mut round, &mut self.outbox)?;
             }
+            self.blocked.extend(round.blocked.into_iter().map(|decided| (decided.group, decided)));
         }
         Ok(ControlFlow::Continue(()))
     }
@@ -101,10 +120,7 @@ fn next_round(waiting: &mut VecDeque<Decided>) -> Option<Vec<Decided>> {
     while let Some(more) = waiting.pop_front_if(|_| commands < BATCH_COMMANDS_MAX) {
         commands += more.commands.len();
         match round.binary_search_by_key(&more.group, |decided| decided.group) {
-            Ok(at) => {
-                round[at].commands.extend(more.commands);
-                round[at].mark = more.mark;
-            }
+            Ok(at) => round[at].append(more),
             Err(at) => round.insert(at, more),
         }
     }
@@ -113,7 +129,7 @@ fn next_round(waiting: &mut VecDeque<Decided>) -> Option<Vec<Decided>> {
 
 #[cfg(test)]
 mod tests {
-    use base::{GroupId, Index};
+    use base::Index;
     use kernel::Mark;
     use node::CommittedCommand;
 

@@ -15,6 +15,8 @@ use crate::host::throttle::Worker;
 const NICENESS: i32 = 5;
 /// An idle thread checks for work this often; a check costs microseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause after damage was met, which a scrub must locate before compactions can avoid it.
+const DAMAGE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between two routine searches for garbage.
 const RECLAMATION_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -31,20 +33,35 @@ pub(crate) fn run(maintenance: &Arc<Maintenance>, engine: &Arc<LsmEngine>) -> Re
     }
     let mut reclaimer = Reclaimer { maintenance, engine, running: None, requested: 0, ended_at: Instant::now() };
     while !maintenance.is_stopped() {
-        if let Some(group) = maintenance.next_discard()
-            && engine.discard_keys(Space::of(group)?)?
-        {
-            maintenance.discarded(group);
-        }
-        let has_compacted = ignore_disk_full(engine.compact())?;
-        // Writers wait for compactions, and for nothing else.
-        let is_behind = has_compacted && engine.write_stall() > Pressure::None;
-        let has_reclaimed = !is_behind && !maintenance.is_stopped() && reclaimer.step()?;
-        if !has_compacted && !has_reclaimed {
-            std::thread::sleep(POLL_INTERVAL);
+        match step(&mut reclaimer) {
+            Ok(true) => {}
+            Ok(false) => std::thread::sleep(POLL_INTERVAL),
+            Err(fault) if engine.is_damage(&fault) => {
+                maintenance.scrubs.suspect();
+                std::thread::sleep(DAMAGE_PAUSE);
+            }
+            Err(fault) => return Err(fault),
         }
     }
     Ok(())
+}
+
+/// Takes one step of each kind of work. Returns whether there may be more to do.
+fn step(reclaimer: &mut Reclaimer<'_>) -> Result<bool, Fault> {
+    let Reclaimer { maintenance, engine, .. } = *reclaimer;
+    if let Some(group) = maintenance.next_discard() {
+        match engine.discard_keys(Space::of(group)?) {
+            Ok(false) => {}
+            // The sweep deletes what is left.
+            Err(fault) if !engine.is_damage(&fault) => return Err(fault),
+            Ok(true) | Err(_) => maintenance.discarded(group),
+        }
+    }
+    let has_compacted = ignore_disk_full(engine.compact())?;
+    // Writers wait for compactions, and for nothing else.
+    let is_behind = has_compacted && engine.write_stall() > Pressure::None;
+    let has_reclaimed = !is_behind && !maintenance.is_stopped() && reclaimer.step()?;
+    Ok(has_compacted || has_reclaimed)
 }
 
 /// Runs one reclamation after the other.

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
 use crate::host::log::Log;
+use crate::host::log_care::LogCare;
 use crate::host::usage::UsageMeter;
 use crate::shared::disk_space::{DiskSpace, SpaceLevel, fits_reserve, low_bytes, reserve_bytes, space_level};
 
@@ -58,10 +59,16 @@ impl DiskThread {
     }
 
     /// Runs until the member stops, or until its data directory is gone.
-    pub(crate) fn run(mut self, mut usage: UsageMeter, stop: &watch::Receiver<bool>) -> Result<(), Fault> {
+    pub(crate) fn run(
+        mut self,
+        mut usage: UsageMeter,
+        mut log: LogCare,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(), Fault> {
         while !*stop.borrow() {
             self.dir_watch.verify()?;
             let until = Instant::now() + self.check_space()?;
+            log.poll()?;
             usage.poll(&self.log_path);
             while !*stop.borrow() && Instant::now() < until {
                 std::thread::sleep(FAST_POLL_INTERVAL);

@@ -1,4 +1,4 @@
-//! Makes a new replica readable once it votes and has passed a read barrier.
+//! Makes a new or repaired replica readable once it votes and has passed a read barrier.
 //!
 //! Invariant: without such a replica there is no timer and no message.
 
@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
 use crate::host::maintenance::Maintenance;
+use crate::shared::damage::Damage;
 use crate::shared::mailbox::Mailbox;
 use crate::store::Stores;
 
@@ -21,6 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 pub async fn run(
     stores: Arc<Stores>,
     maintenance: Arc<Maintenance>,
+    damage: Arc<Damage>,
     mailbox: Arc<Mailbox>,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -29,9 +31,13 @@ pub async fn run(
     loop {
         for partition in stores.filling_voters().into_iter().filter(|partition| attempted.insert(*partition)) {
             let (stores, maintenance) = (Arc::clone(&stores), Arc::clone(&maintenance));
-            let (mailbox, ended) = (Arc::clone(&mailbox), ended.clone());
+            let (damage, mailbox, ended) = (Arc::clone(&damage), Arc::clone(&mailbox), ended.clone());
             tokio::spawn(async move {
-                try_to_complete(&stores, &maintenance, &mailbox, partition).await;
+                // A replica without its state remembers an applied index, with which it could pass a barrier.
+                match damage.lacks(partition) {
+                    true => tokio::time::sleep(RETRY_PAUSE).await,
+                    false => try_to_complete(&stores, &maintenance, &mailbox, partition).await,
+                }
                 // The receiver is gone only while the process stops.
                 ended.send(partition).ok()
             });

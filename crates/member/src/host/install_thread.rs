@@ -14,7 +14,6 @@ use std::time::Duration;
 use base::Fault;
 use node::Event;
 use node::moves::ReplicaChange;
-use storage::disk::is_full;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -22,8 +21,8 @@ use tracing::{info, warn};
 use crate::host::applier::{Applier, Change, Received};
 use crate::host::maintenance::Maintenance;
 
-/// The retry interval for changes of replicas that wait for disk space.
-const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
+/// The retry interval for changes of replicas that wait for disk space or for a repair.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A job for the install thread.
 pub(crate) enum InstallJob {
@@ -47,7 +46,7 @@ impl InstallThread {
         loop {
             let job = match waiting.is_empty() {
                 true => jobs.recv().map_err(RecvTimeoutError::from),
-                false => jobs.recv_timeout(DISK_FULL_BACKOFF),
+                false => jobs.recv_timeout(RETRY_INTERVAL),
             };
             match job {
                 _ if *self.stop.borrow() => return Ok(()),
@@ -56,7 +55,7 @@ impl InstallThread {
                 Ok(InstallJob::Replica(change)) => {
                     if let Some(fault) = self.try_change(&change)? {
                         let partition = change.group.0;
-                        warn!(partition, %fault, "cannot add or delete a replica until there is disk space");
+                        warn!(partition, %fault, "cannot add or delete a replica until there is disk space or a repair");
                         waiting.push(change);
                     }
                 }
@@ -69,7 +68,7 @@ impl InstallThread {
         }
     }
 
-    /// Carries out a change and notifies the node. Returns the fault if the disk is full.
+    /// Carries out a change and notifies the node. Returns the fault if the change must be repeated.
     fn try_change(&self, change: &Change) -> Result<Option<Fault>, Fault> {
         // The exclusion also keeps checkpoints of the group from overtaking the events.
         let changed = self.maintenance.sweep_lock.exclude(change.group, || {
@@ -78,7 +77,7 @@ impl InstallThread {
         });
         let partition = change.group.0;
         match (changed, change.kind) {
-            (Err(fault), _) => return if is_full(&fault) { Ok(Some(fault)) } else { Err(fault) },
+            (Err(fault), _) => return if self.applier.is_temporary(&fault) { Ok(Some(fault)) } else { Err(fault) },
             (Ok(()), ReplicaChange::Create(_)) => info!(partition, "created a replica"),
             (Ok(()), ReplicaChange::Found(_)) => info!(partition, "created a replica of a new partition"),
             (Ok(()), ReplicaChange::Delete) => info!(partition, "deleted a replica"),
@@ -103,7 +102,8 @@ mod tests {
 
     use super::*;
     use crate::host::applied_events::AppliedEvents;
-    use crate::host::applier::{ApplyDispatcher, ApplyJob, Decided, Dependencies};
+    use crate::host::applier::{ApplyJob, Decided, Dependencies};
+    use crate::host::apply_dispatcher::ApplyDispatcher;
     use crate::host::apply_thread::ApplyThread;
     use crate::host::replica_files::tests::Directory;
     use crate::host::topology_follower::TopologyFollower;
@@ -180,7 +180,13 @@ mod tests {
             let ((jobs, mut apply_jobs), (installs, install_jobs)) = (unbounded_channel(), std::sync::mpsc::channel());
             let (stop, stopped) = watch::channel(false);
             let outbox = Outbox::new(&[]);
-            let apply = ApplyThread { applier: Arc::clone(&applier), outbox, installs, stop: stopped.clone() };
+            let apply = ApplyThread {
+                applier: Arc::clone(&applier),
+                outbox,
+                installs,
+                stop: stopped.clone(),
+                blocked: Default::default(),
+            };
             let installer = InstallThread {
                 applier: Arc::clone(&applier),
                 maintenance: Arc::clone(&maintenance),

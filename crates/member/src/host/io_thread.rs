@@ -11,12 +11,15 @@ use mvcc::Space;
 use node::{Event, SnapshotId};
 use storage::disk::is_full;
 use storage::wal::Loaded;
-use storage::{LsmEngine, SnapshotReader, SnapshotWriter, WalReader};
+use storage::{FreeSpace, LsmEngine, SnapshotReader, SnapshotWriter, WalReader};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
 use crate::host::applier::{ApplyJob, Change, Received};
+use crate::host::download_space::DownloadSpace;
 use crate::host::usage::ReceivedBytes;
+use crate::shared::damage::Damage;
+use crate::shared::disk_space::usable_bytes;
 
 /// A job for the I/O thread, named after the effect that requests it.
 pub(crate) enum IoJob {
@@ -38,6 +41,8 @@ pub(crate) struct IoThread {
     outgoing: BTreeMap<SnapshotId, (GroupId, SnapshotReader)>,
     incoming: BTreeMap<SnapshotId, (GroupId, SnapshotWriter)>,
     received: Arc<ReceivedBytes>,
+    damage: Arc<Damage>,
+    space: DownloadSpace,
 }
 
 impl IoThread {
@@ -47,8 +52,10 @@ impl IoThread {
         node: UnboundedSender<Vec<Event>>,
         apply: UnboundedSender<ApplyJob>,
         received: Arc<ReceivedBytes>,
+        damage: Arc<Damage>,
     ) -> Self {
-        Self { engine, log, node, apply, outgoing: BTreeMap::new(), incoming: BTreeMap::new(), received }
+        let (outgoing, incoming, space) = Default::default();
+        Self { engine, log, node, apply, outgoing, incoming, received, damage, space }
     }
 
     /// Runs until the jobs' sender is gone.
@@ -62,10 +69,13 @@ impl IoThread {
     fn carry_out(&mut self, job: IoJob) -> Result<(), Fault> {
         match job {
             IoJob::Load(group, request) => {
-                let entries = match self.log.load(group, request.from, request.until, request.bytes_max)? {
-                    Loaded::Entries(entries) => entries,
+                let entries = match self.log.load(group, request.from, request.until, request.bytes_max) {
+                    Ok(Loaded::Entries(entries)) => entries,
                     // The entries were compacted meanwhile; the kernel sends a snapshot instead.
-                    Loaded::Compacted(_) => Vec::new(),
+                    Ok(Loaded::Compacted(_)) => Vec::new(),
+                    // The log remembers its damage, and `log_care` has it compacted.
+                    Err(fault) if fault.is_corruption() && self.log.damage().is_some() => Vec::new(),
+                    Err(fault) => return Err(fault),
                 };
                 self.notify(Event::Loaded { group, to: request.to, entries });
             }
@@ -106,10 +116,11 @@ impl IoThread {
 
     fn open(&mut self, group: GroupId, id: SnapshotId) -> Result<(), Fault> {
         let view = self.engine.stream_view(Space::of(group)?);
-        let mark = mvcc::mark(&*view)?.ok_or_else(|| Fault::Corrupt {
-            place: String::from("the state of a leader"),
-            detail: String::from("it has no log position"),
-        })?;
+        let Some(mark) = mvcc::mark(&*view)? else {
+            // Nothing is applied yet. The receiver must not be able to stop this member.
+            self.notify(Event::SnapshotFailed { id });
+            return Ok(());
+        };
         let mark = kernel::wire::decode_mark(mark).map_err(|error| Fault::Corrupt {
             place: String::from("the log position in the state"),
             detail: error.to_string(),
@@ -122,7 +133,7 @@ impl IoThread {
 
     /// Reports a snapshot as failed if its files are damaged. This member then repairs them, and another one leads.
     fn fail_sending(&mut self, id: SnapshotId, fault: Fault) -> Result<(), Fault> {
-        if self.engine.damage().is_none() {
+        if !self.engine.is_damage(&fault) {
             return Err(fault);
         }
         warn!(damage = %fault.finding(), "cannot send a snapshot");
@@ -136,11 +147,17 @@ impl IoThread {
             // A group receives one snapshot at a time: a new one replaces what an earlier sender left unfinished, also
             // on disk.
             self.forget_incoming(group);
+            if self.damage.lacks(group) && self.received.lock().is_empty() {
+                self.space.measured(FreeSpace::at(self.engine.root())?.map_or(u64::MAX, usable_bytes));
+            }
             let builder = self.engine.builder(Space::of(group)?)?;
             self.incoming.insert(id, (group, SnapshotWriter::new(builder)));
         }
+        if self.incoming.contains_key(&id) && !self.take_space(group, chunk.len() as u64) {
+            self.forget_incoming(group);
+            self.notify(Event::SnapshotFailed { id });
+        }
         let Some((_, incoming)) = self.incoming.get_mut(&id) else { return Ok(()) };
-        *self.received.lock().entry(group).or_default() += chunk.len() as u64;
         match incoming.take(chunk) {
             Ok(_) => self.notify(Event::SnapshotWritten { id, sequence }),
             Err(fault) => {
@@ -149,6 +166,20 @@ impl IoThread {
             }
         }
         Ok(())
+    }
+
+    /// Counts the bytes of a chunk. Returns false if it belongs to a repair, and must not be written.
+    fn take_space(&mut self, group: GroupId, bytes: u64) -> bool {
+        let received = *self.received.lock().entry(group).and_modify(|sum| *sum += bytes).or_insert(bytes);
+        if !self.damage.lacks(group) {
+            return true;
+        }
+        let is_copied = group != GroupId::META || !self.engine.groups().is_empty();
+        let fits = self.space.take(group, bytes, received, is_copied);
+        if self.damage.set_lacks_space(!fits) && !fits {
+            warn!(%group, "the disk has no space for the snapshot that repairs this replica; free space or enlarge it");
+        }
+        fits
     }
 
     fn forget_incoming(&mut self, group: GroupId) {

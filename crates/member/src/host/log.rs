@@ -57,6 +57,11 @@ const AVERAGED_OVER: u32 = 8;
 /// The most steps by which the log shrinks between two measurements of free space.
 const SHRINK_STEPS_MAX: usize = 16;
 
+/// The log is sealed when nothing has been written for this long.
+const SEAL_AFTER: Duration = Duration::from_millis(400);
+/// The most steps by which a damaged segment is retired in one call.
+const RETIRE_STEPS_MAX: usize = 256;
+
 /// How long flushes take, as a moving average.
 #[derive(Default)]
 struct FlushLatency {
@@ -78,6 +83,7 @@ struct OpenLog {
     latency: FlushLatency,
     /// The log thread has found space for its batches and has not written them yet, so the log must not shrink.
     is_space_claimed: bool,
+    written_at: Instant,
 }
 
 /// The log of a node.
@@ -95,7 +101,12 @@ impl Log {
     pub(crate) fn new(wal: Wal, metrics: Arc<Metrics>) -> Arc<Self> {
         Arc::new(Self {
             reader: wal.reader(),
-            open: Mutex::new(OpenLog { wal, latency: FlushLatency::default(), is_space_claimed: false }),
+            open: Mutex::new(OpenLog {
+                wal,
+                latency: FlushLatency::default(),
+                is_space_claimed: false,
+                written_at: Instant::now(),
+            }),
             flushes: AtomicU64::new(0),
             sleeps: AtomicBool::new(false),
             metrics,
@@ -158,6 +169,32 @@ impl Log {
         Ok(())
     }
 
+    /// See [`Wal::seal`].
+    pub(crate) fn seal(&self) -> Result<(), Fault> {
+        self.open.lock().wal.seal()
+    }
+
+    /// Seals the log if it is idle, or if its active segment has no seal.
+    pub(crate) fn seal_if_due(&self) -> Result<(), Fault> {
+        let mut open = self.open.lock();
+        if !open.is_space_claimed && (open.wal.needs_seal() || open.written_at.elapsed() >= SEAL_AFTER) {
+            open.wal.seal()?;
+        }
+        Ok(())
+    }
+
+    /// Takes some steps of [`Wal::retire_damaged`].
+    pub(crate) fn retire_damaged(&self) -> Result<(), Fault> {
+        for _ in 0..RETIRE_STEPS_MAX {
+            let mut open = self.open.lock();
+            if open.is_space_claimed || !open.wal.retire_damaged()? {
+                break;
+            }
+            MutexGuard::unlock_fair(open);
+        }
+        Ok(())
+    }
+
     /// Whether the log can grow. Retries the allocation if it failed before.
     pub(crate) fn can_grow(&self) -> Result<bool, Fault> {
         let mut open = self.open.lock();
@@ -191,7 +228,7 @@ impl Log {
 
     fn write_to(&self, open: &mut OpenLog, batches: &[Batch]) -> Result<Synced<Lsn>, Fault> {
         let started = Instant::now();
-        open.is_space_claimed = false;
+        (open.is_space_claimed, open.written_at) = (false, started);
         for batch in batches {
             open.wal.append(batch.lsn, &batch.records)?;
         }

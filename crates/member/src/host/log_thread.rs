@@ -50,8 +50,18 @@ impl SegmentSchedule {
     }
 }
 
-/// Runs until the jobs' sender is gone. Returns the fault that ended the log, if one did.
+/// Runs until the jobs' sender is gone, and seals the log. Returns the fault that ended the log, if one did.
 pub(crate) fn run(
+    log: &Log,
+    jobs: &Receiver<LogJob>,
+    node: &UnboundedSender<Vec<Event>>,
+    space: &DiskSpace,
+) -> Result<(), Fault> {
+    write_until_stopped(log, jobs, node, space)?;
+    log.seal()
+}
+
+fn write_until_stopped(
     log: &Log,
     jobs: &Receiver<LogJob>,
     node: &UnboundedSender<Vec<Event>>,

@@ -278,7 +278,11 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, unswept: &mut Option<Revisi
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
     for group in stores.each().into_keys() {
-        let floor = sweep_one(maintenance, stores, group, pace)?;
+        let floor = match sweep_one(maintenance, stores, group, pace) {
+            // The history of this group stays until the damage is repaired.
+            Err(fault) if stores.engine().is_damage(&fault) => None,
+            floor => floor?,
+        };
         if floor.is_none() && Instant::now() >= yields_at {
             maintenance.wake();
             return Ok(());

@@ -19,10 +19,11 @@
 //! | `maintenance` | flushes the engine, and sweeps compacted history |
 //! | `compaction` | compacts the engine and frees disk space, at low priority and without delaying a flush |
 //! | `scrub` | verifies the checksums of the log and the engine |
-//! | `disk_thread` | measures free disk space, and detects a removed data directory |
+//! | `disk_thread` | measures free disk space, detects a removed data directory, and runs `log_care` |
 //!
 //! The node thread shares `log` with the log thread, and `applier` with the apply thread. `throttle` paces background
 //! work, `filling` makes a new replica readable, and `usage` measures sizes and load for the planner.
+//! `log_care` seals the log and retires its damaged segments. `download_space` bounds the snapshots of a repair.
 //!
 //! A scan may step over any number of deleted rows. Work on a client thread or the node thread is therefore interrupted
 //! after 1 MiB (`mvcc::ScanLimit`), and starts again on a blocking thread or the apply thread.
@@ -33,13 +34,16 @@
 
 pub(crate) mod applied_events;
 pub(crate) mod applier;
+pub(crate) mod apply_dispatcher;
 pub(crate) mod apply_thread;
 pub(crate) mod compaction;
 pub(crate) mod disk_thread;
+mod download_space;
 pub mod filling;
 pub(crate) mod install_thread;
 pub(crate) mod io_thread;
 pub(crate) mod log;
+pub(crate) mod log_care;
 pub(crate) mod log_thread;
 pub mod maintenance;
 pub(crate) mod node_thread;

@@ -11,11 +11,12 @@ use node::{Effect, Event, Node, PeerMessage};
 use placement::Role;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
-use tracing::info;
+use tracing::{error, info};
 
 use crate::clock;
 use crate::host::applied_events::AppliedEvents;
-use crate::host::applier::{ApplyDispatcher, Change, Decided};
+use crate::host::applier::{Change, Decided};
+use crate::host::apply_dispatcher::ApplyDispatcher;
 use crate::host::io_thread::IoJob;
 use crate::host::log::{Batch, LogWriter};
 use crate::host::throttle::Throttle;
@@ -33,6 +34,8 @@ use crate::shared::node_status::NodeStatus;
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// How often missing replicas of the partitions are published.
 const REPLICAS_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the replicas that make no progress are published.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before missing replicas are published after a leader change, since hundreds of partitions may follow.
 const REPLICAS_AFTER_ELECTION: Duration = Duration::from_millis(100);
 /// The minimum interval between two publications of the node's report, unless the topology has changed.
@@ -92,6 +95,8 @@ pub(crate) struct NodeThread {
     pub(crate) leader_changes: Option<u64>,
     /// When the missing replicas are next published.
     pub(crate) replicas_due: Instant,
+    /// When the replicas that make no progress are next published.
+    pub(crate) progress_due: Instant,
     /// When the node's report is next published.
     pub(crate) report_due: Instant,
     pub(crate) changes: HeldChanges,
@@ -179,6 +184,10 @@ impl NodeThread {
             }
             self.node.handle(now, event);
         }
+        if let Some(group) = self.node.group_with_lost_entries() {
+            error!(%group, "the leader has had acknowledgements from this member for entries that it lacks");
+            return Err(self.transport.mark_outdated());
+        }
         if now >= self.throttle_due {
             self.throttle_due = now + node::budget::INTERVAL;
             let work = self.throttle.exchange(now, self.node.background_share());
@@ -247,7 +256,7 @@ impl NodeThread {
     fn publish(&mut self, now: Instant) -> Result<(), Fault> {
         self.metrics.snapshots.set(self.node.snapshot_counts());
         if self.damage.lacks_state() {
-            self.damage.set_replicas_left(self.node.groups_without_state().count());
+            self.damage.set_lacking(self.node.groups_without_state().collect());
         }
         let Some(status) = self.node.cluster_status() else { return Ok(()) };
         let before = self.node_status.look(|before| (before.leader, before.ballot, before.role));
@@ -259,6 +268,7 @@ impl NodeThread {
             info!(role = ?status.role, term = status.ballot.round, leader, "leadership");
         }
         self.publish_groups(now);
+        self.publish_progress(now);
         self.publish_placement(now);
         let removed = status.removed.map(|_| *self.removed.get_or_insert(now));
         self.node_status.publish(status);
@@ -271,8 +281,8 @@ impl NodeThread {
         Ok(())
     }
 
-    /// Publishes the leaders, and the missing and lagging replicas. Only the locator and the copier know of the groups
-    /// that keys are not routed to.
+    /// Publishes the leaders, and the missing replicas. Only the locator and the copier know of the groups that keys
+    /// are not routed to.
     fn publish_groups(&mut self, now: Instant) {
         let (transactions, topology) = (self.node.transaction_counts(), self.node.topology());
         let is_shown = |group: GroupId| group == GroupId::META || topology.role(group) == Role::Live;
@@ -291,11 +301,24 @@ impl NodeThread {
             let mut missing = self.node.missing_replicas();
             missing.retain(|(group, _)| is_shown(*group));
             self.node_status.publish_missing(missing);
-            let mut lagging = self.node.lagging_replicas(now);
-            lagging.retain(|group| self.node.topology().role(*group) == Role::Live);
-            self.node_status.publish_lagging(lagging);
         }
         self.node_status.publish_transactions(transactions);
+    }
+
+    /// Publishes the replicas that lag or are stuck, and lets the latter try again.
+    fn publish_progress(&mut self, now: Instant) {
+        if now < self.progress_due {
+            return;
+        }
+        self.progress_due = now + PROGRESS_INTERVAL;
+        let mut lagging = self.node.lagging_replicas(now);
+        lagging.retain(|group| *group == GroupId::META || self.node.topology().role(*group) == Role::Live);
+        self.node_status.publish_lagging(lagging);
+        let stalled = self.node.stalled_replicas(now);
+        if !stalled.is_empty() {
+            self.apply.retry();
+        }
+        self.node_status.publish_stalled(stalled);
     }
 
     /// Publishes what administrative calls need. Even an idle node has turns, so this needs no timer.

@@ -119,9 +119,8 @@ impl ReplicaFiles {
         }
         let member = Member { replica: id, node: self.template.node };
         let mark: Mark = refound(&self.engine, &self.log.reader(), group, member, index, recovery)?;
-        let base = mark.position;
-        self.log.reset(group, Some(base))?;
-        Ok(Recovered { promised: base.stamp, commit: base.index, base, last: base.index, mark, ..Recovered::default() })
+        self.log.reset(group, Some(mark.position))?;
+        Ok(Recovered::after(mark))
     }
 
     /// Removes the rows and the log of a group that is not listed.

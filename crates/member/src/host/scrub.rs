@@ -1,20 +1,24 @@
-//! The scrub thread: verifies the checksums of all stored data, at intervals and on request.
+//! The scrub thread: verifies the checksums of all stored data, at intervals and on request. It also verifies the
+//! replicas on which another member wants to rely for its repair.
 //!
-//! Invariant: it only reads. The engine remembers its own damage, which `background::repair` acts on.
+//! Invariant: it only reads. The engine and the log remember their own damage, which `background::repair` and
+//! `log_care` act on.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use base::{Fault, GroupId};
+use mvcc::Space;
+use parking_lot::Mutex;
 use storage::WalReader;
 use tokio::sync::watch;
-use tracing::{error, info, warn};
+use tracing::{info, warn};
 
 use crate::clock::random;
 use crate::host::maintenance::Maintenance;
 use crate::host::throttle::Worker;
-use crate::shared::damage::Damage;
 use crate::store::Stores;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,18 +26,37 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// it, and members that start together do not scrub together.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(3600);
 
+/// The result of a scrub.
+#[derive(Clone, Debug)]
+pub struct Scrubbed {
+    /// What it has read.
+    pub bytes: u64,
+    /// Some of the damage that it has found.
+    pub damage: Option<Fault>,
+}
+
+/// The verification of single replicas.
+#[derive(Debug, Default)]
+struct Verifications {
+    wanted: BTreeSet<GroupId>,
+    /// When the last complete one of each group began.
+    begun: BTreeMap<GroupId, Instant>,
+}
+
 /// Other threads use this to request a scrub, and to wait for it.
 #[derive(Debug, Default)]
 pub struct Scrubs {
     requested: AtomicU64,
-    /// The last request that is served, and the bytes that were verified for it or why they could not be read.
-    done: watch::Sender<(u64, Option<Result<u64, Fault>>)>,
+    /// The last request that is served, and its result.
+    done: watch::Sender<(u64, Option<Result<Scrubbed, Fault>>)>,
     bytes_left: AtomicU64,
+    verifications: Mutex<Verifications>,
+    is_suspected: AtomicBool,
 }
 
 impl Scrubs {
-    /// Runs a scrub that begins after this call, at full speed. Returns the bytes that it has read.
-    pub async fn run(&self) -> Result<u64, Fault> {
+    /// Runs a scrub that begins after this call, at full speed.
+    pub async fn run(&self) -> Result<Scrubbed, Fault> {
         let (mut done, number) = (self.done.subscribe(), self.requested.fetch_add(1, Ordering::Relaxed) + 1);
         let result = done.wait_for(|(served, _)| *served >= number).await.ok().and_then(|done| done.1.clone());
         result.expect("the sender lives as long as `self`, and serves a request with a result")
@@ -43,13 +66,32 @@ impl Scrubs {
     pub fn bytes_left(&self) -> u64 {
         self.bytes_left.load(Ordering::Relaxed)
     }
+
+    /// Requests a verification of the files of one replica, at full speed.
+    pub(crate) fn verify(&self, group: GroupId) {
+        self.verifications.lock().wanted.insert(group);
+    }
+
+    /// How long ago the last complete verification of a replica began.
+    pub(crate) fn verified(&self, group: GroupId) -> Option<Duration> {
+        self.verifications.lock().begun.get(&group).map(Instant::elapsed)
+    }
+
+    /// Records that there is damage which no scrub has found yet.
+    pub(super) fn suspect(&self) {
+        self.is_suspected.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Self::suspect`] was called since the last call.
+    pub(crate) fn take_suspicion(&self) -> bool {
+        self.is_suspected.swap(false, Ordering::Relaxed)
+    }
 }
 
 pub(crate) struct ScrubThread {
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) stores: Arc<Stores>,
     pub(crate) log: WalReader,
-    pub(crate) damage: Arc<Damage>,
     pub(crate) interval: Option<Duration>,
 }
 
@@ -60,6 +102,7 @@ impl ScrubThread {
         let first = self.interval.map(|interval| interval.min(FIRST_DELAY_MAX).mul_f64(random_fraction()));
         let (mut due, mut served) = (first.map(|first| Instant::now() + first), 0);
         while !self.maintenance.is_stopped() {
+            self.verify_wanted();
             let requested = scrubs.requested.load(Ordering::Relaxed);
             if requested == served && due.is_none_or(|due| Instant::now() < due) {
                 std::thread::sleep(POLL_INTERVAL);
@@ -68,7 +111,7 @@ impl ScrubThread {
             due = self.interval.and_then(|interval| Instant::now().checked_add(interval));
             let Some(result) = self.scrub(requested, requested > served).transpose() else { continue };
             match &result {
-                Ok(bytes) => info!(bytes, "scrubbed the stored data"),
+                Ok(scrubbed) => info!(bytes = scrubbed.bytes, "scrubbed the stored data"),
                 Err(fault) => warn!(%fault, "cannot scrub the stored data"),
             }
             served = requested;
@@ -76,31 +119,46 @@ impl ScrubThread {
         }
     }
 
-    /// Returns the bytes that were read, up to the first damage. `None` if the member stops, or if a periodic scrub
-    /// gives way to a requested one.
-    fn scrub(&self, requested: u64, is_requested: bool) -> Result<Option<u64>, Fault> {
+    /// Verifies the replicas that other members wait for.
+    fn verify_wanted(&self) {
+        let verifications = &self.maintenance.scrubs.verifications;
+        let (groups, begun) = (verifications.lock().wanted.clone(), Instant::now());
+        if groups.is_empty() {
+            return;
+        }
+        let spaces: Vec<Space> = groups.iter().filter_map(|group| Space::of(*group).ok()).collect();
+        let verified = self.stores.engine().scrub_groups(&spaces, &mut |_| !self.maintenance.is_stopped());
+        let mut verifications = verifications.lock();
+        verifications.wanted.retain(|group| !groups.contains(group));
+        match verified {
+            Ok(()) if self.maintenance.is_stopped() => {}
+            Ok(()) => verifications.begun.extend(groups.into_iter().map(|group| (group, begun))),
+            Err(fault) => warn!(%fault, "cannot verify the replicas that another member needs for its repair"),
+        }
+    }
+
+    /// Returns `None` if the member stops, or if a periodic scrub gives way to a requested one.
+    fn scrub(&self, requested: u64, is_requested: bool) -> Result<Option<Scrubbed>, Fault> {
         let (Maintenance { scrubs, throttle, .. }, engine) = (&*self.maintenance, self.stores.engine());
         let is_interrupted =
             || self.maintenance.is_stopped() || !is_requested && scrubs.requested.load(Ordering::Relaxed) > requested;
-        let (total, mut verified) = (engine.stats().disk_bytes, 0);
+        let (total, mut verified) = (engine.stats().disk_bytes.0, 0);
         let mut read = |bytes| {
             verified += bytes;
             scrubs.bytes_left.store(total.saturating_sub(verified), Ordering::Relaxed);
-            throttle.pace(Worker::Scrub, bytes, || is_requested || is_interrupted());
+            let is_awaited = || !scrubs.verifications.lock().wanted.is_empty();
+            throttle.pace(Worker::Scrub, bytes, || is_requested || is_interrupted() || is_awaited());
+            // A periodic scrub may take hours.
+            self.verify_wanted();
             !is_interrupted()
         };
-        let groups: Vec<GroupId> = self.stores.each().into_keys().collect();
-        let in_log = damage_of(self.log.scrub(&groups, &mut read))?;
-        if let Some(fault) = &in_log {
-            error!(%fault, "found damage in the log");
-        }
+        let in_log = damage_of(self.log.scrub(&mut read))?;
         if is_interrupted() {
             return Ok(None);
         }
-        self.damage.set_in_log(in_log);
-        damage_of(engine.scrub(&mut read))?;
+        let damage = damage_of(engine.scrub(&mut read))?.or(in_log);
         scrubs.bytes_left.store(0, Ordering::Relaxed);
-        Ok(Some(verified).filter(|_| !is_interrupted()))
+        Ok(Some(Scrubbed { bytes: verified, damage }).filter(|_| !is_interrupted()))
     }
 }
 

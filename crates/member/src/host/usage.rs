@@ -15,7 +15,7 @@ use storage::FreeSpace;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::debug;
 
-use crate::shared::disk_space::low_bytes;
+use crate::shared::disk_space::usable_bytes;
 use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::quota::StorageQuota;
 use crate::store::Stores;
@@ -72,7 +72,7 @@ impl UsageMeter {
         let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
         let [free_bytes, log_free_bytes] = [self.stores.engine().root(), log_path].map(|path| {
             // The alarm outlasts its threshold, and may be due to the other disk. The disk thread logs a failure.
-            if self.quota.is_disk_full() { Some(0) } else { FreeSpace::at(path).ok().flatten().map(usable_bytes) }
+            if self.quota.is_disk_full() { Some(0) } else { FreeSpace::at(path).ok().flatten().map(reported_bytes) }
         });
         let (used_bytes, stored_bytes) = (self.quota.sizes.taken(), self.stores.stored_bytes());
         let usage =
@@ -105,10 +105,9 @@ impl UsageMeter {
     }
 }
 
-/// The free space above the level at which writes are refused. It is rounded down, so that other users of the disk
-/// rarely wake the node.
-fn usable_bytes(space: FreeSpace) -> u64 {
-    let bytes = space.free_bytes.saturating_sub(low_bytes(space.total_bytes));
+/// The usable space, rounded down so that other users of the disk rarely wake the node.
+fn reported_bytes(space: FreeSpace) -> u64 {
+    let bytes = usable_bytes(space);
     let dropped_bits = bytes.checked_ilog2().unwrap_or(0).saturating_sub(FREE_SPACE_PRECISION_BITS);
     bytes >> dropped_bits << dropped_bits
 }

@@ -155,6 +155,12 @@ impl Transport {
         Fault::Refused(vetting::removed(&self.shared, self.shared.me.id, &self.shared.me.name))
     }
 
+    /// Records that the data directory is an old copy, which waits for the disk. Returns the reason for stopping.
+    pub(crate) fn mark_outdated(&self) -> Fault {
+        let mut starts = self.shared.starts.lock();
+        starts.mark_outdated().err().unwrap_or_else(|| storage::starts::outdated(&starts.place(), self.shared.me.id))
+    }
+
     /// Ends the turn: wakes the connections that got something to send.
     pub(crate) fn flush(&mut self) {
         let peers = self.shared.peers.borrow();

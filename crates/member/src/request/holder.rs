@@ -36,7 +36,8 @@ impl Holder {
                 "sinew: a remote call must name its partitions in ascending order".into(),
             ));
         }
-        if !self.accepts(call) || self.state.damage.lacks_state() {
+        let lacks_state = |group: &GroupId| self.state.damage.lacks(*group);
+        if !self.accepts(call) || lacks_state(&GroupId::META) || call.partitions.iter().any(lacks_state) {
             return Err(HolderError::NotHere);
         }
         let (partitions, body) = (&call.partitions[..], call.body.clone());

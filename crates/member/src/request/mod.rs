@@ -43,6 +43,7 @@ mod delete_check;
 mod enrolment;
 mod feeds;
 mod fence;
+pub mod health;
 pub(crate) mod history_id;
 mod holder;
 mod host;

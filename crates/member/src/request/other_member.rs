@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
 use crate::peer::remote::Connections;
+use crate::request::health::{Health, HealthRequest};
 use crate::shared::member_list::MemberList;
-use crate::state::Health;
 
 /// The method that returns a member's wall-clock time.
 pub const CLOCK: &str = "/sinew.v1.Members/Clock";
@@ -94,10 +94,19 @@ impl Peers {
 
     /// The health of those of these members that report it. Empty while the cluster version does not have the call.
     pub(crate) async fn health(&self, members: BTreeSet<NodeId>) -> BTreeMap<NodeId, Health> {
+        self.health_with(members, &HealthRequest::default()).await
+    }
+
+    /// Like [`Self::health`], with a request that needs cluster version 6 unless it is empty.
+    pub(crate) async fn health_with(
+        &self,
+        members: BTreeSet<NodeId>,
+        request: &HealthRequest,
+    ) -> BTreeMap<NodeId, Health> {
         if self.member_list.cluster_version() < ClusterVersion::REPAIRS {
             return BTreeMap::new();
         }
-        let responses: Vec<Health> = self.call_each(members, HEALTH, &()).await;
+        let responses: Vec<Health> = self.call_each(members, HEALTH, request).await;
         responses.into_iter().map(|health| (NodeId(health.member_id), health)).collect()
     }
 

@@ -77,6 +77,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn admit_bytes(&self, partitions: &[GroupId], space_bytes: u64) -> Result<(), Error> {
+        self.member.state.damage.check_writable(partitions)?;
         self.member.write_limits.check_quota(partitions, space_bytes)
     }
 

@@ -161,7 +161,7 @@ fn executed_nothing(command: &Command, result: &OutcomeResult) -> bool {
 
 /// Whether a command is needed to repair a corrupt cluster: to replace members and to clear alarms. For that root must
 /// authenticate, which may need a new token secret. The alarm itself is an event.
-const fn is_repair(command: &Command) -> bool {
+pub(super) const fn is_repair(command: &Command) -> bool {
     matches!(
         command,
         Command::Alarm(_)

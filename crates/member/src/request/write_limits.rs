@@ -1,4 +1,5 @@
-//! The checks that a write passes before each attempt to propose it: the size of its log entry, and the storage quota.
+//! The checks that a write passes before each attempt to propose it: the size of its log entry, the storage quota,
+//! and whether any replica can apply it.
 
 use std::sync::Arc;
 
@@ -6,6 +7,7 @@ use base::limits::ENTRY_BYTES_FIRST;
 use base::{ClusterVersion, GroupId};
 use mvcc::Command;
 
+use super::write::is_repair;
 use crate::errors::{self, Denial, Error};
 use crate::metrics::refusals::Reason;
 use crate::shared::quota::Reserve;
@@ -23,6 +25,9 @@ impl WriteLimits {
         // The size of an import step is bounded when it is received, and does not depend on the limit for clients.
         if !matches!(command, Command::Import(_)) {
             self.check_size(payload_bytes)?;
+        }
+        if !is_repair(command) {
+            self.state.damage.check_writable(&[group])?;
         }
         self.check_quota(&[group], command.space_bytes())
     }

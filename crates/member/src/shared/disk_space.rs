@@ -36,6 +36,11 @@ pub(crate) fn low_bytes(total_bytes: u64) -> u64 {
     LOW_BYTES.min(total_bytes / LOW_PART)
 }
 
+/// The free space above the level at which writes are refused.
+pub(crate) fn usable_bytes(space: FreeSpace) -> u64 {
+    space.free_bytes.saturating_sub(low_bytes(space.total_bytes))
+}
+
 /// The size of the reserve on a disk of this size.
 pub(crate) fn reserve_bytes(total_bytes: u64) -> u64 {
     RESERVE_BYTES.min(total_bytes / RESERVE_PART)

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use base::{GroupId, NodeId};
 use kernel::{Membership, Status};
-use node::TxnCounts;
+use node::{AppliedIndexes, TxnCounts};
 use parking_lot::Mutex;
 use placement::Report;
 
@@ -35,8 +35,10 @@ pub struct NodeStatus {
     leaders: Mutex<Vec<(GroupId, Option<NodeId>)>>,
     /// Unresponsive or lagging replicas of the groups that this node leads, if there are several groups.
     missing: Mutex<Vec<(GroupId, NodeId)>>,
-    /// The partitions whose replicas on this node stay behind their leaders.
+    /// The groups whose replicas on this node stay behind their leaders.
     lagging: Mutex<Vec<GroupId>>,
+    /// The groups whose state machines are stuck.
+    stalled: Mutex<AppliedIndexes>,
     /// Since when each member is unreachable.
     unreachable: Mutex<BTreeMap<NodeId, Instant>>,
     /// Transaction counts, if there are several partitions.
@@ -63,6 +65,7 @@ impl NodeStatus {
             leaders,
             missing: Mutex::default(),
             lagging: Mutex::default(),
+            stalled: Mutex::default(),
             unreachable: Mutex::default(),
             transactions,
             was_dialled: AtomicBool::new(false),
@@ -166,9 +169,18 @@ impl NodeStatus {
         *self.lagging.lock() = lagging;
     }
 
-    /// The partitions in which this member has stayed behind the leader, so that strong reads and watches wait here.
+    /// The groups in which this member has stayed behind the leader, so that strong reads and watches wait here.
     pub fn lagging(&self) -> BTreeSet<GroupId> {
         self.lagging.lock().iter().copied().collect()
+    }
+
+    pub(crate) fn publish_stalled(&self, stalled: AppliedIndexes) {
+        *self.stalled.lock() = stalled;
+    }
+
+    /// The groups of which this member has entries that it does not apply, with its applied indexes.
+    pub fn stalled(&self) -> AppliedIndexes {
+        self.stalled.lock().clone()
     }
 
     pub(crate) fn publish_transactions(&self, counts: TxnCounts) {

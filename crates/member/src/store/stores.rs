@@ -319,9 +319,12 @@ impl Stores {
 
     /// The applied index of each replica.
     pub(crate) fn applied(&self) -> node::AppliedIndexes {
-        // If a mark cannot be read, the engine has recorded its damage, so no other node relies on the store.
-        let applied = |view: &dyn View| mvcc::mark(view).and_then(node::applied_index).unwrap_or_default();
-        self.each().into_iter().map(|(group, store)| (group, applied(&*store.view()))).collect()
+        let applied = |store: &dyn Engine| {
+            // If the mark is in a damaged table, it has not been written since the last flush.
+            let flushed = || Some(self.engine.persisted_mark(store.space()).ok()??.position.index);
+            mvcc::mark(&*store.view()).and_then(node::applied_index).ok().or_else(flushed).unwrap_or_default()
+        };
+        self.each().into_iter().map(|(group, store)| (group, applied(&*store))).collect()
     }
 
     /// The store of a replica, readable or not. Reads use [`Self::view`].

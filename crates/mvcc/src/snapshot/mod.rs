@@ -5,6 +5,7 @@
 pub mod changes;
 pub mod merge_partitions;
 pub mod restore;
+pub mod salvaged;
 pub mod saved_keys;
 pub mod saved_metadata;
 pub mod saved_rows;

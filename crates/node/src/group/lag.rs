@@ -1,4 +1,4 @@
-//! Detects a replica that stays behind its leader.
+//! Detects a replica that stays behind its leader, and a state machine that is stuck.
 //!
 //! The measure is time, because no number of entries tells a busy replica from one that is stuck.
 
@@ -8,6 +8,9 @@ use base::{Index, Instant};
 
 /// A replica lags if it has not applied an entry this long after it learned of the commit. Reads time out sooner.
 const LAG_MAX: Duration = Duration::from_secs(10);
+/// A state machine is stuck if it has had entries for this long, and has applied none. The engine delays a write for
+/// at most half as long.
+const STALL_MAX: Duration = Duration::from_secs(4);
 
 /// What the leaders of a group have announced to this replica.
 #[derive(Debug, Default)]
@@ -37,6 +40,27 @@ impl Lag {
     }
 }
 
+/// The progress of a state machine that has entries to apply.
+#[derive(Debug, Default)]
+pub(crate) struct Stall {
+    /// The applied index, and the first check that saw it while entries were waiting.
+    since: Option<(Index, Instant)>,
+}
+
+impl Stall {
+    /// Whether the state machine is stuck. This must be called about every second.
+    pub(crate) fn check(&mut self, now: Instant, applied: Index, handed: Index) -> bool {
+        if self.since.is_none_or(|(index, _)| index != applied) {
+            self.since = (applied < handed).then_some((applied, now));
+        }
+        self.is_stuck(now, applied)
+    }
+
+    pub(crate) fn is_stuck(&self, now: Instant, applied: Index) -> bool {
+        self.since.is_some_and(|(index, since)| index == applied && now.since(since) >= STALL_MAX)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -49,6 +73,16 @@ mod tests {
             lag.check(Instant(0) + Duration::from_secs(second), Index(applied))
         };
         (0..).step_by(2).zip(steps).filter(|(second, step)| lags(*second, *step)).map(|(second, _)| second).collect()
+    }
+
+    #[test]
+    fn a_state_machine_is_stuck_only_while_it_has_entries_and_applies_none() {
+        let mut stall = Stall::default();
+        let steps = [(0, 1, 1), (10, 1, 2), (13, 1, 9), (14, 1, 9), (15, 2, 9), (18, 3, 9), (21, 9, 9), (30, 9, 9)];
+        let stuck = steps.into_iter().filter(|(second, applied, handed)| {
+            stall.check(Instant(0) + Duration::from_secs(*second), Index(*applied), Index(*handed))
+        });
+        assert_eq!(stuck.map(|(second, ..)| second).collect::<Vec<_>>(), [14]);
     }
 
     #[test]

@@ -155,8 +155,15 @@ impl Group {
         // A follower that has installed a snapshot continues with the log behind it. If that part were compacted
         // already, it would need another snapshot, and under steady writes never catch up.
         let sent = self.outgoing.values().filter_map(|outgoing| outgoing.needed_after(&self.replica));
-        let most = sent.chain(needed_after).fold(self.checkpointed.min(self.applied), Ord::min);
-        let Some(to) = self.log_sizes.compact_to(most, share) else { return false };
+        let durable = self.checkpointed.min(self.applied);
+        let most = sent.chain(needed_after).fold(durable, Ord::min);
+        let mut to = self.log_sizes.compact_to(most, share);
+        if self.unreadable > self.replica.base_index() && self.unreadable <= durable {
+            // Whoever needs this entry gets a snapshot instead.
+            self.log_sizes.compact_to(self.unreadable, 0);
+            to = to.max(Some(self.unreadable));
+        }
+        let Some(to) = to else { return false };
         assert!(to <= self.checkpointed, "the log is compacted to {to}, past the checkpoint {}", self.checkpointed);
         if self.replica.is_quiesced() {
             // Its timer is stopped, so the new record would look like a disk stall.

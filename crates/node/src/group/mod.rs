@@ -6,7 +6,7 @@
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
 //! - `batching`, `cadence`: when the next round of writes or reads may start.
 //! - `membership`, `leader_transfer`: membership changes, and the target of a leadership transfer.
-//! - `lag`: whether this replica stays behind its leader.
+//! - `lag`: whether this replica stays behind its leader, or its state machine is stuck.
 //! - `log_retention`, `log_sizes`, `snapshot_flow_control`: catching up followers that lag.
 //! - `auth_changes`: the users and roles that group 0 has changed recently.
 
@@ -40,7 +40,7 @@ use auth_changes::AuthChanges;
 pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
 pub(crate) use cadence::Cadence;
-use lag::Lag;
+use lag::{Lag, Stall};
 pub(crate) use leader_hints::LeaderHints;
 pub(crate) use leader_order::LeaderOrder;
 pub(crate) use log_retention::LogRetention;
@@ -108,8 +108,11 @@ pub(crate) struct Group {
     /// Last index whose effects are in the state machine.
     pub(crate) applied: Index,
     pub(crate) lag: Lag,
+    pub(crate) stall: Stall,
     /// Last index whose effects are durable in the state machine, as far as the host has reported.
     pub(crate) checkpointed: Index,
+    /// The last entry that the host cannot read from its log.
+    pub(crate) unreadable: Index,
     /// The index of the membership in effect when colocation last compared it.
     pub(crate) members_at: Index,
     /// Last index handed to the host for apply; `applied <= handed`.
@@ -151,7 +154,9 @@ impl Group {
             incoming: None,
             applied,
             lag: Lag::default(),
+            stall: Stall::default(),
             checkpointed: Index(0),
+            unreadable: Index(0),
             members_at: Index(0),
             handed: applied,
             acknowledged: Index(0),

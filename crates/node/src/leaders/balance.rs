@@ -135,7 +135,7 @@ impl Balance {
             self.yielded_at = None;
         }
         if let Some(meta) = turn.groups.get_mut(GroupId::META) {
-            meta.replica.suspend_leader_priority(self.yielded_at.is_some());
+            meta.replica.suspend_leader_priority(self.yielded_at.is_some() || self.condition == Condition::Stalled);
         }
     }
 

@@ -14,6 +14,7 @@ use crate::group::Group;
 use crate::partitioned::TxnCounts;
 use crate::remote::{Leader, Locator};
 use crate::snapshot::SnapshotCounts;
+use crate::snapshot::repair::AppliedIndexes;
 
 impl Node {
     /// The replica of a group, for inspection.
@@ -99,17 +100,36 @@ impl Node {
         missing.into_iter().collect()
     }
 
-    /// The partitions in which this node votes, and has stayed behind a known leader. Must be called every few seconds.
+    /// The groups in which this node votes, and has stayed behind a known leader. Must be called every few seconds.
     pub fn lagging_replicas(&mut self, now: Instant) -> Vec<GroupId> {
         let mut lagging = Vec::new();
         self.turn.groups.update_all(|Group { id, replica, lag, applied, .. }| {
             let is_voter = replica.membership().is_voter(replica.replica_id());
-            if lag.check(now, *applied) && is_voter && replica.leader().is_some() && *id != GroupId::META {
+            if lag.check(now, *applied) && is_voter && replica.leader().is_some() {
                 lagging.push(*id);
             }
             false
         });
         lagging
+    }
+
+    /// The groups whose state machines are stuck, with their applied indexes. Must be called about every second.
+    pub fn stalled_replicas(&mut self, now: Instant) -> AppliedIndexes {
+        let mut stalled = AppliedIndexes::new();
+        self.turn.groups.update_all(|Group { id, stall, applied, handed, .. }| {
+            if stall.check(now, *applied, *handed) {
+                stalled.insert(*id, *applied);
+            }
+            false
+        });
+        stalled
+    }
+
+    /// A group whose replica has lost entries that it had acknowledged. The host must stop, and never use this data
+    /// again.
+    #[must_use]
+    pub const fn group_with_lost_entries(&self) -> Option<GroupId> {
+        self.lost_entries
     }
 
     /// When a lease expires by this node's timer, which is authoritative only while the node leads.

@@ -138,6 +138,8 @@ pub enum Condition {
     Healthy,
     /// It has no disk space for writes.
     DiskFull,
+    /// One of its state machines does not apply its entries.
+    Stalled,
     /// It is shutting down. No later condition replaces this one.
     Stopping,
 }
@@ -311,6 +313,13 @@ pub enum Event {
         /// The group.
         group: GroupId,
         /// The index.
+        index: Index,
+    },
+    /// The host cannot read an entry of its log. The log is compacted past it as soon as a checkpoint covers it.
+    EntryUnreadable {
+        /// The group.
+        group: GroupId,
+        /// The index of the entry.
         index: Index,
     },
     /// The response to [`crate::Effect::SnapshotOpen`]: a consistent view is pinned.

@@ -39,7 +39,11 @@ pub(crate) fn transfer_leadership(turn: &mut Turn, ticket: Ticket, id: GroupId, 
         return turn.reply(ticket, Response::Refused(Refusal::NotLeader(None)));
     };
     let target = group.transfer_target(to, |node| turn.peers.is_connected(node)).ok_or(Refusal::BadMembership);
-    match target.and_then(|target| group.replica.transfer_leadership(turn.now, target)) {
+    let started = target.and_then(|target| match group.stall.is_stuck(turn.now, group.applied) {
+        true => group.replica.resign(turn.now, target),
+        false => group.replica.transfer_leadership(turn.now, target),
+    });
+    match started {
         Ok(()) => group.transfers.push(Transfer { ticket, deadline }),
         Err(refusal) => turn.reply(ticket, Response::Refused(refusal)),
     }

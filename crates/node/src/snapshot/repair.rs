@@ -1,7 +1,11 @@
-//! Decides whether a node may give up its damaged state, and then requests snapshots for the replicas that
+//! Decides whether a node may give up its damaged replicas, and then requests snapshots for those that
 //! [lack their state](kernel::Replica::lacks_state).
 //!
-//! A request may be lost, and the leader may change, so it is repeated until the transfer begins.
+//! Invariant: a node gives up a replica only if another voter has verified its own since the damage was found. Each
+//! knows of its damage before it requests that, and vouches for no damaged replica, so two cannot rely on each other.
+//! `explore::repairs` checks this.
+//!
+//! A request for a snapshot may be lost, and the leader may change, so it is repeated until the transfer begins.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,17 +32,48 @@ pub fn applied_index(mark: Option<Bytes>) -> Result<Index, Fault> {
     Ok(mark.unwrap_or_default().position.index)
 }
 
-/// A group of which the node with the indexes `own` may have the last copy, given those of the other nodes that are
-/// `intact`. A voter that has applied less does not count: the entries between may be in no log any more.
+/// What a node knows about one of its replicas.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaHealth {
+    /// Whether it has damage, or lacks its state.
+    pub is_damaged: bool,
+    /// How long ago the last complete verification of its files began.
+    pub verified: Option<Duration>,
+}
+
+impl ReplicaHealth {
+    /// Whether another node, which has known of its own damage for this long, may rely on this replica.
+    #[must_use]
+    pub fn vouches(self, damaged_for: Duration) -> bool {
+        let is_verified = self.verified.is_some_and(|verified| verified <= damaged_for);
+        (!self.is_damaged || planted(Defect::DamagedReplicaVouches))
+            && (is_verified || planted(Defect::UnverifiedReplicaVouches))
+    }
+}
+
+/// A group of which the node with the indexes `own` may have the last copy, given the replicas for which other nodes
+/// vouch. A voter that has applied less does not count: the entries between may be in no log any more.
 pub fn last_copy(
     own: &AppliedIndexes,
-    intact: &BTreeMap<NodeId, AppliedIndexes>,
+    vouched: &BTreeMap<NodeId, AppliedIndexes>,
     voters: impl Fn(GroupId) -> Vec<NodeId>,
 ) -> Option<GroupId> {
     own.keys().copied().find(|group| {
-        let mut applied = voters(*group).into_iter().filter_map(|voter| intact.get(&voter)?.get(group));
+        let mut applied = voters(*group).into_iter().filter_map(|voter| vouched.get(&voter)?.get(group));
         !applied.any(|index| *index >= own[group] || planted(Defect::RepairFromLaggard))
     })
+}
+
+/// Whether the approval for the `approved` damage still holds. Damage can disappear with its file, and the node may
+/// then have vouched for the replica on which the approval rests.
+pub fn is_approved<D: PartialEq>(approved: &D, current: &D) -> bool {
+    approved == current || planted(Defect::StaleApproval)
+}
+
+/// The node that should lead a group instead of one that is stuck at `applied`: the one that has applied most, if that
+/// is more.
+pub fn better_leader(applied: Index, voters: impl Iterator<Item = (NodeId, Index)>) -> Option<NodeId> {
+    voters.filter(|(_, index)| *index > applied).max_by_key(|(_, index)| *index).map(|(node, _)| node)
 }
 
 #[derive(Debug, Default)]
@@ -59,8 +94,10 @@ impl Repairs {
     }
 }
 
+/// A leader that has applied nothing has no state to send, and waits for the request to be repeated.
 pub(crate) fn on_request(turn: &mut Turn, from: NodeId, group: GroupId, replica: ReplicaId) {
-    if let Some(group) = turn.groups.touch(group).filter(|group| group.replica.node_of(replica) == Some(from)) {
+    let Some(group) = turn.groups.touch(group) else { return };
+    if group.replica.node_of(replica) == Some(from) && group.applied > Index(0) {
         group.replica.snapshot_requested(turn.now, replica);
     }
 }

@@ -4,13 +4,14 @@
 
 use std::path::Path;
 
-use base::Fault;
+use base::{Fault, GroupId};
 use member::config::Config;
 use member::startup::StartError;
 use storage::disk::{SyncMode, io_fault, replace_file, sync_name};
 use storage::{DataDir, FirstMembers, OsDisk, recovery_swap};
 use tracing::warn;
 
+use super::replica::last_mark;
 use super::survivors::Survivor;
 use super::{RecoverOptions, Recovered, recover};
 
@@ -85,7 +86,8 @@ fn reason_to_skip(data_dir: &Path) -> Result<Option<String>, Fault> {
     let _lock = DataDir::lock(data_dir)?;
     let staging = recovery_swap::staging_dir(data_dir)?;
     let survivor = Survivor::open(data_dir, &staging);
-    let is_last = survivor.map(|survivor| survivor.is_only_member());
+    let mark = survivor.and_then(|survivor| last_mark(&[survivor], GroupId::META));
+    let is_last = mark.map(|mark| mark.is_some_and(|mark| mark.membership.nodes.len() == 1));
     recovery_swap::clear(&staging)?;
     Ok(is_last?.then(|| "this member is the only one of its cluster".to_owned()))
 }

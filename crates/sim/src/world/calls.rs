@@ -223,7 +223,8 @@ impl World<'_> {
     fn serve_call(&mut self, machine: usize, origin: Origin, call: Call) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.calls.serving.insert(ticket, Serving { holder: machine, origin, partitions: call.partitions.clone() });
-        if self.machines[machine].is_repairing() {
+        let holder = &self.machines[machine];
+        if !holder.has_data() || call.partitions.iter().any(|partition| holder.lacks(*partition)) {
             return self.finish_call(ticket, Err(HolderError::NotHere));
         }
         if call.service == Service::Split {

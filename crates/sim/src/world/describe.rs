@@ -120,6 +120,7 @@ fn describe_body(body: &Body) -> String {
         Body::SnapshotInstalled { position } => format!("snapshot to {} is installed", position.index),
         Body::Removed { index } => format!("removed at {index}"),
         Body::FetchMark { base } => format!("fetch a mark from {}", base.index),
+        Body::Reminder { matched } => format!("reminder of {matched}"),
         Body::FetchMarkReply { mark } => format!("mark at {}", mark.position.index),
     }
 }

@@ -450,6 +450,7 @@ impl World<'_> {
             state.paused_until = state.paused_until.min(now);
             state.stalled_until = state.stalled_until.min(now);
             state.disarm();
+            state.damaged = None;
             state.clock.set_rate(now, 0);
             state.disk.set_capacity(None);
             if !state.disk.is_off() {

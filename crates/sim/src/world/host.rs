@@ -102,6 +102,12 @@ impl World<'_> {
         if process.turns.is_multiple_of(CHECK_EVERY) {
             process.node.check();
         }
+        if let Some(group) = process.node.group_with_lost_entries() {
+            let (place, detail) = (format!("the log of {group}"), "it has lost acknowledged entries".to_owned());
+            let is_reverted = state.injected.wiped;
+            return self
+                .stop(machine, &if is_reverted { Fault::Refused(detail) } else { Fault::Corrupt { place, detail } });
+        }
         self.observe_members(machine);
         let mut is_paused = false;
         for effect in effects {
@@ -420,6 +426,25 @@ impl World<'_> {
         }
         if self.maintain_log(machine) {
             self.schedule_upkeep(machine, 300);
+        }
+    }
+
+    /// Seals the idle logs of the nodes that may suffer damage, and retires their damaged segments.
+    pub(super) fn care_for_logs(&mut self) {
+        for node in self.plan.victims() {
+            let machine = self.index_of(node);
+            let is_working = self.machines[machine].is_working(self.now());
+            let Some(process) = &mut self.machines[machine].process else { continue };
+            if !is_working || !process.log.queue.is_empty() {
+                continue;
+            }
+            let unreadable = process.reader.unreadable();
+            if let Err(fault) = process.wal.seal().and_then(|()| process.wal.retire_damaged()) {
+                self.stop(machine, &fault);
+            }
+            for (group, index) in unreadable {
+                self.notify(machine, Event::EntryUnreadable { group, index });
+            }
         }
     }
 

@@ -63,13 +63,15 @@ impl World<'_> {
         let (at, node) = (self.now(), self.machines[machine].id);
         let state = &mut self.machines[machine];
         let stores = state.stores();
+        let is_damaged = matches!(job, IoJob::SnapshotOpen(group, _) if state.is_damaged(group));
         let Some(process) = &mut state.process else { return Ok(()) };
         match job {
             IoJob::Load(group, request) => {
-                let loaded = process.reader.load(group, request.from, request.until, request.bytes_max)?;
-                let entries = match loaded {
-                    Loaded::Entries(entries) => entries,
-                    Loaded::Compacted(_) => Vec::new(),
+                let entries = match process.reader.load(group, request.from, request.until, request.bytes_max) {
+                    Ok(Loaded::Entries(entries)) => entries,
+                    Ok(Loaded::Compacted(_)) => Vec::new(),
+                    Err(fault) if fault.is_corruption() && process.reader.damage().is_some() => Vec::new(),
+                    Err(fault) => return Err(fault),
                 };
                 let (durable, appended) = (state.ledger.durable(group), state.ledger.appended(group));
                 let known = |entry: &&kernel::Entry| {
@@ -84,6 +86,7 @@ impl World<'_> {
                 self.counters.count(Counter::Loads);
                 self.notify(machine, Event::Loaded { group, to: request.to, entries });
             }
+            IoJob::SnapshotOpen(_, id) if is_damaged => self.notify(machine, Event::SnapshotFailed { id }),
             IoJob::SnapshotOpen(group, id) => {
                 let view = stores.view(group);
                 let mark = mvcc::mark(&*view)?.ok_or_else(|| Fault::Corrupt {

@@ -401,6 +401,8 @@ impl<'a> World<'a> {
             SimEvent::Import(step) => self.import_step(step),
             SimEvent::Heal => self.heal(),
             SimEvent::Monitor => {
+                self.begin_repairs();
+                self.care_for_logs();
                 self.run_monitor();
                 self.maybe_back_up_alone();
                 self.schedule.after(MONITOR_INTERVAL_US, SimEvent::Monitor);

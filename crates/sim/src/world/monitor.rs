@@ -161,6 +161,7 @@ fn is_healthy(machine: &Machine, now: u64) -> bool {
     let Some(process) = &machine.process else { return false };
     machine.status == MachineStatus::Running
         && !machine.is_repairing()
+        && machine.damaged.is_none()
         && now - process.started_at > SETTLED_US
         && machine.paused_until + SETTLED_US < now
         && machine.stalled_until + SETTLED_US < now

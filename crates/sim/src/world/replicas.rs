@@ -111,7 +111,7 @@ impl World<'_> {
         let (node, life) = (self.machines[machine].id, self.machines[machine].life);
         for group in self.machines[machine].groups().skip(1) {
             let state = &mut self.machines[machine];
-            let replica = state.replica_id(group).filter(|_| !state.is_readable(group));
+            let replica = state.replica_id(group).filter(|_| !state.is_readable(group) && !state.lacks(group));
             let (Some(replica), Some(process)) = (replica, &mut state.process) else { continue };
             let votes = process.topology.rows.get(&group).is_some_and(|row| {
                 row.members().iter().any(|member| member.node == node && member.id == replica && member.is_voter)

@@ -4,6 +4,7 @@
 
 mod availability;
 mod comparisons;
+mod damage;
 mod jobs;
 mod planted;
 mod runs;

@@ -1127,7 +1127,7 @@ pub struct ScrubRequest {}
 /// The result of a scrub.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScrubResponse {
-    /// The bytes that were read. A scrub ends at the first damage.
+    /// The bytes that were read.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
     /// What is damaged, and what happens next; empty if the data is intact.

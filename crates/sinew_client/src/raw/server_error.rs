@@ -52,6 +52,10 @@ pub enum ServerError {
     ReplicasMissing,
     /// In a status: the stored data of the member is damaged.
     DataDamaged,
+    /// In a status: a replica of the member stays behind its leader, or applies nothing.
+    NoProgress,
+    /// The member refuses clients while it repairs its data.
+    Repairing,
     /// The request timed out, and may have been applied.
     TimedOut,
     /// The client or the server has stopped waiting for the request.
@@ -73,7 +77,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 27] = [
+const PREFIXES: [(&str, ServerError); 30] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -100,8 +104,11 @@ const PREFIXES: [(&str, ServerError); 27] = [
     ("no leader in ", ServerError::PartitionsWithoutLeader),
     ("a replica is missing in ", ServerError::ReplicasMissing),
     ("stored data is damaged: ", ServerError::DataDamaged),
+    ("its replica stays behind the leader in ", ServerError::NoProgress),
+    ("it makes no progress in ", ServerError::NoProgress),
     // gRPC codes, as `describe` formats them.
     (DEADLINE_EXCEEDED, ServerError::DeadlineExceeded),
+    ("rpc error: code = Unavailable desc = sinew: this member is repairing its data", ServerError::Repairing),
     ("rpc error: code = Unimplemented", ServerError::Unimplemented),
 ];
 

@@ -8,18 +8,16 @@ mod mem;
 mod os;
 mod path;
 mod space;
-mod unchanged;
 
 use std::sync::Arc;
 
 use base::Fault;
 
 pub use mem::{MemDisk, WriteFault};
-pub(crate) use os::sync_directory;
 pub use os::{OsDisk, SyncMode, io_fault};
+pub(crate) use os::{drop_cache, is_bad_sector, sync_directory};
 pub use path::{create_directories, publish, sync_name};
 pub use space::FreeSpace;
-pub use unchanged::UnchangedDisk;
 
 /// How a [`Fault::Io`]'s cause starts when the disk has no space left.
 pub const DISK_FULL: &str = "disk full";
@@ -31,8 +29,8 @@ pub const BLOCK_BYTES: usize = 4096;
 /// Bytes written at a time when a file is filled with zeros.
 const ZERO_CHUNK_BYTES: usize = 256 * 1024;
 
-/// Named files below one root. Names are relative, separated by `/`. All errors are [`Fault::Io`] and final: the
-/// caller stops, it does not retry.
+/// Named files below one root. Names are relative, separated by `/`. Every [`Fault::Io`] is final: the caller
+/// stops, it does not retry.
 pub trait Disk: Send + Sync {
     /// A new empty file. Fails if the name exists. The name is durable after [`Disk::sync_dir`].
     fn create(&self, name: &str) -> Result<Arc<dyn File>, Fault>;
@@ -67,7 +65,7 @@ pub trait Disk: Send + Sync {
 
 /// An open file; positioned access only, so that threads can share it.
 pub trait File: Send + Sync {
-    /// Fills `into` from `offset`; a shorter file is an error.
+    /// Fills `into` from `offset`; a shorter file is an error. An unreadable sector is a [`Fault::Corrupt`].
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), Fault>;
 
     /// Writes all of `bytes` at `offset`. Not durable before [`File::sync_data`].
@@ -79,6 +77,9 @@ pub trait File: Send + Sync {
 
     /// The file's size in bytes.
     fn size(&self) -> Result<u64, Fault>;
+
+    /// Makes the next reads come from the device, as far as the system allows.
+    fn drop_cache(&self) {}
 
     /// Writes zeros to `from..until`, so that later writes there allocate nothing.
     fn zero_fill(&self, from: u64, until: u64) -> Result<(), Fault> {

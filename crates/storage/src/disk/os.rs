@@ -132,6 +132,17 @@ impl Disk for OsDisk {
     }
 }
 
+/// Whether a read has failed because the disk cannot return the data.
+pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
+    rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
+}
+
+/// Removes the synced pages of a file from the page cache.
+pub(crate) fn drop_cache(file: &fs::File) {
+    // This is only advice: without it, the cache is verified instead of the device.
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+}
+
 struct OsFile {
     file: fs::File,
     path: PathBuf,
@@ -140,7 +151,17 @@ struct OsFile {
 
 impl File for OsFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), Fault> {
-        self.file.read_exact_at(into, offset).map_err(|error| io_fault("read", &self.path, &error))
+        self.file.read_exact_at(into, offset).map_err(|error| match is_bad_sector(&error) {
+            true => Fault::Corrupt {
+                place: self.path.display().to_string(),
+                detail: format!("the disk cannot read it ({error}); {}", crate::advice::REPLACE_NODE),
+            },
+            false => io_fault("read", &self.path, &error),
+        })
+    }
+
+    fn drop_cache(&self) {
+        drop_cache(&self.file);
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), Fault> {

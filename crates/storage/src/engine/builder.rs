@@ -23,12 +23,21 @@ pub struct EngineBuilder {
     last: Option<Bytes>,
     batch: Batch,
     batch_bytes: usize,
+    row_bytes: u64,
 }
 
 /// A complete tree, durable, waiting for [`super::LsmEngine::install`]. Dropped, it leaves nothing behind.
 pub struct Built {
     pub(super) space: Space,
     store: Box<Store>,
+    row_bytes: u64,
+}
+
+/// The rows of a snapshot, to be copied into another tree.
+pub(super) struct Source {
+    pub(super) store: Arc<Store>,
+    /// Their size without compression.
+    pub(super) row_bytes: u64,
 }
 
 impl Built {
@@ -38,15 +47,15 @@ impl Built {
     }
 
     /// The rows, to be copied. The files are removed with the last view.
-    pub(super) fn into_source(self) -> Arc<Store> {
-        Arc::new(*self.store)
+    pub(super) fn into_source(self) -> Source {
+        Source { store: Arc::new(*self.store), row_bytes: self.row_bytes }
     }
 }
 
 impl EngineBuilder {
     pub(super) fn new(space: Space, store: Store) -> Self {
         store.doom();
-        Self { space, store, last: None, batch: Batch::default(), batch_bytes: 0 }
+        Self { space, store, last: None, batch: Batch::default(), batch_bytes: 0, row_bytes: 0 }
     }
 
     /// Adds rows; keys must ascend over all calls. The mark row, if it is among them, is left out: [`Self::finish`]
@@ -78,7 +87,7 @@ impl EngineBuilder {
     }
 
     fn write(&mut self) -> Result<(), Fault> {
-        self.batch_bytes = 0;
+        self.row_bytes += std::mem::take(&mut self.batch_bytes) as u64;
         self.store.write(std::mem::take(&mut self.batch))?;
         // The caller's maintenance thread does not know this tree. Rows arrive in order, so every flush is a run of its
         // own that only has to be moved down.
@@ -106,6 +115,6 @@ impl EngineBuilder {
         self.store.seal();
         self.store.flush()?;
         assert!(!self.store.has_sealed(), "the tree is flushed");
-        Ok(Built { space: self.space, store: Box::new(self.store) })
+        Ok(Built { space: self.space, store: Box::new(self.store), row_bytes: self.row_bytes })
     }
 }

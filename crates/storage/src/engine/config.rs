@@ -4,8 +4,9 @@
 //! rest is read through the block cache. The exception is level 0, which is small and searched by every read.
 //! Its tables are rewritten soon, so only those of the other levels are compressed.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::Fault;
@@ -13,9 +14,10 @@ use lsm_tree::config::{
     BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
 };
 use lsm_tree::{AnyTree, Cache, CompressionType, Config, DescriptorTable, SequenceNumberCounter, Tree};
-use rustix::io::Errno;
 
-use super::early_writeback::CompactionWriteback;
+use super::early_writeback::{CompactionWriteback, TABLES, numbers};
+use super::internals::open_table;
+use crate::disk::{drop_cache, is_bad_sector};
 
 /// Open table files kept, of all trees of an engine.
 const DESCRIPTORS_MAX: usize = 256;
@@ -117,16 +119,45 @@ pub(super) fn open_tree(
         .filter_block_pinning_policy(PinningPolicy::new([is_whole, false]));
     // The library decodes the end of each table before it verifies its checksum.
     let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
-    match opened.map_err(|_| damaged(path, "open: the end of a table does not decode"))? {
-        Err(lsm_tree::Error::Io(error)) if error.kind() == std::io::ErrorKind::InvalidInput => {
-            Err(damaged(path, "open: a table names an offset that no file can have"))
-        }
+    match opened.unwrap_or(Err(lsm_tree::Error::Unrecoverable)) {
         Ok(AnyTree::Standard(tree)) => Ok(tree),
         Ok(AnyTree::Blob(_)) => {
             Err(damaged(path, "the tree uses key-value separation, which this program never enables"))
         }
-        Err(error) => Err(fault("open", path, &error)),
+        Err(error) => Err(open_fault(path, &error)),
     }
+}
+
+/// The library does not say which file has failed, nor whether an `EIO` came from a read. So each table is tried.
+fn open_fault(path: &Path, error: &lsm_tree::Error) -> Fault {
+    let is_unreadable = |error: &lsm_tree::Error| matches!(error, lsm_tree::Error::Io(error) if is_bad_sector(error));
+    if !is_damage(error) {
+        return fault("open", path, error);
+    }
+    match unopenable_tables(path).find(|(_, _, own)| is_unreadable(own) == is_unreadable(error)) {
+        Some((table, _, lsm_tree::Error::Io(error))) if is_bad_sector(&error) => read_fault(&table, &error),
+        Some((table, ..)) => damaged(&table, "the end of the table does not match its checksum"),
+        None => fault("open", path, error),
+    }
+}
+
+/// The files among the tables of the tree at `path` that damage keeps from being opened, with their numbers.
+pub(super) fn unopenable_tables(path: &Path) -> impl Iterator<Item = (PathBuf, u64, lsm_tree::Error)> {
+    let tables = path.join(TABLES);
+    let numbers: BTreeSet<u64> = numbers(&tables).collect();
+    numbers.into_iter().filter_map(move |number| {
+        let table = tables.join(number.to_string());
+        let error = open_table(&table).err().filter(is_damage)?;
+        Some((table, number, error))
+    })
+}
+
+/// Whether the failure of a read is due to the file, and not to the machine.
+pub(super) fn is_damage(error: &lsm_tree::Error) -> bool {
+    use std::io::ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
+    let lsm_tree::Error::Io(error) = error else { return true };
+    // An offset that no file can have is an invalid input.
+    matches!(error.kind(), NotFound | UnexpectedEof | InvalidData | InvalidInput) || is_bad_sector(error)
 }
 
 /// The number of the active version, as named by `current` in the tree at `path`.
@@ -143,10 +174,7 @@ pub(super) fn active_version(path: &Path) -> Option<u64> {
 pub(super) fn verify_version(path: &Path) -> Result<(), Fault> {
     let read = |name: &str| {
         let file = path.join(name);
-        std::fs::read(&file).map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => damaged(&file, "the file is missing"),
-            _ => crate::disk::io_fault("read", &file, &error),
-        })
+        read_from_device(&file).map_err(|error| read_fault(&file, &error))
     };
     let current = read("current")?;
     let (number, checksum) = match current.as_slice() {
@@ -161,7 +189,13 @@ pub(super) fn verify_version(path: &Path) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Translates an error of the tree.
+/// The contents of a file, bypassing the page cache.
+pub(super) fn read_from_device(path: &Path) -> std::io::Result<Vec<u8>> {
+    drop_cache(&std::fs::File::open(path)?);
+    std::fs::read(path)
+}
+
+/// Translates an error of the tree. An `EIO` of work that also writes is not known to be damage.
 pub(super) fn fault(operation: &'static str, path: &Path, error: &lsm_tree::Error) -> Fault {
     match error {
         lsm_tree::Error::Io(error) if operation == "read" => read_fault(path, error),
@@ -185,9 +219,7 @@ pub(super) fn read_fault(path: &Path, error: &std::io::Error) -> Fault {
     use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     match error.kind() {
         NotFound | UnexpectedEof | InvalidData => damaged(path, &format!("a file is missing or truncated ({error})")),
-        _ if Errno::from_io_error(error) == Some(Errno::IO) => {
-            damaged(path, &format!("the disk cannot read it ({error})"))
-        }
+        _ if is_bad_sector(error) => damaged(path, &format!("the disk cannot read it ({error})")),
         _ => crate::disk::io_fault("read", path, error),
     }
 }

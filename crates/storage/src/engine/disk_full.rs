@@ -147,6 +147,11 @@ impl DiskFullState {
         };
         *last = Some(Failure { at: Instant::now(), fault: fault.clone(), backoff });
         drop(failures);
+        self.abandoned();
+    }
+
+    /// Removes the output of work that has failed. The caller must not hold the guard.
+    pub(super) fn abandoned(&self) {
         self.has_unfinished.store(true, Ordering::Release);
         self.remove_unfinished();
     }

@@ -9,9 +9,9 @@
 //!           └─────────────── ours ───────┘            └───────── the tree's: the crate lsm-tree ─────┘
 //! ```
 //! A full disk fails a flush or a compaction and nothing else ([`crate::disk::is_full`]): it can be tried again, and
-//! what was written is read from memory meanwhile. After any other failure every later flush and compaction returns
-//! the same fault and changes nothing. Written data is safe: open the engine again, and the log replays what is
-//! missing.
+//! what was written is read from memory meanwhile. A damaged table fails only the work that meets it first. After any
+//! other failure every later flush and compaction returns the same fault and changes nothing. Written data is safe:
+//! open the engine again, and the log replays what is missing.
 //!
 //! Flushes and compactions run on the caller's threads. The tree's own memtable stays empty, because its skip list took
 //! most of the time of a write.
@@ -23,7 +23,8 @@
 //! - `view`: snapshots. `merge`: their scans.
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
 //!   `sorted_runs`: their keys.
-//! - `disk_full`: handles a full disk. `damage`: finds and remembers damaged files.
+//! - `disk_full`: handles a full disk. `failures`: which failures the tree survives.
+//! - `damage`: finds and remembers damaged files. `repair`: avoids and removes them. `salvage`: reads what is left.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
@@ -43,6 +44,7 @@ mod copy;
 mod damage;
 mod disk_full;
 mod early_writeback;
+mod failures;
 mod foreign;
 mod internals;
 mod layers;
@@ -50,9 +52,11 @@ mod merge;
 mod new_tables;
 mod pointer;
 mod reclaim;
+mod repair;
 mod replacement;
 mod resident;
 mod row_cache;
+mod salvage;
 mod slices;
 mod sorted_keys;
 mod sorted_runs;
@@ -72,16 +76,19 @@ use mvcc::{Batch, Engine, Space, View};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::disk::{OsDisk, SyncMode, is_full};
+use builder::Source;
 use config::{Caches, Flushes};
 use internals::KeyRange;
-use store::Store;
+use store::{Loading, Store};
 
 pub use backpressure::Pressure;
 pub use builder::{Built, EngineBuilder};
 pub use config::EngineOptions;
 pub use copy::copy_engine;
+pub use damage::DamagedFile;
 pub use early_writeback::pace_compactions;
 pub use reclaim::Reclamation;
+pub use salvage::LostRows;
 pub use slices::Effort;
 pub use survey::{GroupSize, GroupSizes};
 
@@ -89,11 +96,16 @@ pub use survey::{GroupSize, GroupSizes};
 /// see [`Space::placed`].
 pub const MARK_KEY: &[u8] = b"mmark";
 
+/// The size of files, which are compressed. A copy of their rows, and the quota, may need many times as much; see
+/// [`GroupSize`] for that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DiskBytes(pub u64);
+
 /// Statistics for metrics and status.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EngineStats {
-    /// Bytes of tables and blobs.
-    pub disk_bytes: u64,
+    /// The size of tables and blobs.
+    pub disk_bytes: DiskBytes,
     /// Tables.
     pub tables: u64,
     /// Runs in level 0, each of which a scan has to look at.
@@ -138,14 +150,17 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Corrupt`] if a file is missing or damaged, with what to do; [`Fault::Io`].
     pub fn open(root: impl Into<PathBuf>, options: EngineOptions) -> Result<Self, Fault> {
-        let root = root.into();
+        Self::open_with(root.into(), options, Loading::Strict)
+    }
+
+    fn open_with(root: PathBuf, options: EngineOptions, loading: Loading) -> Result<Self, Fault> {
         std::fs::create_dir_all(&root).map_err(|error| crate::disk::io_fault("create directory", &root, &error))?;
         let disk = OsDisk::new(&root, SyncMode::Durable);
         let caches = Caches::new(options.block_cache_bytes());
         let number = pointer::read(&disk)?;
         pointer::remove_others(&disk, &root, number)?;
         let store = match number {
-            Some(number) => Store::open(&root, number, options, &caches)?,
+            Some(number) => Store::open(&root, number, options, &caches, loading)?,
             None => {
                 pointer::write(&disk, 0)?;
                 let store = Store::create(&root, 1, options, &caches, Flushes::Rewritten)?;
@@ -385,7 +400,7 @@ impl LsmEngine {
             self.is_compaction_awaited.store(true, Ordering::Relaxed);
             let _one = self.compacting.lock();
             self.is_compaction_awaited.store(false, Ordering::Relaxed);
-            store.remove_ranges(space, ranges).map(|()| true)
+            store.remove_ranges(space, ranges)
         });
         removed.or_else(|fault| if is_full(&fault) { store.check_usable().map(|()| false) } else { Err(fault) })
     }
@@ -402,7 +417,7 @@ impl LsmEngine {
         &self,
         mut writer: MutexGuard<'_, Option<Space>>,
         space: Space,
-        new: Option<&Arc<Store>>,
+        new: Option<&Source>,
     ) -> Result<(), Fault> {
         *writer = Some(space);
         drop(writer);
@@ -412,7 +427,7 @@ impl LsmEngine {
         done
     }
 
-    fn replace_rows(&self, space: Space, new: Option<&Arc<Store>>) -> Result<(), Fault> {
+    fn replace_rows(&self, space: Space, new: Option<&Source>) -> Result<(), Fault> {
         let _one = self.replacing.lock();
         if new.is_none() && self.remove_ranges(&self.store(), space, &space.ranges().collect::<Vec<_>>())? {
             return Ok(());
@@ -434,31 +449,55 @@ impl LsmEngine {
         Ok(())
     }
 
-    /// Returns a function that says whether the engine and all its views have been dropped. Until then they may delete
-    /// files by their paths.
-    pub fn is_closed(&self) -> impl Fn() -> bool + use<> {
-        let store = Arc::downgrade(&self.store());
-        move || store.strong_count() == 0
+    /// Whether any view exists. Until the last one is dropped, files may be deleted by their paths.
+    #[must_use]
+    pub fn has_views(&self) -> bool {
+        Arc::strong_count(&self.current.read()) > 1
     }
 
-    /// The first damage that a read, a compaction or a scrub has found in the files of the current tree.
+    /// Some damage in the files of the current tree, if any is known or suspected.
     #[must_use]
     pub fn damage(&self) -> Option<Fault> {
-        self.store().damage.get()
+        let store = self.store();
+        let file = store.damaged_files().into_iter().next();
+        file.map(|file| file.fault).or_else(|| store.damage.suspicion())
     }
 
-    /// Verifies the checksums of all files. `read` is given the bytes of each step, and returns whether to continue.
-    /// Reads, writes and compactions continue meanwhile.
+    /// The files of the current tree that a scrub has found damaged.
+    #[must_use]
+    pub fn damaged_files(&self) -> Vec<DamagedFile> {
+        self.store().damaged_files()
+    }
+
+    /// Whether a fault of this engine is due to damaged files, so that all other rows can still be read and written.
+    #[must_use]
+    pub fn is_damage(&self, fault: &Fault) -> bool {
+        let store = self.store();
+        fault.is_corruption() && store.damage.has_been_met() && store.check_usable().is_ok()
+    }
+
+    /// Verifies the checksums of all files, as the device has them. `read` is given the bytes of each step, and returns
+    /// whether to continue. Reads, writes and compactions continue meanwhile.
     ///
     /// # Errors
-    /// [`Fault::Corrupt`] for the first damage; [`Fault::Io`].
+    /// [`Fault::Corrupt`] for the first of the [damaged files](Self::damaged_files); [`Fault::Io`].
     pub fn scrub(&self, read: &mut dyn FnMut(u64) -> bool) -> Result<(), Fault> {
         let store = self.store();
-        if store.scrub(read)? {
+        if store.scrub(None, read)? {
             let _one = self.compacting.lock();
-            store.scrub_version()?;
+            store.scrub_list()?;
+            store.damage.clear_suspicion();
         }
-        Ok(())
+        store.damaged_files().into_iter().next().map_or(Ok(()), |file| Err(file.fault))
+    }
+
+    /// Like [`Self::scrub`], for the files that may have rows of these groups. Damage is not an error here.
+    ///
+    /// # Errors
+    /// [`Fault::Io`].
+    pub fn scrub_groups(&self, spaces: &[Space], read: &mut dyn FnMut(u64) -> bool) -> Result<(), Fault> {
+        let ranges: Vec<KeyRange> = spaces.iter().copied().flat_map(damage::ranges_of).collect();
+        self.store().scrub(Some(&ranges), read).map(drop)
     }
 
     /// Statistics for metrics and status.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: each step is atomic and durable. The caller excludes compactions during a step, and runs them in between.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use tracing::debug;
 use super::backpressure::LEVEL0_RUNS_STORABLE;
 use super::blobs::{Update, index_range};
 use super::disk_full::{Work, free_beyond};
-use super::internals::{Change, KeyRange, Levels, Swap, rewrite};
+use super::internals::{Change, KeyRange, Levels, Swap, TableFile, rewrite};
 use super::slices::{Effort, Goal, Slice, garbage_bytes_min, whole, worthwhile};
 use super::store::Store;
 use super::survey::Sample;
@@ -52,7 +53,7 @@ impl Store {
         let (levels, flushed_buffers) = (Levels::of(self.tree()), self.flushed_buffers());
         let blob_bytes = self.blobs.group_bytes();
         drop(flusher);
-        let is_complete = survey.update(&levels, self.options.table_bytes);
+        let is_complete = survey.update(&levels, self.options.table_bytes, &|error| drop(self.fault("read", error)));
         if is_complete {
             let mut sizes = survey.sizes();
             blob_bytes.into_iter().for_each(|(space, bytes)| sizes.entry(space).or_default().key_bytes += bytes);
@@ -115,8 +116,7 @@ impl Store {
         }
         let Some(slice) = self.choose_slice(reclamation)? else { return Ok(false) };
         debug!(freed_bytes = slice.freed_bytes, written_bytes = slice.written_bytes, "rewriting a slice of the tables");
-        self.change_tables(Change::Merge(&slice.range), |swap| self.commit(swap))?;
-        Ok(true)
+        self.change_tables(Work::Reclamation, Change::Merge(&slice.range), |swap| self.commit(swap))
     }
 
     fn choose_slice(&self, reclamation: &mut Reclamation) -> Result<Option<Slice>, Fault> {
@@ -130,6 +130,8 @@ impl Store {
                 slices.insert(0, whole);
             }
         }
+        let damaged = self.damaged_tables();
+        slices.retain(|slice| !self.reads_any(Change::Merge(&slice.range), &damaged));
         reclamation.bytes_left = slices.iter().map(Slice::read_bytes).sum();
         match slices.iter().map(|slice| slice.needed_bytes).min() {
             Some(needed) if needed > free_bytes => Err(no_space(OPERATION, &self.path, free_bytes, needed)),
@@ -147,25 +149,35 @@ impl Store {
     }
 
     /// Removes the rows that a group has in these ranges of the tables, which are in order. It reads and writes only
-    /// the tables that cross their bounds. The buffers must have no values in the ranges.
-    pub(super) fn remove_ranges(&self, space: Space, ranges: &[KeyRange]) -> Result<(), Fault> {
-        let mut blobs = Update::new(&self.blobs);
-        ranges.iter().for_each(|range| blobs.release(range));
+    /// the tables that cross their bounds. The buffers must have no values in the ranges. Returns false if a damaged
+    /// table prevents that.
+    pub(super) fn remove_ranges(&self, space: Space, ranges: &[KeyRange]) -> Result<bool, Fault> {
         let ranges: Vec<KeyRange> = ranges.iter().cloned().chain(ranges.iter().map(index_range)).collect();
-        self.change_tables(Change::Remove(&ranges), |swap| {
-            self.change_rows(space, || self.commit(swap).map(|()| blobs.commit()))
-        })?;
-        self.remove_blobs();
-        Ok(())
+        self.remove(Change::Remove(&ranges), &ranges, &[space])
     }
 
-    /// Writes the tables for a change, and has `commit` activate them while nothing is flushed.
-    fn change_tables(
+    /// Makes a change that removes the rows that these groups have in these ranges, and their blobs.
+    pub(super) fn remove(&self, change: Change<'_>, ranges: &[KeyRange], spaces: &[Space]) -> Result<bool, Fault> {
+        let mut blobs = Update::new(&self.blobs);
+        ranges.iter().for_each(|range| blobs.release(range));
+        let commit = |swap: &Swap<'_>| self.change_rows(spaces, || self.commit(swap).map(|()| blobs.commit()));
+        let is_removed = self.change_tables(Work::Reclamation, change, commit)?;
+        self.remove_blobs();
+        Ok(is_removed)
+    }
+
+    /// Writes the tables for a change, and has `commit` activate them while nothing is flushed. Returns false and does
+    /// nothing if the change needs a table that is known to be damaged.
+    pub(super) fn change_tables(
         &self,
+        work: Work,
         change: Change<'_>,
         commit: impl FnOnce(&Swap<'_>) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
-        self.run_maintenance(Work::Reclamation, || {
+    ) -> Result<bool, Fault> {
+        self.run_maintenance(work, || {
+            if self.reads_any(change, &self.damaged_tables()) {
+                return Ok(false);
+            }
             let (tree, before) = (self.tree(), Levels::of(self.tree()));
             let fault = |error| self.fault(OPERATION, &error);
             let after = rewrite(tree, &before, change, self.options.table_bytes).map_err(fault)?;
@@ -173,11 +185,16 @@ impl Store {
             let flusher = self.flusher.lock();
             commit(&swap)?;
             drop((flusher, swap, after));
-            self.settle_versions(before)
+            self.settle_versions(before).map(|()| true)
         })
     }
 
-    fn commit(&self, swap: &Swap<'_>) -> Result<(), Fault> {
+    fn reads_any(&self, change: Change<'_>, tables: &BTreeSet<u64>) -> bool {
+        let is_read = |table: &TableFile| tables.contains(&table.number()) && change.reads(table);
+        !tables.is_empty() && Levels::of(self.tree()).tables().any(is_read)
+    }
+
+    pub(super) fn commit(&self, swap: &Swap<'_>) -> Result<(), Fault> {
         swap.commit().map_err(|error| self.fault(OPERATION, &error))
     }
 }

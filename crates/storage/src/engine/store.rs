@@ -24,8 +24,9 @@ use super::arena::SpareChunks;
 use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
 use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
+use super::builder::Source;
 use super::compaction_strategy::{COMPACTED_TABLES_MAX, frugal_strategy, strategy, urgent_runs};
-use super::config::{Caches, Flushes, active_version, fault, open_tree, verify_version};
+use super::config::{Caches, Flushes, fault, open_tree, verify_version};
 use super::damage::Damage;
 use super::disk_full::{DiskFullState, Work};
 use super::foreign;
@@ -38,7 +39,7 @@ use super::replacement::Changes;
 use super::resident::{GROUPS, ResidentGroup, ResidentRows};
 use super::row_cache::RowCache;
 use super::survey::{Ledger, Survey};
-use super::{EngineOptions, EngineStats, MARK_KEY};
+use super::{DiskBytes, EngineOptions, EngineStats, MARK_KEY};
 use crate::disk::{io_fault, is_full};
 
 /// In a tree above this size, a compaction waits for the views of the tables that it has replaced, so that they are
@@ -57,9 +58,13 @@ pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
 /// The first bytes of the keys of marks: of all replicated groups but the first, and of that one.
 const MARK_TAGS: [u8; 2] = [MARK_KEY[0].to_ascii_uppercase(), MARK_KEY[0]];
 
-/// How often, and at what interval, the list of tables is checked after a failure.
-const VERSION_CHECKS: u32 = 20;
-const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Whether a tree opens although it cannot read its marks or the index of its blobs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loading {
+    Strict,
+    /// Only for a scratch copy: it does not know its groups, and keeps all blobs.
+    Tolerant,
+}
 
 /// What a view sees, and which sequence numbers are in use by views.
 struct Snapshots {
@@ -113,7 +118,7 @@ pub(super) struct Store {
     /// The tables before each compaction, until the views below the number are closed.
     replaced: Mutex<Vec<(SeqNo, Levels)>>,
     /// The first fatal error of a flush or compaction.
-    failed: OnceLock<Fault>,
+    pub(super) failed: OnceLock<Fault>,
     pub(super) damage: Damage,
     pub(super) disk_full: DiskFullState,
     pub(super) survey: Mutex<Survey>,
@@ -136,26 +141,42 @@ impl Store {
         if path.exists() {
             std::fs::remove_dir_all(&path).map_err(|error| io_fault("remove", &path, &error))?;
         }
-        Self::new(root, number, options, caches, flushes)
+        Self::new(root, number, options, caches, flushes, Loading::Strict)
     }
 
     /// Opens a tree that must exist.
-    pub(super) fn open(root: &Path, number: u64, options: EngineOptions, caches: &Caches) -> Result<Self, Fault> {
+    pub(super) fn open(
+        root: &Path,
+        number: u64,
+        options: EngineOptions,
+        caches: &Caches,
+        loading: Loading,
+    ) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         verify_version(&path)?;
         foreign::put_aside(root, &path)?;
-        Self::new(root, number, options, caches, Flushes::Rewritten)
+        Self::new(root, number, options, caches, Flushes::Rewritten, loading)
     }
 
-    fn new(root: &Path, number: u64, options: EngineOptions, caches: &Caches, flushes: Flushes) -> Result<Self, Fault> {
+    fn new(
+        root: &Path,
+        number: u64,
+        options: EngineOptions,
+        caches: &Caches,
+        flushes: Flushes,
+        loading: Loading,
+    ) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         let seqno = SequenceNumberCounter::new(1);
         let tree = open_tree(&path, caches, &seqno, flushes)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
         let damage = Damage::default();
-        let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max, damage.clone())?;
+        let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max, damage.clone(), loading)?;
         let (published, version) = (seqno.get(), version_number(&tree));
-        let persisted = marks(&tree, published).map_err(|error| fault("read", &path, &error))?;
+        let persisted = match loading {
+            Loading::Strict => marks(&tree, published).map_err(|error| fault("read", &path, &error))?,
+            Loading::Tolerant => Marks::new(),
+        };
         let buffered_bytes = Arc::default();
         // A flush leaves a buffer, and resident rows, which in most stores are less than half of one.
         let spare = Arc::new(SpareChunks::new(options.memtable_bytes / 2 * 3));
@@ -206,7 +227,7 @@ impl Store {
     /// Opens the flushed tree of a builder again, so that later flushes write the tables of level 0. If that succeeds,
     /// its files are kept.
     pub(super) fn reopen(self, caches: &Caches) -> Result<Self, Fault> {
-        let reopened = Self::open(&self.root, self.number, self.options, caches)?;
+        let reopened = Self::open(&self.root, self.number, self.options, caches, Loading::Strict)?;
         self.doomed.store(false, Ordering::Release);
         Ok(reopened)
     }
@@ -297,50 +318,6 @@ impl Store {
         }
     }
 
-    /// Runs a maintenance step, unless one has failed before. The tree is unsafe to use after that: it activates a new
-    /// list of tables with a rename and a sync, and if only the sync failed it does not know that the new list is
-    /// active. Its next list would overwrite the active file.
-    ///
-    /// Running out of space is not fatal as long as the tree knows which list is active: the step can be retried.
-    pub(super) fn run_maintenance<T>(&self, work: Work, piece: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
-        self.check_usable()?;
-        let writing = self.disk_full.enter(work)?;
-        match piece() {
-            Ok(done) => {
-                self.disk_full.done(work);
-                Ok(done)
-            }
-            Err(fault) if is_full(&fault) && self.knows_its_version() => {
-                // A compaction can fail after it has activated its tables.
-                self.disk_full.learn(Levels::of(&self.tree).table_numbers());
-                drop(writing);
-                self.disk_full.failed(work, &fault);
-                Err(fault)
-            }
-            Err(fault) => {
-                self.disk_full.keep_all_tables();
-                // If two steps fail concurrently, either error will do.
-                Err(self.failed.get_or_init(|| fault).clone())
-            }
-        }
-    }
-
-    /// Fails if a maintenance step has failed for good.
-    pub(super) fn check_usable(&self) -> Result<(), Fault> {
-        self.failed.get().map_or(Ok(()), |fault| Err(fault.clone()))
-    }
-
-    /// Whether the active list of tables on disk is the one that the tree assumes.
-    fn knows_its_version(&self) -> bool {
-        // Another maintenance step may have updated only one of the two so far.
-        (0..VERSION_CHECKS).any(|look| {
-            if look > 0 {
-                std::thread::sleep(VERSION_CHECK_INTERVAL);
-            }
-            active_version(&self.path) == Some(version_number(&self.tree))
-        })
-    }
-
     /// Writes sealed buffers to level 0, durably and all at once. Returns whether there were any.
     pub(super) fn flush(&self) -> Result<bool, Fault> {
         let _one = self.flusher.lock();
@@ -400,14 +377,14 @@ impl Store {
 
     /// Replaces all rows of a replicated group with those of `new`, or removes them, in one durable step. The group
     /// must have no other writer meanwhile.
-    pub(super) fn replace(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<(), Fault> {
+    pub(super) fn replace(self: &Arc<Self>, space: Space, new: Option<&Source>) -> Result<(), Fault> {
         // A row in a buffer would hide the new one in the tree.
         self.seal();
         self.flush()?;
-        let bytes = new.map_or(0, |new| new.tree.disk_space() + new.blobs.bytes());
         self.run_maintenance(Work::Replacement, || {
-            self.disk_full.check("install", bytes)?;
-            let written = self.tables_with_changes(space, new)?;
+            // The new tables are in level 0, which is not compressed.
+            self.disk_full.check("install", new.map_or(0, |new| new.row_bytes))?;
+            let written = self.tables_with_changes(space, new.map(|new| &new.store))?;
             if written.tables.is_empty() { Ok(()) } else { self.activate_tables(space, written, new.is_none()) }
         })
     }
@@ -428,21 +405,27 @@ impl Store {
         let flusher = self.flusher.lock();
         // Removing a group frees disk space, so it may use the last runs.
         self.check_level0("install", if is_removal { LEVEL0_RUNS_STORABLE } else { LEVEL0_RUNS_MAX })?;
-        self.change_rows(space, || self.register("install", tables))?;
+        self.change_rows(&[space], || self.register("install", tables))?;
         drop(flusher);
         self.remove_versions()
     }
 
-    /// Lets `change` alter the rows that a group has in the tree, and views see that. The caller is the flusher.
-    pub(super) fn change_rows(&self, space: Space, change: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
+    /// Lets `change` alter the rows that some groups have in the tree, and views see that. The caller is the flusher.
+    pub(super) fn change_rows(
+        &self,
+        spaces: &[Space],
+        change: impl FnOnce() -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         // No batch may be published before the caches are empty: the next view would see the tables and old rows.
         let _writer = self.writer.lock();
         change()?;
-        let mark = self.tree.get(space.placed(MARK_KEY), SeqNo::MAX).map_err(|error| self.fault("read", &error))?;
-        match mark {
-            Some(mark) => self.persisted.lock().insert(space, copy(&mark)),
-            None => self.persisted.lock().remove(&space),
-        };
+        for &space in spaces {
+            let mark = self.tree.get(space.placed(MARK_KEY), SeqNo::MAX).map_err(|error| self.fault("read", &error))?;
+            match mark {
+                Some(mark) => self.persisted.lock().insert(space, copy(&mark)),
+                None => self.persisted.lock().remove(&space),
+            };
+        }
         let mut snapshots = self.publish(version_number(&self.tree));
         self.row_cache.forget_all(snapshots.published);
         snapshots.layers = Arc::new(snapshots.layers.without(0, ResidentRows::none()));
@@ -483,7 +466,11 @@ impl Store {
             }
             let rows = self.tree.range(range, SeqNo::MAX, None).map(Guard::into_inner);
             let read = ResidentGroup::empty(tags, &self.spare).load(rows, self.options.resident_bytes());
-            residents.0[group] = read.map_err(|error| self.fault("read", &error))?.map(Arc::new);
+            residents.0[group] = match read.map_err(|error| self.fault("read", &error)) {
+                // The other rows are read from the tables.
+                Err(fault) if fault.is_corruption() => None,
+                read => read?.map(Arc::new),
+            };
             self.note_resident(group, residents.0[group].is_some());
             loaded = true;
         }
@@ -583,7 +570,12 @@ impl Store {
         self.remove_blobs();
         self.check_usable()?;
         self.remove_replaced_tables()?;
-        self.run_maintenance(Work::Compaction, || self.compact_once())
+        let damaged = self.damaged_tables();
+        if !damaged.is_empty() {
+            return self.compact_around(&damaged);
+        }
+        // A scrub may have found damage since.
+        self.run_maintenance(Work::Compaction, || Ok(self.damaged_tables().is_empty() && self.compact_once()?))
     }
 
     fn compact_once(&self) -> Result<bool, Fault> {
@@ -664,7 +656,7 @@ impl Store {
     pub(super) fn stats(&self) -> EngineStats {
         let pinned = self.tree.pinned_block_index_size() + self.tree.pinned_filter_size();
         EngineStats {
-            disk_bytes: self.tree.disk_space() + self.blobs.bytes(),
+            disk_bytes: DiskBytes(self.tree.disk_space() + self.blobs.bytes()),
             tables: self.tree.table_count() as u64,
             level0_runs: self.tree.l0_run_count() as u64,
             memtable_bytes: self.buffered_bytes.load(Ordering::Relaxed),

@@ -197,7 +197,7 @@ fn resident_rows_are_evicted_when_they_grow_and_reloaded_when_they_shrink() {
     assert!(store.stats().resident_bytes.is_some_and(|bytes| bytes < 50_000), "{:?}", store.stats());
     drop(store);
     let (options, caches) = (EngineOptions::default(), Caches::new(1 << 20));
-    let store = Store::open(dir.path(), 1, options, &caches).expect("open");
+    let store = Store::open(dir.path(), 1, options, &caches, Loading::Strict).expect("open");
     assert_eq!(store.stats().resident_bytes, None, "a start reads nothing");
     store.flush().expect("nothing to flush");
     assert!(store.stats().resident_bytes.is_some());
@@ -221,7 +221,7 @@ fn the_rows_of_a_group_are_replaced_at_one_moment() {
     let left_by_a_crash = |name: &str| {
         let copy = dir.path().join(name);
         crate::engine::copy_engine(&dir.path().join("a"), &copy).expect("copy");
-        Arc::new(Store::open(&copy, 1, EngineOptions::default(), &Caches::new(1 << 20)).expect("open"))
+        Arc::new(Store::open(&copy, 1, EngineOptions::default(), &Caches::new(1 << 20), Loading::Strict).expect("open"))
     };
     let shown = |store: &Arc<Store>, space: Space| -> Vec<_> {
         let view = space.view(Box::new(Arc::clone(store).view()));

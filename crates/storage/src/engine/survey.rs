@@ -86,13 +86,17 @@ pub(super) struct SampledTable {
     pub(super) samples: Vec<Sample>,
 }
 
+/// Receives the error of a read.
+type Report<'a> = &'a dyn Fn(&lsm_tree::Error);
+
 /// The samples of a tree's tables, by table number. It does not keep their files.
 #[derive(Default)]
 pub(super) struct Survey(BTreeMap<u64, SampledTable>);
 
 impl Survey {
-    /// Follows the tree by one step. Returns whether the survey now has exactly the tables of `levels`.
-    pub(super) fn update(&mut self, levels: &Levels, table_bytes: u64) -> bool {
+    /// Follows the tree by one step, and reports failed reads. Returns whether the survey now has exactly the tables of
+    /// `levels`.
+    pub(super) fn update(&mut self, levels: &Levels, table_bytes: u64, report: Report<'_>) -> bool {
         let tables: Vec<&TableFile> = levels.tables().collect();
         let numbers: BTreeSet<u64> = tables.iter().map(|table| table.number()).collect();
         self.0.retain(|number, _| numbers.contains(number));
@@ -104,14 +108,14 @@ impl Survey {
         for (position, table) in tables.iter().enumerate() {
             // The nearest table comes first, so that a row is garbage since the earliest batch.
             let above: Vec<usize> = if new.contains(&position) {
-                self.0.insert(table.number(), SampledTable::read(table, stretch_bytes));
+                self.0.insert(table.number(), SampledTable::read(table, stretch_bytes, report));
                 (0..position).rev().collect()
             } else {
                 new.iter().rev().copied().filter(|above| *above < position).collect()
             };
             let Some(sampled) = self.0.get_mut(&table.number()) else { continue };
             sampled.is_level0 = position < level0_tables;
-            above.into_iter().for_each(|above| sampled.compare(tables[above]));
+            above.into_iter().for_each(|above| sampled.compare(tables[above], report));
         }
         self.0.len() == tables.len()
     }
@@ -139,7 +143,7 @@ impl Survey {
 
 impl SampledTable {
     /// A table that cannot be read counts as live. That must not stop the member: no client may ever need its rows.
-    fn read(table: &TableFile, stretch_bytes: u64) -> Self {
+    fn read(table: &TableFile, stretch_bytes: u64, report: Report<'_>) -> Self {
         let sample = |Probe { key, row, disk_bytes, quota_bytes }| {
             let state = if row.is_deletion { State::Deleted(row.seqno) } else { State::Live };
             Sample { key, disk_bytes, quota_bytes, state }
@@ -148,6 +152,7 @@ impl SampledTable {
             Ok(probes) => probes.into_iter().map(sample).collect(),
             Err(error) => {
                 warn!(table = table.number(), %error, "cannot read a table of the engine to estimate its size");
+                report(&error);
                 let (key, bytes) = (table.first_key().into(), table.bytes());
                 vec![Sample { key, disk_bytes: bytes, quota_bytes: bytes, state: State::Live }]
             }
@@ -156,7 +161,7 @@ impl SampledTable {
     }
 
     /// Finds the samples that a newer table hides.
-    fn compare(&mut self, newer: &TableFile) {
+    fn compare(&mut self, newer: &TableFile, report: Report<'_>) {
         let from = self.samples.partition_point(|sample| *sample.key < *newer.first_key());
         let overlapped = self.samples[from..].iter_mut().take_while(|sample| *sample.key <= *newer.last_key());
         for sample in overlapped.filter(|sample| sample.state == State::Live) {
@@ -165,7 +170,8 @@ impl SampledTable {
                 Ok(Some(row)) if row.is_deletion => sample.state = State::Deleted(row.seqno),
                 Ok(Some(row)) => sample.state = State::Overwritten(row.seqno),
                 Err(error) => {
-                    return warn!(table = newer.number(), %error, "cannot read a table of the engine to find garbage");
+                    warn!(table = newer.number(), %error, "cannot read a table of the engine to find garbage");
+                    return report(&error);
                 }
             }
         }

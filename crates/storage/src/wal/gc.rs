@@ -68,8 +68,12 @@ impl Wal {
         }
         let segment = Arc::clone(segment);
         let live = index.live_in(oldest);
+        let is_damaged = index.damage.reaches(segment.number);
+        if live > 0 && index.unreadable().next().is_some() {
+            return Ok(false);
+        }
         drop(index);
-        if live > 0 && !self.is_worth_rewriting(count, live, segment.bytes) {
+        if live > 0 && !is_damaged && !self.is_worth_rewriting(count, live, segment.bytes) {
             return Ok(false);
         }
         if live > 0 && !self.rewrite_entries(oldest)? {
@@ -78,7 +82,7 @@ impl Wal {
         if !planted(Defect::LiveRecordsDropped) {
             self.rewrite_states(oldest)?;
         }
-        if (self.spares.full.is_some() || self.is_shrinking) && self.staging.is_empty() {
+        if (self.spares.full.is_some() || self.is_shrinking || is_damaged) && self.staging.is_empty() {
             self.restage_a_promise()?;
         }
         self.counters.oldest = segment.number + 1;
@@ -118,9 +122,12 @@ impl Wal {
             let complete = wanted.len() < STEP_ENTRIES;
             wanted.reverse();
             while let Some(at) = wanted.pop() {
-                let entries = match reader.load(group, at, at.next(), usize::MAX)? {
-                    Loaded::Entries(entries) => entries,
-                    Loaded::Compacted(_) => Vec::new(),
+                let entries = match reader.load(group, at, at.next(), usize::MAX) {
+                    Ok(Loaded::Entries(entries)) => entries,
+                    Ok(Loaded::Compacted(_)) => Vec::new(),
+                    // The reader has noted the entry, and the segment waits until it is compacted.
+                    Err(fault) if fault.is_corruption() => return Ok(false),
+                    Err(fault) => return Err(fault),
                 };
                 for entry in entries {
                     budget = budget.saturating_sub(entry.payload.len() as u64 + 64);

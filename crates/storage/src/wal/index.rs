@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base::{Ballot, GroupId, Index};
 use kernel::Position;
 
+use super::damage::LogDamage;
 use super::record::{Change, HardState};
 use super::segment::Segment;
 
@@ -213,6 +214,9 @@ pub(crate) struct LogIndex {
     pub(crate) groups: BTreeMap<GroupId, GroupLog>,
     /// Open segments that hold frames, by number.
     pub(crate) segments: BTreeMap<u32, Arc<Segment>>,
+    /// Where the durable frames of each of them end.
+    pub(crate) ends: BTreeMap<u32, u64>,
+    pub(crate) damage: LogDamage,
 }
 
 impl LogIndex {

@@ -10,6 +10,8 @@
 //! - `record`, `frame`, `segment`: the format, from the inside out.
 //! - `staging`: staging and placement (group commit). `writer`: writing, syncing and segment rotation.
 //! - `recovery`, `scan`: reading the files at startup. `torn_tail`: an interrupted write, or corruption.
+//! - `seal`: the records that prove what the log had. `gap`: whether they prove that damage has lost nothing.
+//! - `damage`: finds damage while the log is in use, and retires its segment. `salvage`: reads what is left of a log.
 //! - `gc`: segments that are no longer needed become spares.
 //! - `preallocation`: spares become the next segments. `shrink`: disk space is given back while it is short.
 //! - `index`, `reader`: where the entries are, and reading them back.
@@ -17,14 +19,18 @@
 //! After any error the log is poisoned: every later call returns the first fault. In particular a failed sync is never
 //! repeated: the operating system may have dropped the dirty pages, and the second sync would report success.
 
+mod damage;
 mod frame;
+mod gap;
 mod gc;
 mod index;
 mod preallocation;
 mod reader;
 mod record;
 mod recovery;
+mod salvage;
 mod scan;
+mod seal;
 mod segment;
 mod shrink;
 mod staging;
@@ -48,6 +54,7 @@ use staging::{Active, Counters, Staging};
 pub use preallocation::Space;
 pub use reader::{Loaded, WalReader};
 pub use recovery::RecoveredLog;
+pub use salvage::SalvagedLog;
 pub use segment::{WAL_FORMAT, WalIdentity};
 pub use torn_tail::TornTail;
 
@@ -107,6 +114,9 @@ pub struct Wal {
     spares: Spares,
     /// See [`Wal::set_shrinking`].
     is_shrinking: bool,
+    /// Whether the last flush is a [seal](Wal::seal), and the segment that has the latest one.
+    is_sealed: bool,
+    sealed_segment: u64,
     synced: Lsn,
     poison: Option<Fault>,
     flushes: u64,
@@ -115,7 +125,7 @@ pub struct Wal {
 
 impl Wal {
     /// Opens the log in `wal/` on `disk`, verifying every byte that is still needed, and cutting a torn tail. What is
-    /// found is durable when this returns.
+    /// found is durable when this returns. If an older part is damaged, [`RecoveredLog::group`] decides for each group.
     ///
     /// # Errors
     /// [`Fault::Corrupt`] if something that was durable is damaged or missing; [`Fault::Refused`] if the log belongs to

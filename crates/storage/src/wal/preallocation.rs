@@ -72,6 +72,7 @@ impl Spares {
         self.left = self.leaving.len();
         for segment in &self.leaving {
             index.segments.retain(|number, _| u64::from(*number) != segment.number);
+            index.ends.retain(|number, _| u64::from(*number) != segment.number);
         }
     }
 
@@ -312,7 +313,7 @@ impl Wal {
         let segment = self.spares.leaving.remove(0);
         let name = segment_name(segment.number);
         let size = segment.bytes;
-        let wanted = self.spares.ready.len() < SPARES_MAX;
+        let wanted = self.spares.ready.len() < SPARES_MAX && !self.read_index().damage.reaches(segment.number);
         match Arc::into_inner(segment) {
             // On a full disk a file of another size is better than none.
             Some(segment) if wanted && (size == self.options.segment_bytes || self.spares.full.is_some()) => {
@@ -328,7 +329,7 @@ impl Wal {
                 self.spares.full = None;
                 if self.spares.next.is_some() { self.drop_filling() } else { Ok(()) }
             }
-            // A reader still holds it, or there are enough spares.
+            // A reader still holds it, it may have a bad sector, or there are enough spares.
             _ => {
                 self.disk.remove(&name)?;
                 self.disk.sync_dir(DIR)

@@ -43,7 +43,7 @@ impl WalReader {
     /// the first entry.
     ///
     /// # Errors
-    /// [`Fault::Corrupt`] if an entry is not what was written, [`Fault::Io`] if it cannot be read.
+    /// [`Fault::Corrupt`] if an entry is unreadable or not what was written, which is remembered; [`Fault::Io`].
     pub fn load(&self, group: GroupId, from: Index, until: Index, bytes_max: usize) -> Result<Loaded, Fault> {
         let pieces = match self.locate(group, from, until, bytes_max) {
             Ok(pieces) => pieces,
@@ -62,33 +62,15 @@ impl WalReader {
                 fits
             };
             let run = rest.iter().take_while(follows).count().max(1);
-            self.read_run(group, &rest[..run], &mut entries)?;
+            if let Err(fault) = self.read_run(group, &rest[..run], &mut entries) {
+                if fault.is_corruption() {
+                    self.index.write().damage.note_entry(group, rest[run - 1].index, &first.segment, &fault);
+                }
+                return Err(fault);
+            }
             rest = &rest[run..];
         }
         Ok(Loaded::Entries(entries))
-    }
-
-    /// Reads every retained entry of these groups. `read` gets the bytes of each step, and can end the scrub.
-    ///
-    /// # Errors
-    /// As for [`Self::load`].
-    pub fn scrub(&self, groups: &[GroupId], read: &mut dyn FnMut(u64) -> bool) -> Result<(), Fault> {
-        for &group in groups {
-            let (mut from, until) = (Index(0), self.last(group).unwrap_or_default().next());
-            loop {
-                match self.load(group, from, until, READ_BYTES_MAX as usize)? {
-                    Loaded::Compacted(base) => from = base.index.next(),
-                    Loaded::Entries(entries) => {
-                        let Some(last) = entries.last() else { break };
-                        from = last.index.next();
-                        if !read(entries.iter().map(|entry| entry.payload.len() as u64).sum()) {
-                            return Ok(());
-                        }
-                    }
-                }
-            }
-        }
-        Ok(())
     }
 
     /// The position before the first retained entry of a group.

@@ -1,16 +1,19 @@
-//! Recovery at start: finds the end of the log in its files, or refuses to start if durable records are damaged.
+//! Recovery at start: finds the end of the log in its files, or refuses to start if damage may have lost a record
+//! that is still needed.
 //!
 //! [`super::scan`] reads the frames, and [`super::torn_tail`] distinguishes an interrupted write from corruption.
 
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{Fault, GroupId, Lsn};
-use kernel::{Mark, Position, Recovered};
+use base::{Fault, GroupId, Index, Lsn};
+use kernel::{Entry, Mark, Position, Recovered};
 use parking_lot::RwLock;
 
+use super::gap::Gap;
+use super::index::{GroupLog, LogIndex};
 use super::preallocation::Spares;
-use super::reader::Loaded;
+use super::reader::{Loaded, WalReader};
 use super::record::{Change, damaged};
 use super::scan::{LogPosition, Scan, WINDOW_BYTES};
 use super::segment::{
@@ -29,6 +32,7 @@ const DRAFT: u64 = 0;
 pub struct RecoveredLog {
     groups: Vec<GroupId>,
     torn: Option<TornTail>,
+    gap: Option<Gap>,
 }
 
 impl RecoveredLog {
@@ -50,10 +54,13 @@ impl RecoveredLog {
     ///
     /// # Errors
     /// [`Fault::Corrupt`] if the log misses entries, or its group is gone although the state machine has applied some
-    /// of it, or the state machine is behind the log's start.
+    /// of it, or the state machine is behind the log's start, or damage may have lost a promise or an unapplied entry.
     pub fn group(&self, wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered, Fault> {
         wal.check()?;
-        recover_group(wal, group, mark)
+        match &self.gap {
+            Some(gap) => recover_after_gap(wal, gap, group, mark),
+            None => recover_group(wal, group, mark),
+        }
     }
 }
 
@@ -87,36 +94,76 @@ fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered,
         }
         None => (mark, position),
     };
-    let recovered = Recovered {
+    let recovered = recovered(log, mark);
+    if !connects(log, position) {
+        let change = Change::Compact { base: position, keep_suffix: false };
+        wal.staging.put(&index, group, change, None)?;
+        return Ok(Recovered {
+            base: position,
+            last: position.index,
+            runs: Vec::new(),
+            sizes: Vec::new(),
+            ..recovered
+        });
+    }
+    drop(index);
+    Ok(Recovered { entries: load(&wal.reader(), group, position.index, recovered.last)?, ..recovered })
+}
+
+/// The log continues from the mark, because its applied entries may have holes.
+fn recover_after_gap(wal: &mut Wal, gap: &Gap, group: GroupId, mark: Mark) -> Result<Recovered, Fault> {
+    let base = mark.position;
+    let index = Arc::clone(&wal.index);
+    let index = index.read();
+    let empty = GroupLog::default();
+    let log = index.groups.get(&group).unwrap_or(&empty);
+    let last = gap.intact_until(group, log, base.index);
+    let is_whole = gap.proven_end(group).is_some_and(|end| end <= last) || planted(Defect::GapUnchecked);
+    // A lower stamp may belong to entries that a snapshot has overtaken, which a missing entry at the mark would show.
+    let follows = last == base.index || log.stamp(base.index.next()) >= Some(base.stamp);
+    if !is_whole || !follows || base.index < log.base.index {
+        return Err(gap.fault.clone());
+    }
+    let recovered = Recovered { base, last, runs: Vec::new(), sizes: Vec::new(), ..recovered(log, mark) };
+    if index.groups.contains_key(&group) {
+        wal.staging.put(&index, group, Change::Compact { base, keep_suffix: last > base.index }, None)?;
+    }
+    drop(index);
+    Ok(Recovered { entries: load(&wal.reader(), group, base.index, last)?, ..recovered })
+}
+
+/// What the index knows of a log, without its unapplied entries.
+pub(super) fn recovered(log: &GroupLog, mark: Mark) -> Recovered {
+    let applied = mark.position.index;
+    Recovered {
         promised: log.hard.promised,
         accepted: log.hard.accepted,
-        commit: log.hard.commit.max(position.index),
+        commit: log.hard.commit.max(applied),
         base: log.base,
-        runs: Vec::new(),
-        sizes: Vec::new(),
+        runs: log.runs(applied),
+        sizes: log.sizes(applied),
         entries: Vec::new(),
         last: log.last(),
         mark,
         lacks_state: false,
-    };
-    // An applied entry is chosen: the log may hold it under a higher stamp (accepted again), never under a lower one.
-    // A lower one is a different entry that a snapshot has overtaken.
-    let connects =
-        position.index == log.base.index || log.stamp(position.index).is_some_and(|stamp| stamp >= position.stamp);
-    if !connects {
-        let change = Change::Compact { base: position, keep_suffix: false };
-        wal.staging.put(&index, group, change, None)?;
-        return Ok(Recovered { base: position, last: position.index, ..recovered });
     }
-    let (runs, sizes, last) = (log.runs(position.index), log.sizes(position.index), log.last());
-    drop(index);
-    let entries = match wal.reader().load(group, position.index.next(), last.next(), usize::MAX)? {
+}
+
+/// Whether a log continues from an applied position. That entry is chosen: the log may hold it under a higher stamp
+/// (accepted again), never under a lower one. A lower one is a different entry that a snapshot has overtaken.
+pub(super) fn connects(log: &GroupLog, position: Position) -> bool {
+    position.index == log.base.index || log.stamp(position.index).is_some_and(|stamp| stamp >= position.stamp)
+}
+
+/// The entries after `applied` up to `last`, all of which the index has.
+pub(super) fn load(reader: &WalReader, group: GroupId, applied: Index, last: Index) -> Result<Vec<Entry>, Fault> {
+    let entries = match reader.load(group, applied.next(), last.next(), usize::MAX)? {
         Loaded::Entries(entries) => entries,
         Loaded::Compacted(_) => Vec::new(),
     };
-    let expected = last.0 - position.index.0;
+    let expected = last.0 - applied.0;
     assert!(entries.len() as u64 == expected, "{group}: {} entries loaded, {expected} indexed", entries.len());
-    Ok(Recovered { runs, sizes, entries, ..recovered })
+    Ok(entries)
 }
 
 pub(super) fn open(
@@ -125,6 +172,24 @@ pub(super) fn open(
     options: WalOptions,
 ) -> Result<(Wal, RecoveredLog), Fault> {
     disk.create_dir(DIR)?;
+    let (mut numbers, mut spares) = list(&*disk, options.may_create)?;
+    if numbers.is_empty() {
+        create_first(&*disk, identity, options.segment_bytes)?;
+        numbers.push(1);
+        // The draft of an interrupted creation was listed as a spare, and is gone now.
+        spares.retain(|number| *number != DRAFT);
+    }
+    let mut scan = Scan::new(Arc::clone(&disk));
+    let segments = open_segments(&*disk, identity, &numbers, &mut scan.index)?;
+    let scan = scan.run(&segments)?;
+    if let Some(gap) = scan.gap.as_ref().filter(|gap| !gap.has_evidence()) {
+        return Err(gap.fault.clone());
+    }
+    finish(disk, identity, options, &segments, scan, &spares)
+}
+
+/// The numbers of the segments in order, and those of the spares.
+pub(super) fn list(disk: &dyn Disk, may_be_empty: bool) -> Result<(Vec<u64>, Vec<u64>), Fault> {
     let (mut numbers, mut spares) = (Vec::new(), Vec::new());
     for name in disk.list(DIR)? {
         match parse_name(&name) {
@@ -134,31 +199,38 @@ pub(super) fn open(
         }
     }
     numbers.sort_unstable();
-    if numbers.is_empty() {
-        if !options.may_create {
-            return Err(Fault::Corrupt {
-                place: disk.describe(DIR),
-                detail: format!(
-                    "the log is missing from a data directory that had one; this node may have forgotten promises: {}",
-                    crate::advice::REPLACE_NODE
-                ),
-            });
-        }
-        create_first(&*disk, identity, options.segment_bytes)?;
-        numbers.push(1);
-        // The draft of an interrupted creation was listed as a spare, and is gone now.
-        spares.retain(|number| *number != DRAFT);
+    if numbers.is_empty() && !may_be_empty {
+        return Err(Fault::Corrupt {
+            place: disk.describe(DIR),
+            detail: format!(
+                "the log is missing from a data directory that had one; this node may have forgotten promises: {}",
+                crate::advice::REPLACE_NODE
+            ),
+        });
     }
+    Ok((numbers, spares))
+}
+
+/// Opens these segments, each with its size. Damaged headers are noted in `index`.
+pub(super) fn open_segments(
+    disk: &dyn Disk,
+    identity: WalIdentity,
+    numbers: &[u64],
+    index: &mut LogIndex,
+) -> Result<Vec<(Arc<Segment>, u64)>, Fault> {
     let mut segments = Vec::new();
-    for number in &numbers {
-        let (segment, size) = open_segment(&*disk, identity, *number)?;
+    for number in numbers {
+        let (segment, damage) = open_segment(disk, identity, *number)?;
+        let size = segment.bytes;
         if u32::try_from(*number).is_err() || size > super::SEGMENT_BYTES_MAX {
-            return Err(damaged(&segment.place(&*disk), 0, "invalid segment number or size"));
+            return Err(damaged(&segment.place(disk), 0, "invalid segment number or size"));
+        }
+        if let Some(fault) = damage {
+            index.damage.note(*number, &fault);
         }
         segments.push((Arc::new(segment), size));
     }
-    let scan = Scan::new(Arc::clone(&disk)).run(&segments)?;
-    finish(disk, identity, options, &segments, scan, &spares)
+    Ok(segments)
 }
 
 /// The first segment of a new log, under its name only once it is complete.
@@ -183,7 +255,7 @@ fn finish(
     scan: Scan,
     spare_numbers: &[u64],
 ) -> Result<(Wal, RecoveredLog), Fault> {
-    let Scan { mut index, start, end, sequence, flush, lsn, oldest, .. } = scan;
+    let Scan { mut index, start, end, sequence, flush, lsn, oldest, gap, .. } = scan;
     let oldest = oldest.max(segments.first().map_or(1, |(segment, _)| segment.number));
     let mut wiped = false;
     // Back to front, so that the remainder always looks like an interrupted flush, even if wiping is interrupted.
@@ -196,9 +268,11 @@ fn finish(
     rewrite(active, from, end.offset)?;
     disk.sync_dir(DIR)?;
     let torn = wiped.then(|| TornTail { file: active.place(&*disk), offset: end.offset });
-    let active_number = u32::try_from(active.number).expect("checked when opened");
+    let active_number = active.short_number();
     index.segments.retain(|number, _| u64::from(*number) >= oldest && *number <= active_number);
     index.segments.insert(active_number, Arc::clone(active));
+    index.ends.retain(|number, _| index.segments.contains_key(number));
+    index.ends.insert(active_number, end.offset);
     let spares = sort_files(&*disk, options, segments, end, oldest, spare_numbers)?;
     let groups = index.groups.keys().copied().collect();
     let wal = Wal {
@@ -211,12 +285,14 @@ fn finish(
         counters: Counters { sequence, flush, lsn, oldest },
         spares,
         is_shrinking: false,
+        is_sealed: false,
+        sealed_segment: active.number,
         synced: Lsn(lsn),
         poison: None,
         flushes: 0,
         written_bytes: 0,
     };
-    Ok((wal, RecoveredLog { groups, torn }))
+    Ok((wal, RecoveredLog { groups, torn, gap }))
 }
 
 /// Makes the last flush durable, which a process that died may have left in the page cache only. Its bytes are written

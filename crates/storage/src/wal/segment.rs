@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use base::{ClusterId, Fault, NodeId};
 
+use super::frame::{FrameHeader, MAGIC as FRAME_MAGIC};
 use super::record::{Address, damaged};
 use crate::disk::{BLOCK_BYTES, Disk, File};
 
@@ -49,6 +50,11 @@ impl Segment {
     /// The address of `offset` in this segment.
     pub(crate) const fn address(&self, offset: u64) -> Address {
         Address { incarnation: self.incarnation, segment: self.number, offset }
+    }
+
+    /// The number, as the index has it.
+    pub(crate) fn short_number(&self) -> u32 {
+        u32::try_from(self.number).expect("larger numbers are refused")
     }
 
     /// The segment's file, for messages to the operator.
@@ -105,12 +111,22 @@ pub(crate) fn write_header(
     file.sync_data()
 }
 
+/// Whether a block is the header of some segment.
+pub(crate) fn is_header(block: &[u8]) -> bool {
+    &block[..8] == MAGIC && block[12..16] == header_checksum(block).to_le_bytes()
+}
+
 fn header_checksum(block: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&block[..12]), &block[16..HEADER_BYTES])
 }
 
-/// Opens segment `number` and verifies that it is ours. Returns it with its size.
-pub(crate) fn open_segment(disk: &dyn Disk, identity: WalIdentity, number: u64) -> Result<(Segment, u64), Fault> {
+/// Opens segment `number` and verifies that it is ours. Returns it with the damage of its header, if it is usable
+/// nevertheless.
+pub(crate) fn open_segment(
+    disk: &dyn Disk,
+    identity: WalIdentity,
+    number: u64,
+) -> Result<(Segment, Option<Fault>), Fault> {
     let name = segment_name(number);
     let place = disk.describe(&name);
     let file = disk.open(&name)?;
@@ -119,12 +135,23 @@ pub(crate) fn open_segment(disk: &dyn Disk, identity: WalIdentity, number: u64) 
         return Err(damaged(&place, 0, &format!("the file has only {size} bytes")));
     }
     let mut block = vec![0; BLOCK_BYTES];
-    file.read_at(0, &mut block)?;
+    let read = match file.read_at(0, &mut block) {
+        Ok(()) if !is_header(&block) => Err(damaged(&place, 0, "the segment header is not valid")),
+        read => read,
+    };
+    let segment = Segment { number, file, bytes: size, incarnation: identity.incarnation };
+    if let Err(fault) = read {
+        // The checksum of a frame also proves whose segment this is, and which.
+        // A frame in the place of the header was meant for the end of the log, where it is now missing.
+        let is_ours = fault.is_corruption()
+            && block[..4] != FRAME_MAGIC.to_le_bytes()
+            && size.is_multiple_of(BLOCK_BYTES as u64)
+            && segment.file.read_at(FIRST_FRAME, &mut block).is_ok()
+            && FrameHeader::read(&block, segment.address(FIRST_FRAME)).is_some();
+        return if is_ours { Ok((segment, Some(fault))) } else { Err(fault) };
+    }
     let word = |at: usize| u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]);
     let long = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
-    if &block[..8] != MAGIC || word(12) != header_checksum(&block) {
-        return Err(damaged(&place, 0, "the segment header is not valid"));
-    }
     if word(8) != WAL_FORMAT {
         return Err(Fault::Refused(format!(
             "{place} has log format {}, this program reads format {WAL_FORMAT}; use the version that wrote it",
@@ -145,7 +172,7 @@ pub(crate) fn open_segment(disk: &dyn Disk, identity: WalIdentity, number: u64) 
     if long(48) != size || !size.is_multiple_of(BLOCK_BYTES as u64) {
         return Err(damaged(&place, 0, &format!("the file has {size} bytes, but was created with {}", long(48))));
     }
-    Ok((Segment { number, file, bytes: size, incarnation: identity.incarnation }, size))
+    Ok((segment, None))
 }
 
 #[cfg(test)]

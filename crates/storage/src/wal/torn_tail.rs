@@ -1,4 +1,4 @@
-//! Decides whether an invalid frame is a torn tail, which is truncated, or corruption, which prevents the start.
+//! Decides whether an invalid frame is a torn tail, which is truncated, or corruption, which leaves a `gap`.
 //!
 //! Segments are read in order, frame by frame. The log ends at the first position without a valid frame, *unless
 //! something after that position proves otherwise*:
@@ -6,8 +6,8 @@
 //!   corruption;
 //! - a frame of the same flush may survive a crash in the middle of a write: a torn tail, which is truncated and wiped.
 //!
-//! Limitation: corruption of the very last flush, with nothing after it, looks like an unfinished write and is
-//! truncated. Only other replicas can detect that.
+//! Limitation: corruption of the very last flush looks like an unfinished write, and is truncated. A `seal` soon
+//! follows every flush that matters.
 //!
 //! The tail is wiped before anything is appended, so that frames of a flush that was never acknowledged cannot appear
 //! behind later ones.
@@ -33,8 +33,16 @@ pub struct TornTail {
 
 impl Scan {
     /// The log ends at `offset`, or continues in the next segment. Anything behind it that was written later proves
-    /// that the bytes here were durable once.
-    pub(super) fn check_rest(&self, position: usize, window: &mut Window<'_>, offset: u64) -> Result<(), Fault> {
+    /// that the bytes here were durable once: returns that damage, and where the frames continue.
+    ///
+    /// # Errors
+    /// A later frame is in the wrong place, so that anything may be missing.
+    pub(super) fn check_rest(
+        &self,
+        position: usize,
+        window: &mut Window<'_>,
+        offset: u64,
+    ) -> Result<Option<(Fault, u64)>, Fault> {
         let expected = match &self.last {
             Some(last) if last.more => last.flush,
             Some(last) => last.flush + 1,
@@ -44,7 +52,8 @@ impl Scan {
             None => 0,
         };
         let sequence = self.last.map(|last| last.sequence + 1);
-        let mut at = offset;
+        // The frame at which an earlier gap ends has turned out to be invalid too.
+        let mut at = if self.resumes_at == Some((position, offset)) { offset + BLOCK_BYTES as u64 } else { offset };
         while at < window.size {
             if let Some((header, meant)) = window.find(at)? {
                 // The first frame of a segment is written when everything before it is durable.
@@ -61,12 +70,13 @@ impl Scan {
                          {at} of {place}",
                         header.flush
                     );
-                    return Err(damaged(&segment.place(&*self.disk), hole, &detail));
+                    let fault = damaged(&segment.place(&*self.disk), hole, &detail);
+                    return if u64::from(meant) == at { Ok(Some((fault, at))) } else { Err(fault) };
                 }
             }
             at += BLOCK_BYTES as u64;
         }
-        Ok(())
+        Ok(None)
     }
 }
 

@@ -100,6 +100,7 @@ impl Wal {
     fn flush(&mut self) -> Result<(), Fault> {
         self.staging.close();
         let mut locations = Vec::new();
+        let mut ends = Vec::new();
         let mut first = 0;
         while first < self.staging.frames() {
             let fitting = self.staging.fitting(first, &self.active);
@@ -120,14 +121,17 @@ impl Wal {
                 durable?;
             }
             self.active.offset += bytes.len() as u64;
+            ends.push((self.active.segment.short_number(), self.active.offset));
             self.written_bytes += bytes.len() as u64;
             self.flushes += 1;
             first += fitting;
         }
         self.counters.flush += 1;
+        self.is_sealed = false;
         let index = Arc::clone(&self.index);
         let mut index = index.write();
         self.staging.finish(&mut index, &locations);
+        index.ends.extend(ends);
         self.spares.flushed(&mut index);
         Ok(())
     }

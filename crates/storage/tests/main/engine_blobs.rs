@@ -159,7 +159,8 @@ fn a_damaged_file_is_neither_served_nor_shared() {
     flush(&engine, &[("cb", large(1))]);
     assert!(engine.view().get(b"cb") == Ok(large(1)));
     fs::remove_file(file).expect("remove");
-    assert!(matches!(restart(engine), Err(Fault::Corrupt { .. })));
+    let engine = restart(engine).expect("the other rows can be read");
+    assert!(engine.damage().is_some() && matches!(engine.view().get(b"ca"), Err(Fault::Corrupt { .. })));
 }
 
 #[test]

@@ -175,7 +175,8 @@ fn restored_tables_are_compressed_and_count_as_their_rows() {
     builder.ingest((0..2000).map(|number| (key(number), half_random(&mut prng, VALUE_BYTES)))).expect("rows");
     engine.install(builder.finish(&mark(1, 1)).expect("a tree")).expect("an installation");
     assert!(engine.survey());
-    let percent = [engine.stats().disk_bytes, engine.group_sizes()[&Space::FIRST].bytes()].map(|bytes| bytes / 20_000);
+    let percent =
+        [engine.stats().disk_bytes.0, engine.group_sizes()[&Space::FIRST].bytes()].map(|bytes| bytes / 20_000);
     assert!(percent[0] < 65 && percent[1] == 100, "{percent:?}");
 }
 
@@ -208,7 +209,7 @@ fn a_thorough_reclamation_without_garbage_rewrites_next_to_nothing() {
 fn scattered_garbage_never_counts_and_is_freed_in_steps_of_a_bounded_size() {
     for rows in ROWS {
         let mut store = Scaled::filled(rows);
-        let stored_bytes = store.engine.stats().disk_bytes;
+        let stored_bytes = store.engine.stats().disk_bytes.0;
         // A sample at regular intervals could see only the deleted rows, or none of them.
         store.write(Space::FIRST, (0..rows).step_by(2), false);
         store.engine.flush_all().expect("a flush");
@@ -216,7 +217,7 @@ fn scattered_garbage_never_counts_and_is_freed_in_steps_of_a_bounded_size() {
         assert!((45..55).contains(&percent), "{percent} % count");
         let steps = store.reclaim(Effort::Routine);
         assert!(steps.iter().flatten().all(|bytes| *bytes < 12 * TABLE_BYTES), "{steps:?}");
-        let percent = [store.engine.stats().disk_bytes, written(&steps)].map(|bytes| bytes * 100 / stored_bytes);
+        let percent = [store.engine.stats().disk_bytes.0, written(&steps)].map(|bytes| bytes * 100 / stored_bytes);
         assert!(percent[0] < 60 && percent[1] < 100, "{percent:?} % are stored and were written");
     }
 }
@@ -283,7 +284,7 @@ fn steady_overwrites_write_little_and_their_garbage_does_not_count() {
         for _ in 0..10 {
             for _ in 0..10 {
                 (0..KEYS / 200).for_each(|_| execute(put(numbers.below(KEYS))));
-                assert!(engine.stats().disk_bytes < LIVE_BYTES, "{:?}", engine.stats());
+                assert!(engine.stats().disk_bytes.0 < LIVE_BYTES, "{:?}", engine.stats());
                 engine.reclaim_all(Effort::Routine).expect("a reclamation");
             }
             execute(Command::Compact(Compact { revision: mvcc::state(&*engine.view()).expect("a state").revision }));
@@ -301,12 +302,12 @@ fn steady_overwrites_write_little_and_their_garbage_does_not_count() {
 fn a_group_is_removed_without_reading_or_deleting_its_rows() {
     for rows in ROWS {
         let (mut store, group) = (Scaled::filled(500), Space::of(GroupId(3)).expect("a group"));
-        let stored_bytes = store.engine.stats().disk_bytes;
+        let stored_bytes = store.engine.stats().disk_bytes.0;
         store.write(group, 0..rows, true);
         store.counted_bytes();
         let moved = bytes_moved(|| store.engine.forget(group).expect("a removal"));
         assert!(moved.iter().all(|bytes| *bytes < 2 * TABLE_BYTES), "{moved:?}");
-        assert!(store.engine.stats().disk_bytes < stored_bytes + 10_000, "{:?}", store.engine.stats());
+        assert!(store.engine.stats().disk_bytes.0 < stored_bytes + 10_000, "{:?}", store.engine.stats());
         assert_eq!(group.view(store.engine.view()).scan(Bound::Unbounded, Bound::Unbounded).count(), 0);
     }
 }

@@ -358,5 +358,5 @@ fn the_size_of_each_group_is_estimated_until_its_rows_are_deleted() {
     check(&[counts[0], counts[2]]);
     engine.reclaim_all(Effort::Thorough).expect("compact");
     check(&[counts[0], counts[2]]);
-    assert!(engine.stats().disk_bytes < 2000 * VALUE_BYTES);
+    assert!(engine.stats().disk_bytes.0 < 2000 * VALUE_BYTES);
 }

@@ -166,7 +166,7 @@ fn old_versions_are_removed_once_no_view_needs_them() {
         assert!(runs < 100, "no compaction: {:?}", engine.stats());
     }
     let stats = engine.stats();
-    assert!(stats.disk_bytes < 60_000 && stats.memtable_bytes < 20_000, "{stats:?}");
+    assert!(stats.disk_bytes.0 < 60_000 && stats.memtable_bytes < 20_000, "{stats:?}");
 }
 
 #[test]

@@ -16,8 +16,8 @@ use storage::wal::{Wal, WalOptions};
 
 use crate::engine_basic::{TINY, mark_row, open_latest, rows};
 use crate::engine_reclaim::{Garbage, memory_directory};
-use crate::failing_calls::fail_call;
 use crate::wal_basic::{IDENTITY, SMALL, entry, mark};
+use test_machine::failing_calls::fail_call;
 
 const GROUP: GroupId = GroupId(1);
 

@@ -11,7 +11,6 @@ mod engine_model;
 mod engine_probes;
 mod engine_reclaim;
 mod engine_stress;
-mod failing_calls;
 mod file_failures;
 mod first_start;
 mod layout;

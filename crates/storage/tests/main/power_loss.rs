@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::engine_basic::open_latest;
 use crate::engine_reclaim::{Garbage, memory_directory};
-use crate::failing_calls::observe_writes;
+use test_machine::failing_calls::observe_writes;
 
 /// The files and directories below a root, by their relative paths. A directory has no content.
 type Image = BTreeMap<PathBuf, Option<Vec<u8>>>;

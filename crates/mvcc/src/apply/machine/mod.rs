@@ -102,7 +102,8 @@ impl Machine {
         Self::of_view(&*engine.view(), engine.space())
     }
 
-    pub(crate) fn of_view(view: &dyn View, space: Space) -> Result<Self, Fault> {
+    /// Loads the state from a view of the store of `space`.
+    pub fn of_view(view: &dyn View, space: Space) -> Result<Self, Fault> {
         let state = state(view)?;
         let buckets = if state.is_retired() { Buckets::default() } else { Buckets::load(view, state.keys)? };
         let settings = Settings::load(view)?;

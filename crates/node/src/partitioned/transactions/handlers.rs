@@ -24,7 +24,10 @@ use crate::turn::Turn;
 impl Transactions {
     /// Accepts a client's transaction. It starts at the end of a turn in which the oracle is reachable.
     pub(crate) fn on_request(&mut self, turn: &mut Turn, ticket: Ticket, transact: Transact) {
-        if transact.parts.keys().any(|group| turn.load.refuses_writes(*group) && !turn.is_absent(*group)) {
+        // Without a placement table, a coordinator depends on its own replicas. It would hold locks until their repair.
+        let lacks_state = |group: GroupId| turn.groups.get(group).is_some_and(|group| group.replica.lacks_state());
+        let must_wait = |group: GroupId| turn.load.refuses_writes(group) || lacks_state(group);
+        if transact.parts.keys().any(|group| must_wait(*group) && !turn.is_absent(*group)) {
             return turn.reply(ticket, Response::Refused(Refusal::Overloaded));
         }
         let client = Client::new(Requester::Client(ticket), turn.now, turn.request_deadline(), transact);

@@ -13,7 +13,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::reference::Reference;
 use crate::disk::{io_fault, sync_directory};
-use crate::engine::config::{damaged, read_fault};
+use crate::engine::config::{damaged, read_fault, read_from_device};
 
 /// The directory in the tree. `lsm-tree` claims the name `blobs`, and deletes the files there that it does not know.
 pub(in crate::engine) const DIRECTORY: &str = "large";
@@ -58,8 +58,17 @@ impl Files {
     }
 
     pub(super) fn read(&self, reference: Reference) -> Result<Bytes, Fault> {
+        self.read_with(reference, |path| fs::read(path))
+    }
+
+    /// Reads a blob from the device.
+    pub(super) fn verify(&self, reference: Reference) -> Result<(), Fault> {
+        self.read_with(reference, read_from_device).map(drop)
+    }
+
+    fn read_with(&self, reference: Reference, read: fn(&Path) -> io::Result<Vec<u8>>) -> Result<Bytes, Fault> {
         let path = self.path(reference.number);
-        let value = fs::read(&path).map_err(|error| read_fault(&path, &error))?;
+        let value = read(&path).map_err(|error| read_fault(&path, &error))?;
         if Reference::new(reference.number, &value) != reference {
             return Err(damaged(&path, "the length or checksum of a large value does not match"));
         }
@@ -91,18 +100,19 @@ impl Files {
         }
     }
 
-    /// Checks that the `referenced` blobs exist, and deletes all others.
-    pub(super) fn retain(&self, referenced: &BTreeSet<u64>) -> Result<(), Fault> {
+    /// Deletes all blobs but the `referenced` ones. Returns the damage if one of those is missing.
+    pub(super) fn retain(&self, referenced: &BTreeSet<u64>) -> Result<Option<Fault>, Fault> {
         let found = self.list().map_err(|error| io_fault("list", &self.directory, &error))?;
         if let Some(missing) = referenced.difference(&found).next() {
-            return Err(damaged(&self.path(*missing), "the file is missing"));
+            return Ok(Some(damaged(&self.path(*missing), "the file is missing")));
         }
         if found.len() > referenced.len() {
             // The process may have been killed before it synced the list of tables that drops the references.
             sync_directory(&self.tree)?;
         }
         let mut unreferenced = found.difference(referenced).map(|number| self.path(*number));
-        unreferenced.try_for_each(|path| fs::remove_file(&path).map_err(|error| io_fault("remove", &path, &error)))
+        unreferenced.try_for_each(|path| fs::remove_file(&path).map_err(|error| io_fault("remove", &path, &error)))?;
+        Ok(None)
     }
 
     /// The numbers of the blobs. Files with other names are ignored.

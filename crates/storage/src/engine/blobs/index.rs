@@ -58,16 +58,15 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Reads the index rows of the tree at `path`.
-    pub(super) fn load(path: &Path, tree: &Tree) -> Result<Self, Fault> {
-        let mut index = Self::default();
+    /// Adds the index rows of the tree at `path`, up to the first that cannot be read.
+    pub(super) fn load(&mut self, path: &Path, tree: &Tree) -> Result<(), Fault> {
         for row in tree.range(PREFIX.., SeqNo::MAX, None) {
             let (key, stored) = row.into_inner().map_err(|error| fault("read", path, &error))?;
             let key = &key[PREFIX.len()..];
             let malformed = || damaged(path, "the index of large values has a malformed row");
-            index.insert(key.to_vec(), Reference::in_row(key, &stored).ok_or_else(malformed)?);
+            self.insert(key.to_vec(), Reference::in_row(key, &stored).ok_or_else(malformed)?);
         }
-        Ok(index)
+        Ok(())
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -13,6 +13,7 @@ mod reference;
 mod update;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +24,7 @@ use lsm_tree::{SeqNo, SequenceNumberCounter, Tree};
 use parking_lot::{Mutex, RwLock};
 
 use super::damage::Damage;
+use super::store::Loading;
 use files::Files;
 use index::{GroupBytes, Index};
 use reference::{Reference, is_version};
@@ -60,17 +62,25 @@ pub(super) struct Blobs {
 
 impl Blobs {
     /// Loads the index of the tree at `path`, deletes the blobs that a crash has left without references, and advances
-    /// `seqno` past the others.
+    /// `seqno` past the others. A missing blob is damage that a read or a scrub finds.
     pub(super) fn open(
         path: &Path,
         tree: &Tree,
         seqno: &SequenceNumberCounter,
         inline_bytes_max: usize,
         damage: Damage,
+        loading: Loading,
     ) -> Result<Self, Fault> {
-        let (files, index) = (Files::new(path), Index::load(path, tree)?);
+        let files = Files::new(path);
+        let mut index = Index::default();
+        let loaded = index.load(path, tree);
         let numbers = index.numbers();
-        files.retain(&numbers)?;
+        if loading == Loading::Strict {
+            loaded?;
+            if let Some(missing) = files.retain(&numbers)? {
+                damage.note(missing);
+            }
+        }
         seqno.fetch_max(numbers.last().map_or(0, |last| last.saturating_add(1)));
         Ok(Self {
             files,
@@ -98,16 +108,25 @@ impl Blobs {
         Reference::in_row(key, &stored).map_or(Ok(stored), |reference| self.read(reference))
     }
 
-    /// The keys of the rows that refer to blobs.
-    pub(super) fn keys(&self) -> Vec<Vec<u8>> {
-        self.index.read().rows().map(|(key, _)| key.to_vec()).collect()
+    /// The keys of the rows that refer to each blob.
+    pub(super) fn keys_by_blob(&self) -> BTreeMap<u64, Vec<Vec<u8>>> {
+        let mut blobs: BTreeMap<u64, Vec<Vec<u8>>> = BTreeMap::new();
+        for (key, reference) in self.index.read().rows() {
+            blobs.entry(reference.number).or_default().push(key.to_vec());
+        }
+        blobs
     }
 
-    /// Verifies the blob of a row, if it still has one, and returns its size.
-    pub(super) fn verify(&self, key: &[u8]) -> Result<u64, Fault> {
+    pub(super) fn is_referenced(&self, number: u64) -> bool {
+        self.index.read().rows().any(|(_, reference)| reference.number == number)
+    }
+
+    /// Verifies a blob on the device, if one of these rows still refers to it, and returns its size.
+    pub(super) fn verify(&self, number: u64, keys: &[Vec<u8>]) -> Result<u64, Fault> {
         // The file is not deleted while the index refers to it.
         let index = self.index.read();
-        index.get(key).map_or(Ok(0), |reference| self.read(reference).map(|_| reference.bytes))
+        let reference = keys.iter().filter_map(|key| index.get(key)).find(|reference| reference.number == number);
+        reference.map_or(Ok(0), |reference| self.files.verify(reference).map(|()| reference.bytes))
     }
 
     fn read(&self, reference: Reference) -> Result<Bytes, Fault> {

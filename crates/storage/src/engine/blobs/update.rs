@@ -63,7 +63,7 @@ impl<'a> Update<'a> {
         let new = Reference::new(self.blobs.seqno.next(), value);
         let similar = self.blobs.index.read().similar(space, new);
         if let Some(existing) = similar
-            && self.blobs.files.equals(existing.number, value).map_err(|fault| self.blobs.damage.note(fault))?
+            && self.is_equal(existing, value)?
         {
             return Ok(existing);
         }
@@ -74,6 +74,14 @@ impl<'a> Update<'a> {
             self.sync()?;
         }
         Ok(new)
+    }
+
+    /// A damaged blob equals nothing, so that the flush can continue.
+    fn is_equal(&self, existing: Reference, value: &[u8]) -> Result<bool, Fault> {
+        match self.blobs.files.equals(existing.number, value).map_err(|fault| self.blobs.damage.note(fault)) {
+            Err(fault) if fault.is_corruption() => Ok(false),
+            compared => compared,
+        }
     }
 
     /// The rows that must follow all others in the same tables.

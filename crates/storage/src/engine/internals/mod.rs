@@ -4,21 +4,24 @@
 //! model must pass before it is changed.
 //!
 //! - `versions`: adds tables, and keeps or releases earlier lists of them.
-//! - `probes`: reads single rows that stand for a table.
+//! - `blocks`: reads a table block by block, even if it is damaged. `probes`: reads single rows that stand for a table.
 //! - `rewrite`: writes the tables that replace others. `swap`: activates them.
 
+mod blocks;
 mod probes;
 mod rewrite;
 mod swap;
 mod versions;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
 
-pub(super) use probes::{Probe, find, probes};
+pub(super) use blocks::{Block, blocks, mend_table, open_table};
+pub(super) use probes::{Probe, find, find_value, probes};
 pub(super) use rewrite::{Change, rewrite};
 pub(super) use swap::Swap;
 pub(super) use versions::{
@@ -27,6 +30,11 @@ pub(super) use versions::{
 
 /// Row keys.
 pub(super) type KeyRange = Range<Bytes>;
+
+/// The range of a single row key.
+pub(super) fn only(key: &[u8]) -> KeyRange {
+    Bytes::copy_from_slice(key)..[key, &[0]].concat().into()
+}
 
 /// A version of a row, or its deletion, as a table stores it.
 pub(super) type Row = InternalValue;
@@ -43,7 +51,7 @@ pub(super) fn row_bytes(row: &Row) -> usize {
 }
 
 /// Tables that do not overlap, in key order.
-type Run = Vec<TableFile>;
+pub(super) type Run = Vec<TableFile>;
 
 /// A table. Its file is deleted with the last handle, once the tree has replaced it.
 #[derive(Clone)]
@@ -73,6 +81,15 @@ impl TableFile {
 
     pub(super) fn last_key(&self) -> &[u8] {
         self.0.metadata.key_range.max()
+    }
+
+    /// The sequence number of its newest row.
+    pub(super) fn highest_seqno(&self) -> SeqNo {
+        self.0.get_highest_seqno()
+    }
+
+    fn meets(&self, other: &Self) -> bool {
+        self.first_key() <= other.last_key() && other.first_key() <= self.last_key()
     }
 
     pub(super) fn overlaps(&self, range: &KeyRange) -> bool {
@@ -107,5 +124,19 @@ impl Levels {
     /// The tables of level 0, with which [`Self::tables`] begins.
     pub(super) fn level0(&self) -> impl Iterator<Item = &TableFile> {
         self.runs[0].iter().flatten()
+    }
+
+    /// The runs of level 0, newest first, without the tables that are `avoided` or that one of those hides.
+    pub(super) fn runs_above(&self, avoided: &BTreeSet<u64>) -> Vec<Run> {
+        let mut left: Vec<&TableFile> = Vec::new();
+        let mut runs = Vec::new();
+        for run in &self.runs[0] {
+            let is_free =
+                |table: &&TableFile| !avoided.contains(&table.number()) && !left.iter().any(|it| it.meets(table));
+            let (free, others): (Vec<_>, Vec<_>) = run.iter().partition(is_free);
+            left.extend(others);
+            runs.extend((!free.is_empty()).then(|| free.into_iter().cloned().collect()));
+        }
+        runs
     }
 }

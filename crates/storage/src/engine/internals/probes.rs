@@ -9,7 +9,7 @@ use base::Prng;
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandle};
-use lsm_tree::{SeqNo, Table};
+use lsm_tree::{SeqNo, Slice, Table};
 use mvcc::Space;
 
 use super::TableFile;
@@ -34,6 +34,12 @@ pub(in crate::engine) struct Found {
 pub(in crate::engine) fn find(table: &TableFile, key: &[u8]) -> lsm_tree::Result<Option<Found>> {
     let row = table.0.get(key, SeqNo::MAX, standard_bloom::Builder::get_hash(key))?;
     Ok(row.map(|row| Found { seqno: row.key.seqno, is_deletion: row.is_tombstone() }))
+}
+
+/// Like [`find`], with the value instead of the kind of row.
+pub(in crate::engine) fn find_value(table: &TableFile, key: &[u8]) -> lsm_tree::Result<Option<(SeqNo, Slice)>> {
+    let row = table.0.get(key, SeqNo::MAX, standard_bloom::Builder::get_hash(key))?;
+    Ok(row.map(|row| (row.key.seqno, row.value)))
 }
 
 /// One row for about every `stretch_bytes` of a table, in key order. It reads the file itself, so that it displaces
@@ -62,7 +68,7 @@ pub(in crate::engine) fn probes(TableFile(table): &TableFile, stretch_bytes: u64
 }
 
 /// The data blocks of a table.
-fn read_index(table: &Table, file: &File) -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
+pub(super) fn read_index(table: &Table, file: &File) -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
     let read = |handle: BlockHandle| -> lsm_tree::Result<Vec<KeyedBlockHandle>> {
         let index = IndexBlock::new(Block::from_file(file, handle, table.metadata.index_block_compression)?);
         Ok(index.iter().map(|item| item.materialize(index.as_slice())).collect())

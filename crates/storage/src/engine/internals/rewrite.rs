@@ -7,8 +7,9 @@
 //! level 6    [────][──▒▒▒▒][▒▒▒▒─]         [────][─][▒▒▒▒▒▒▒][─]
 //! ```
 //! Invariant: every level loses all its rows in the ranges, so no deletion is removed without the rows that it hides.
-//! All other rows stay in their runs. The tree itself is not changed.
+//! All other rows stay in their runs, unless whole runs are combined. The tree itself is not changed.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use base::planted::{Defect, planted};
@@ -17,7 +18,7 @@ use lsm_tree::merge::Merger;
 use lsm_tree::table::Writer;
 use lsm_tree::{CompressionType, Slice, Table, Tree};
 
-use super::{KeyRange, Levels, Row, Run, TableFile, row_bytes};
+use super::{Block, KeyRange, Levels, Row, Run, TableFile, blocks, row_bytes};
 use crate::engine::config::FILTER_BITS_PER_ROW;
 use crate::engine::early_writeback::{EarlyWriteback, TABLES};
 
@@ -30,6 +31,24 @@ pub(in crate::engine) enum Change<'a> {
     Merge(&'a KeyRange),
     /// They are removed. The ranges are in order, and do not overlap.
     Remove(&'a [KeyRange]),
+    /// Like [`Self::Remove`], and the tables with these numbers keep only what can be read. Their lost ranges must be
+    /// among the removed ones, or older rows reappear.
+    RemoveDamaged(&'a [KeyRange], &'a BTreeSet<u64>),
+    /// These runs, which [`Levels::runs_above`] has chosen, become one. It keeps their deletions.
+    Combine(&'a [Run]),
+}
+
+impl Change<'_> {
+    /// Whether the change may need all rows of this table in some range.
+    pub(in crate::engine) fn reads(self, table: &TableFile) -> bool {
+        let overlaps = |ranges: &[KeyRange]| ranges.iter().any(|range| table.overlaps(range));
+        match self {
+            Self::Merge(range) => table.overlaps(range),
+            Self::Remove(ranges) => overlaps(ranges),
+            Self::RemoveDamaged(ranges, damaged) => overlaps(ranges) && !damaged.contains(&table.number()),
+            Self::Combine(runs) => runs.iter().flatten().any(|it| it.number() == table.number()),
+        }
+    }
 }
 
 /// The levels after a change. The new tables are durable, and have about `table_bytes` before compression.
@@ -39,10 +58,16 @@ pub(in crate::engine) fn rewrite(
     change: Change<'_>,
     table_bytes: u64,
 ) -> lsm_tree::Result<Levels> {
-    let mut output = Output { tree, table_bytes, writeback: EarlyWriteback::new(&tree.config.path) };
+    let writeback = EarlyWriteback::new(&tree.config.path);
+    let mut output = Output { tree, table_bytes, writeback, damaged: BTreeSet::new() };
     let (ranges, merged) = match change {
         Change::Merge(range) => (std::slice::from_ref(range), Some(output.write(live_rows(before, range))?)),
         Change::Remove(ranges) => (ranges, None),
+        Change::RemoveDamaged(ranges, damaged) => {
+            output.damaged.clone_from(damaged);
+            (ranges, None)
+        }
+        Change::Combine(runs) => return output.combine(before, runs),
     };
     let mut runs = Vec::new();
     for (number, level) in before.runs.iter().enumerate() {
@@ -63,11 +88,28 @@ fn live_rows<'a>(levels: &'a Levels, range: &'a KeyRange) -> impl Iterator<Item 
         let tables = run.iter().filter(|table| table.overlaps(range));
         tables.flat_map(|table| table.0.range(bounds(range)))
     };
+    let rows = newest(Merger::new(levels.runs.iter().flatten().map(rows_of).collect()));
+    rows.filter(|row| !row.as_ref().is_ok_and(Row::is_tombstone))
+}
+
+/// The first version of each row.
+fn newest(rows: impl Iterator<Item = lsm_tree::Result<Row>>) -> impl Iterator<Item = lsm_tree::Result<Row>> {
     let mut previous = None;
-    Merger::new(levels.runs.iter().flatten().map(rows_of).collect()).filter(move |row| {
+    rows.filter(move |row| {
         let Ok(row) = row else { return true };
-        previous.replace(row.key.user_key.clone()).as_ref() != Some(&row.key.user_key) && !row.is_tombstone()
+        previous.replace(row.key.user_key.clone()).as_ref() != Some(&row.key.user_key)
     })
+}
+
+/// The rows of a damaged table that can be read, and are outside the ranges.
+fn intact_rows<'a>(table: &'a TableFile, ranges: &'a [&KeyRange]) -> impl Iterator<Item = lsm_tree::Result<Row>> {
+    let rows = blocks(table, None).flat_map(|block| match block {
+        Ok(Block::Rows(rows)) => rows.into_iter().map(Ok).collect(),
+        Ok(Block::Lost(_)) => Vec::new(),
+        Err(error) => vec![Err(error)],
+    });
+    let is_inside = move |key: &[u8]| ranges.iter().any(|range| range.start <= *key && range.end > *key);
+    rows.filter(move |row| !row.as_ref().is_ok_and(|row| is_inside(&row.key.user_key)))
 }
 
 fn bounds(range: &KeyRange) -> Bounds {
@@ -91,14 +133,34 @@ struct Output<'a> {
     tree: &'a Tree,
     table_bytes: u64,
     writeback: EarlyWriteback,
+    /// The numbers of the tables that keep only what can be read.
+    damaged: BTreeSet<u64>,
 }
 
 impl Output<'_> {
+    /// The levels with one new run instead of these.
+    fn combine(&mut self, before: &Levels, runs: &[Run]) -> lsm_tree::Result<Levels> {
+        let rows = runs.iter().map(|run| run.iter().flat_map(|table| table.0.iter()));
+        let combined = self.write(newest(Merger::new(rows.collect())))?;
+        let replaced: BTreeSet<u64> = runs.iter().flatten().map(TableFile::number).collect();
+        let mut runs = before.runs.clone();
+        for run in &mut runs[0] {
+            run.retain(|table| !replaced.contains(&table.number()));
+        }
+        runs[0].insert(0, combined);
+        runs[0].retain(|run| !run.is_empty());
+        Ok(Levels { runs })
+    }
+
     /// A run without its rows in the ranges. With `must_clear`, none of its tables spans a range either.
     fn without(&mut self, run: &Run, ranges: &[KeyRange], must_clear: bool) -> lsm_tree::Result<Run> {
         let mut kept = Run::new();
         for table in run {
             let ranges: Vec<_> = ranges.iter().filter(|range| table.overlaps(range)).collect();
+            if self.damaged.contains(&table.number()) {
+                kept.extend(self.write(intact_rows(table, &ranges))?);
+                continue;
+            }
             let mut inside = ranges.iter().flat_map(|range| table.0.range(bounds(range)));
             let outside = gaps(table, &ranges).into_iter().map(|gap| table.0.range(gap));
             let may_stay = outside.len() > 0 && !must_clear;

@@ -76,7 +76,8 @@ fn a_record_with_a_recomputed_checksum_is_accepted() {
     let reread = |segment: &[u8]| {
         let disk = MemDisk::new(0);
         disk.put(&segment_name(1), segment);
-        Wal::open(std::sync::Arc::new(disk), IDENTITY, SMALL).map(|_| ())
+        Wal::open(std::sync::Arc::new(disk), IDENTITY, SMALL)
+            .and_then(|(wal, _)| wal.reader().damage().map_or(Ok(()), Err))
     };
     assert!(reread(&segment).is_err(), "the checksum should not match");
     reseal(&mut segment);

@@ -61,7 +61,7 @@ fn open_image(contents: &[u8]) -> Result<(MemDisk, Wal, crate::wal::RecoveredLog
 }
 
 /// Opens a damaged image; checks that the state is one of `allowed`, and that the log continues from there. `None` if
-/// it was refused.
+/// damage was detected.
 fn outcome(image: &Image, contents: &[u8], allowed: &[usize]) -> Result<Option<usize>, String> {
     let (disk, mut wal, recovered) = match open_image(contents) {
         Ok(opened) => opened,
@@ -71,6 +71,9 @@ fn outcome(image: &Image, contents: &[u8], allowed: &[usize]) -> Result<Option<u
         Err(Fault::Refused(_)) => return Ok(None),
         Err(other) => return Err(format!("not a clear refusal: {other}")),
     };
+    if wal.reader().damage().is_some() {
+        return image.states.last().expect("states").1.compare_damaged(&mut wal, &recovered).map(|()| None);
+    }
     let mut found = Err(String::new());
     for state in allowed {
         match image.states[*state].1.compare(&mut wal, &recovered) {
@@ -231,6 +234,10 @@ fn a_lost_or_misdirected_write_is_found_once_something_follows() {
             match Wal::open(std::sync::Arc::new(disk), IDENTITY, SMALL) {
                 Err(Fault::Corrupt { .. }) => refused += 1,
                 Err(other) => panic!("{other}"),
+                Ok((mut wal, recovered)) if wal.reader().damage().is_some() => {
+                    assert_eq!(model.compare_damaged(&mut wal, &recovered), Ok(()), "write {nth}, {fault:?}");
+                    refused += 1;
+                }
                 Ok((mut wal, recovered)) => {
                     let exact = model.compare(&mut wal, &recovered);
                     let is_last = nth + 1 == turns.len() as u64;

@@ -1,5 +1,6 @@
 //! Crash tests of the log on the in-memory disk. They are inside the crate because they use its private items.
 
+mod damage;
 mod full_disk;
 mod fuzz;
 mod images;

@@ -89,6 +89,24 @@ impl Model {
         Ok(())
     }
 
+    /// Like [`Self::compare`] for a log with damage, whose groups may also be refused.
+    pub(super) fn compare_damaged(&self, wal: &mut Wal, recovered: &RecoveredLog) -> Result<(), String> {
+        for (id, group) in &self.groups {
+            let at = (group.base.index.0 + group.last()) / 2;
+            let stamp = group.entries.get(&at).map_or(group.base.stamp, |entry| entry.stamp);
+            let mark = Mark { position: Position { index: Index(at), stamp }, ..Mark::default() };
+            let found = match recovered.group(wal, *id, mark) {
+                Err(fault) if fault.is_corruption() => continue,
+                found => found.map_err(|fault| format!("{id}: {fault}"))?,
+            };
+            let entries: Vec<Entry> = group.entries.range(at + 1..).map(|(_, entry)| entry.clone()).collect();
+            if (found.promised, found.accepted, &found.entries) != (group.hard.0, group.hard.1, &entries) {
+                return Err(format!("{id} at {at} is used with {} and {}", found.promised, summary(&found.entries)));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether a reader sees this state.
     pub(super) fn compare_reads(&self, wal: &Wal, from: u64, until: u64, bytes: usize) -> Result<(), String> {
         for (id, group) in &self.groups {

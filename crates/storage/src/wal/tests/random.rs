@@ -145,6 +145,9 @@ impl World {
         }
         self.mem.set_capacity(None);
         let (mut wal, recovered) = self.try_open().map_err(|fault| format!("refused after a crash: {fault}"))?;
+        if let Some(fault) = wal.reader().damage() {
+            return Err(format!("damaged by a crash: {fault}"));
+        }
         coverage.reopened += 1;
         coverage.torn += u64::from(recovered.torn().is_some());
         let mut problems = Vec::new();

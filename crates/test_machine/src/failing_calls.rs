@@ -1,7 +1,7 @@
 //! Makes one system call of a thread fail, or observes them all, whichever library issues it.
 //!
 //! A seccomp filter suspends the thread at each file operation, and the test decides whether the call proceeds; see
-//! `seccomp_unotify(2)`. The filter ends with its thread.
+//! `seccomp_unotify(2)`. The filter ends with its thread, and with the processes that this has started.
 
 #![expect(unsafe_code, reason = "seccomp's notifications have no safe wrapper without a C library")]
 
@@ -41,11 +41,10 @@ const WRITES: &[c_long] = &[
 ///
 /// # Errors
 /// The system does not allow such a filter.
-pub(crate) fn fail_call<T: Send>(
-    nth: usize,
-    errno: i32,
-    work: impl FnOnce() -> T + Send,
-) -> io::Result<(T, Option<i32>)> {
+///
+/// # Panics
+/// `work` panics.
+pub fn fail_call<T: Send>(nth: usize, errno: i32, work: impl FnOnce() -> T + Send) -> io::Result<(T, Option<i32>)> {
     let calls = if errno == libc::ENOSPC { WRITES.to_vec() } else { [READS, WRITES].concat() };
     let (mut count, mut failed) = (0, None);
     let decide = |call: &libc::seccomp_data| {
@@ -61,7 +60,10 @@ pub(crate) fn fail_call<T: Send>(
 ///
 /// # Errors
 /// The system does not allow such a filter.
-pub(crate) fn observe_writes(mut observe: impl FnMut(Option<u64>), work: impl FnOnce() + Send) -> io::Result<()> {
+///
+/// # Panics
+/// `work` panics.
+pub fn observe_writes(mut observe: impl FnMut(Option<u64>), work: impl FnOnce() + Send) -> io::Result<()> {
     let decide = |call: &libc::seccomp_data| {
         observe([libc::SYS_fsync, libc::SYS_fdatasync].contains(&call.nr.into()).then_some(call.args[0]));
         None
@@ -96,7 +98,7 @@ fn supervise<T: Send>(
 }
 
 /// Suspends the current thread at each of `calls`, until the returned descriptor has received a response.
-fn intercept(calls: &[c_long]) -> io::Result<OwnedFd> {
+pub(crate) fn intercept(calls: &[c_long]) -> io::Result<OwnedFd> {
     let instruction = |code: u32, jt: usize, k: u32| sock_filter { code: code as u16, jt: jt as u8, jf: 0, k };
     // The number of the call is the first word of the filter's input.
     let mut filter = vec![instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0)];
@@ -115,8 +117,16 @@ fn intercept(calls: &[c_long]) -> io::Result<OwnedFd> {
     }
 }
 
+/// Whether any thread still has the filter.
+pub(crate) fn has_users(listener: &OwnedFd) -> bool {
+    let mut poll = libc::pollfd { fd: listener.as_raw_fd(), events: 0, revents: 0 };
+    // SAFETY: the structure consists of integers, and is the one that the call expects.
+    unsafe { libc::poll(&raw mut poll, 1, 0) };
+    poll.revents & libc::POLLHUP == 0
+}
+
 /// The next call, if one is made within a few milliseconds.
-fn receive(listener: &OwnedFd) -> Option<libc::seccomp_notif> {
+pub(crate) fn receive(listener: &OwnedFd) -> Option<libc::seccomp_notif> {
     let mut poll = libc::pollfd { fd: listener.as_raw_fd(), events: libc::POLLIN, revents: 0 };
     // SAFETY: both structures consist of integers, and are those that the calls expect.
     unsafe {
@@ -127,10 +137,12 @@ fn receive(listener: &OwnedFd) -> Option<libc::seccomp_notif> {
 }
 
 /// Lets a call proceed, or fails it with `errno`.
-fn respond(listener: &OwnedFd, call: &libc::seccomp_notif, errno: Option<i32>) {
+pub(crate) fn respond(listener: &OwnedFd, call: &libc::seccomp_notif, errno: Option<i32>) {
     let flags = if errno.is_some() { 0 } else { libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32 };
     let mut response = libc::seccomp_notif_resp { id: call.id, val: 0, error: -errno.unwrap_or(0), flags };
     // SAFETY: the structure is the one that the request expects.
     let sent = unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw mut response) };
-    assert_eq!(sent, 0, "{}", io::Error::last_os_error());
+    let error = io::Error::last_os_error();
+    // A signal may have ended the call meanwhile.
+    assert!(sent == 0 || error.kind() == io::ErrorKind::NotFound, "{error}");
 }

@@ -1,0 +1,56 @@
+//! Keeps the snapshots of a repair from using the disk space without which the whole cluster would refuse writes.
+//!
+//! It counts the received bytes, since the free space does not show those that are still in memory.
+
+use std::collections::BTreeMap;
+
+use base::GroupId;
+
+/// The disk space for snapshots that are received at the same time.
+#[derive(Debug, Default)]
+pub(crate) struct DownloadSpace {
+    /// What was usable when the first of them began.
+    usable: u64,
+    /// What they have taken of that.
+    taken: u64,
+    /// The least that each group is known to need. A snapshot does not begin again without that.
+    needed: BTreeMap<GroupId, u64>,
+}
+
+impl DownloadSpace {
+    /// Starts counting, while no snapshot is being received.
+    pub(crate) const fn measured(&mut self, usable: u64) {
+        (self.usable, self.taken) = (usable, 0);
+    }
+
+    /// Takes the space for a chunk, after which the snapshot has `received` bytes. Returns whether it fits. A snapshot
+    /// that `is_copied` at its installation needs its size twice.
+    pub(crate) fn take(&mut self, group: GroupId, chunk: u64, received: u64, is_copied: bool) -> bool {
+        let copy = if is_copied { received } else { 0 };
+        let needed = self.needed.entry(group).or_default();
+        if *needed > self.usable {
+            return false;
+        }
+        self.taken += chunk;
+        *needed = (*needed).max(received + copy);
+        self.taken + copy <= self.usable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The number of chunks of 10 bytes that fit, of eight.
+    fn chunks(space: &mut DownloadSpace, usable: u64, is_copied: bool) -> usize {
+        space.measured(usable);
+        (1..=8).take_while(|number| space.take(GroupId(1), 10, 10 * number, is_copied)).count()
+    }
+
+    #[test]
+    fn a_snapshot_that_did_not_fit_begins_again_only_with_more_space() {
+        let mut space = DownloadSpace::default();
+        assert_eq!([55, 55, 59, 65, 80].map(|usable| chunks(&mut space, usable, false)), [5, 0, 0, 6, 8]);
+        assert_eq!([100, 100, 160].map(|usable| chunks(&mut space, usable, true)), [5, 0, 8]);
+    }
+}

@@ -1,0 +1,87 @@
+//! The messages of the call [`HEALTH`](crate::request::HEALTH), by which members learn of each other's replicas.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base::{GroupId, Index};
+use mvcc::Space;
+use node::{AppliedIndexes, ReplicaHealth};
+
+use crate::state::MemberState;
+
+/// The request. It is empty below cluster version 6.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct HealthRequest {
+    /// The groups whose replicas the caller has lost or wants to give up. The receiver verifies its own.
+    #[prost(uint64, repeated, tag = "1")]
+    pub verify: Vec<u64>,
+    /// How long the caller has known of that damage. An older verification does not count.
+    #[prost(uint64, tag = "2")]
+    pub damaged_for_ms: u64,
+}
+
+/// The response.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Health {
+    /// The responding member.
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// See [`Damage::is_intact`](crate::shared::damage::Damage::is_intact).
+    #[prost(bool, tag = "2")]
+    pub is_intact: bool,
+    /// See [`NodeStatus::unreachable`](crate::shared::node_status::NodeStatus::unreachable).
+    #[prost(uint64, repeated, tag = "3")]
+    pub unreachable: Vec<u64>,
+    /// The applied index of each of its replicas, by group.
+    #[prost(btree_map = "uint64, uint64", tag = "4")]
+    pub applied: BTreeMap<u64, u64>,
+    /// Those of the requested replicas that have no known damage, by group.
+    #[prost(btree_map = "uint64, message", tag = "5")]
+    pub undamaged: BTreeMap<u64, UndamagedReplica>,
+}
+
+/// A replica without known damage.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct UndamagedReplica {
+    /// Whether the caller may rely on it.
+    #[prost(bool, tag = "1")]
+    pub is_verified: bool,
+    /// Its size without compression.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+}
+
+impl Health {
+    /// What other members need to know of this one. This starts the verifications that the request needs.
+    pub fn of(state: &MemberState, request: &HealthRequest) -> Self {
+        let MemberState { me, damage, maintenance, node_status, stores, .. } = state;
+        let (applied, sizes) = (stores.applied(), stores.engine().group_sizes());
+        let mut undamaged = BTreeMap::new();
+        for group in request.verify.iter().copied().map(GroupId).filter(|group| applied.contains_key(group)) {
+            // The verification is read first, so that the damage that it has found is visible.
+            let verified = maintenance.scrubs.verified(group);
+            let replica = ReplicaHealth { verified, is_damaged: damage.affects(group) };
+            if replica.is_damaged {
+                continue;
+            }
+            let is_verified = replica.vouches(Duration::from_millis(request.damaged_for_ms));
+            if !is_verified {
+                maintenance.scrubs.verify(group);
+            }
+            let bytes = Space::of(group).ok().and_then(|space| sizes.get(&space)).map_or(0, |size| size.bytes());
+            undamaged.insert(group.0, UndamagedReplica { is_verified, bytes });
+        }
+        Self {
+            member_id: me.0,
+            is_intact: damage.is_intact(),
+            unreachable: node_status.unreachable().into_iter().map(|id| id.0).collect(),
+            applied: applied.into_iter().map(|(group, index)| (group.0, index.0)).collect(),
+            undamaged,
+        }
+    }
+
+    /// The applied index of each replica.
+    pub(crate) fn applied(&self) -> AppliedIndexes {
+        self.applied.iter().map(|(group, index)| (GroupId(*group), Index(*index))).collect()
+    }
+}
