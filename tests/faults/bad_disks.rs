@@ -9,7 +9,8 @@ use crate::support::client::put;
 use crate::support::cluster::Cluster;
 use crate::support::damage::{files, find, flip, invert};
 use crate::support::repairs::{
-    SMALL_CACHE, engine, fill, flush, flush_all, has_all, has_error, key, reports, started, stop, wait_for_repairs,
+    REPAIRED, SMALL_CACHE, engine, fill, flush, flush_all, has_all, has_error, key, reports, started, stop,
+    wait_for_repairs,
 };
 use crate::support::scenario::{eventually, random_value, run, seed};
 use crate::support::versions::wait_for_last_format;
@@ -49,32 +50,6 @@ fn every_scrub_reads_the_device() {
     });
 }
 
-#[test]
-fn an_unreadable_sector_is_repaired_whether_a_start_or_a_compaction_meets_it() {
-    run(async {
-        let Some(disk) = BadDisk::new() else { return };
-        let mut cluster = started(3, &SINGLE).await;
-        let mut pairs = fill(&cluster, 0..100, 2000, &mut seed(843)).await;
-        flush_all(&cluster).await;
-        stop(&mut cluster, 2).await;
-        let (table, _) = find(&engine(&cluster, 2), &pairs[&key(50)]).pop().expect("a table");
-        let size = fs::metadata(&table).expect("a table").len();
-        disk.fail_reads(&table, size - 512..size);
-        disk.start(|| cluster.restart(2));
-        wait_for_repairs(&cluster, 2, 1).await;
-
-        flush(&cluster, 2).await;
-        let (table, offset) = find(&engine(&cluster, 2), &pairs[&key(50)]).pop().expect("a table");
-        disk.fail_reads(&table, offset..offset + 1);
-        pairs.extend(fill(&cluster, (0..30).chain(70..100), 2000, &mut seed(844)).await);
-        has_all(&cluster, 0, &pairs).await;
-        // It fails if the member restarts meanwhile.
-        cluster.command(2, &["defrag"]).await;
-        wait_for_repairs(&cluster, 2, 2).await;
-        has_all(&cluster, 2, &pairs).await;
-    });
-}
-
 /// Three members, of which the last has a small disk.
 async fn with_small_disk() -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::prepare(3, &[SMALL_CACHE, SINGLE].concat());
@@ -105,7 +80,6 @@ async fn write_until(cluster: &Cluster, what: &str, is_done: impl Fn() -> bool) 
 
 mod slow {
     use super::*;
-    use crate::support::repairs::REPAIRED;
 
     #[test]
     #[ignore = "slow"]
@@ -199,6 +173,33 @@ mod slow {
             }
             wait_for_repairs(&cluster, 2, 1).await;
             assert!(cluster.exited(0).is_none() && cluster.exited(1).is_none());
+            has_all(&cluster, 2, &pairs).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_unreadable_sector_is_repaired_whether_a_start_or_a_compaction_meets_it() {
+        run(async {
+            let Some(disk) = BadDisk::new() else { return };
+            let mut cluster = started(3, &SINGLE).await;
+            let mut pairs = fill(&cluster, 0..100, 2000, &mut seed(843)).await;
+            flush_all(&cluster).await;
+            stop(&mut cluster, 2).await;
+            let (table, _) = find(&engine(&cluster, 2), &pairs[&key(50)]).pop().expect("a table");
+            let size = fs::metadata(&table).expect("a table").len();
+            disk.fail_reads(&table, size - 512..size);
+            disk.start(|| cluster.restart(2));
+            wait_for_repairs(&cluster, 2, 1).await;
+
+            flush(&cluster, 2).await;
+            let (table, offset) = find(&engine(&cluster, 2), &pairs[&key(50)]).pop().expect("a table");
+            disk.fail_reads(&table, offset..offset + 1);
+            pairs.extend(fill(&cluster, (0..30).chain(70..100), 2000, &mut seed(844)).await);
+            has_all(&cluster, 0, &pairs).await;
+            // It fails if the member restarts meanwhile.
+            cluster.command(2, &["defrag"]).await;
+            wait_for_repairs(&cluster, 2, 2).await;
             has_all(&cluster, 2, &pairs).await;
         });
     }

@@ -147,47 +147,6 @@ fn a_scrub_finds_damage_in_the_log_and_the_segment_is_replaced() {
     });
 }
 
-#[test]
-fn a_repair_fetches_only_the_damaged_partition_and_the_others_are_served_meanwhile() {
-    run(async {
-        let Some(disk) = BadDisk::new() else { return };
-        let (mut cluster, prng) = (started(3, &["--partitions=8"]).await, &mut seed(670));
-        cluster.kill(2);
-        disk.start(|| cluster.restart(2));
-        cluster.wait_ready().await;
-        let mut pairs = fill(&cluster, 0..320, 8000, prng).await;
-        flush_all(&cluster).await;
-        pairs.extend(fill(&cluster, (0..320).step_by(3), 8000, prng).await);
-        pairs.extend(fill(&cluster, 320..324, 140_000, prng).await);
-        for key in (1..320).step_by(5).map(key) {
-            cluster.client(0).delete(&key).await.expect("a delete");
-            pairs.remove(&key);
-        }
-        for (repairs, damaged) in [(1, key(320)), (2, key(163))] {
-            flush_all(&cluster).await;
-            let data_bytes = cluster.client(2).status().await.expect("a status").db_size as f64;
-            flip(&engine(&cluster, 2), &pairs[&damaged]);
-            // A snapshot is received into this directory, so the repair cannot finish yet.
-            let received = engine(&cluster, 2).join("00000002");
-            disk.delay_syncs(&received, Duration::MAX);
-            cluster.command(2, &["scrub"]).await;
-            reports(&cluster, 2, "receiving 1 of its replicas from the others, and serves the rest").await;
-            let (client, written) = (cluster.client(2), fill(&cluster, 400..420, 100, prng).await);
-            for (key, value) in &written {
-                eventually("a write", || async { client.put(key, value.clone()).await.map_err(|it| it.to_string()) })
-                    .await;
-                assert!(client.get(key).await.expect("a read").kvs[0].value == value);
-            }
-            pairs.extend(written);
-            disk.delay_syncs(&received, Duration::ZERO);
-            wait_for_repairs(&cluster, 2, repairs).await;
-            let received = metrics(&cluster, 2).await.sum("sinew_peer_received_bytes_total");
-            assert!(received > 0.05 * data_bytes && received <= 0.3 * data_bytes, "{received} of {data_bytes} bytes");
-            has_all(&cluster, 2, &pairs).await;
-        }
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -319,6 +278,53 @@ mod slow {
             (1..3).for_each(|at| cluster.restart(at));
             repaired(&cluster, 0, 1).await;
             repaired(&cluster, 1, 1).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repair_fetches_only_the_damaged_partition_and_the_others_are_served_meanwhile() {
+        run(async {
+            let Some(disk) = BadDisk::new() else { return };
+            let (mut cluster, prng) = (started(3, &["--partitions=8"]).await, &mut seed(670));
+            cluster.kill(2);
+            disk.start(|| cluster.restart(2));
+            cluster.wait_ready().await;
+            let mut pairs = fill(&cluster, 0..320, 8000, prng).await;
+            flush_all(&cluster).await;
+            pairs.extend(fill(&cluster, (0..320).step_by(3), 8000, prng).await);
+            pairs.extend(fill(&cluster, 320..324, 140_000, prng).await);
+            for key in (1..320).step_by(5).map(key) {
+                cluster.client(0).delete(&key).await.expect("a delete");
+                pairs.remove(&key);
+            }
+            for (repairs, damaged) in [(1, key(320)), (2, key(163))] {
+                flush_all(&cluster).await;
+                let data_bytes = cluster.client(2).status().await.expect("a status").db_size as f64;
+                flip(&engine(&cluster, 2), &pairs[&damaged]);
+                // A snapshot is received into this directory, so the repair cannot finish yet.
+                let received = engine(&cluster, 2).join("00000002");
+                disk.delay_syncs(&received, Duration::MAX);
+                cluster.command(2, &["scrub"]).await;
+                reports(&cluster, 2, "receiving 1 of its replicas from the others, and serves the rest").await;
+                let (client, written) = (cluster.client(2), fill(&cluster, 400..420, 100, prng).await);
+                for (key, value) in &written {
+                    eventually("a write", || async {
+                        client.put(key, value.clone()).await.map_err(|it| it.to_string())
+                    })
+                    .await;
+                    assert!(client.get(key).await.expect("a read").kvs[0].value == value);
+                }
+                pairs.extend(written);
+                disk.delay_syncs(&received, Duration::ZERO);
+                wait_for_repairs(&cluster, 2, repairs).await;
+                let received = metrics(&cluster, 2).await.sum("sinew_peer_received_bytes_total");
+                assert!(
+                    received > 0.05 * data_bytes && received <= 0.3 * data_bytes,
+                    "{received} of {data_bytes} bytes"
+                );
+                has_all(&cluster, 2, &pairs).await;
+            }
         });
     }
 }

@@ -66,28 +66,6 @@ fn three_damaged_members_keep_serving_every_key_and_are_recovered_together() {
 }
 
 #[test]
-fn writes_that_meet_damage_on_every_member_are_recovered() {
-    run(async {
-        let (mut cluster, mut pairs) = damaged_everywhere(822).await;
-        let client = cluster.client(cluster.leader().await).with_timeout(Duration::from_secs(2));
-        let keys = DAMAGED.map(key);
-        let results = futures_util::future::join_all(keys.iter().map(|key| client.put(key, "new"))).await;
-        for at in 0..3 {
-            reports(&cluster, at, LAST_COPY).await;
-        }
-        recover(&mut cluster, &[]).await;
-        let found = eventually("the keys", || read_all(&cluster, 0)).await;
-        for (key, result) in keys.into_iter().zip(results) {
-            let is_refused = result.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
-            if result.is_ok() || !is_refused && found[&key] == b"new" {
-                pairs.insert(key, b"new".to_vec());
-            }
-        }
-        assert!(found == pairs);
-    });
-}
-
-#[test]
 fn engines_that_all_members_have_set_aside_are_explained_and_recovered() {
     run(async {
         let (mut cluster, mut pairs) = restored(3, &["--partitions", "1"], KEYS, &mut seed(823)).await;
@@ -173,4 +151,31 @@ fn the_only_replica_of_a_partition_is_kept() {
         let found = eventually("the keys", || read_all(&cluster, 0)).await;
         assert!(found.len() >= readable && found.iter().all(|(key, value)| pairs[key] == *value));
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn writes_that_meet_damage_on_every_member_are_recovered() {
+        run(async {
+            let (mut cluster, mut pairs) = damaged_everywhere(822).await;
+            let client = cluster.client(cluster.leader().await).with_timeout(Duration::from_secs(2));
+            let keys = DAMAGED.map(key);
+            let results = futures_util::future::join_all(keys.iter().map(|key| client.put(key, "new"))).await;
+            for at in 0..3 {
+                reports(&cluster, at, LAST_COPY).await;
+            }
+            recover(&mut cluster, &[]).await;
+            let found = eventually("the keys", || read_all(&cluster, 0)).await;
+            for (key, result) in keys.into_iter().zip(results) {
+                let is_refused = result.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
+                if result.is_ok() || !is_refused && found[&key] == b"new" {
+                    pairs.insert(key, b"new".to_vec());
+                }
+            }
+            assert!(found == pairs);
+        });
+    }
 }

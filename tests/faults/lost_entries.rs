@@ -22,32 +22,6 @@ async fn roles(cluster: &Cluster) -> [usize; 3] {
 }
 
 #[test]
-fn damage_in_the_last_flush_does_not_undo_an_acknowledged_write() {
-    run(async {
-        for is_stopped_cleanly in [true, false] {
-            let mut cluster = started(3, &["--partitions", "1"]).await;
-            let [leader, damaged, behind] = roles(&cluster).await;
-            fill(&cluster, 0..1, 100, &mut seed(831)).await;
-            cluster.kill(behind);
-            let pairs = fill(&cluster, 0..1, 100, &mut seed(832)).await;
-            if is_stopped_cleanly {
-                stop(&mut cluster, damaged).await;
-            } else {
-                tokio::time::sleep(Duration::from_secs(3)).await;
-                cluster.kill(damaged);
-            }
-            cluster.kill(leader);
-            flip_in_log(&cluster, damaged, &pairs[&key(0)]);
-            [damaged, behind].into_iter().for_each(|at| cluster.restart(at));
-            assert!(!cluster.wait_exit(damaged).await.success());
-            assert!(cluster.output(damaged).contains("empty data directory"));
-            cluster.restart(leader);
-            has_all(&cluster, behind, &pairs).await;
-        }
-    });
-}
-
-#[test]
 fn damage_in_an_applied_entry_does_not_stop_a_single_member() {
     run(async {
         let mut cluster = started(1, &["--partitions", "1"]).await;
@@ -62,33 +36,6 @@ fn damage_in_an_applied_entry_does_not_stop_a_single_member() {
             put(&cluster.client(0), "more", "v").await;
             cluster.kill(0);
         }
-    });
-}
-
-#[test]
-fn a_leader_that_cannot_read_an_old_entry_sends_a_snapshot_and_replaces_the_segment() {
-    run(async {
-        let mut cluster = started(3, &["--partitions", "1"]).await;
-        let [leader, other, behind] = roles(&cluster).await;
-        cluster.kill(behind);
-        // The leader keeps only its latest entries in memory.
-        let pairs = fill(&cluster, 0..30, 100_000, &mut seed(834)).await;
-        flush_all(&cluster).await;
-        [leader, other].into_iter().for_each(|at| cluster.kill(at));
-        [leader, other].into_iter().for_each(|at| cluster.restart(at));
-        let leader = cluster.leader().await;
-        has_all(&cluster, leader, &pairs).await;
-        flip_in_log(&cluster, leader, &pairs[&key(0)]);
-        cluster.restart(behind);
-        has_all(&cluster, behind, &pairs).await;
-        eventually("a new segment", || async {
-            let output = cluster.output(leader);
-            if output.contains("the damaged part of the log is replaced") { Ok(()) } else { Err(output) }
-        })
-        .await;
-        cluster.kill(leader);
-        cluster.restart(leader);
-        has_all(&cluster, leader, &pairs).await;
     });
 }
 
@@ -135,4 +82,63 @@ fn a_member_whose_disk_was_reverted_stops_and_does_not_count() {
         assert_eq!(cluster.command(leader, &["node", "can-stop", &name]).await.code, Some(1));
         has_all(&cluster, other, &pairs).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn damage_in_the_last_flush_does_not_undo_an_acknowledged_write() {
+        run(async {
+            for is_stopped_cleanly in [true, false] {
+                let mut cluster = started(3, &["--partitions", "1"]).await;
+                let [leader, damaged, behind] = roles(&cluster).await;
+                fill(&cluster, 0..1, 100, &mut seed(831)).await;
+                cluster.kill(behind);
+                let pairs = fill(&cluster, 0..1, 100, &mut seed(832)).await;
+                if is_stopped_cleanly {
+                    stop(&mut cluster, damaged).await;
+                } else {
+                    tokio::time::sleep(Duration::from_secs(3)).await;
+                    cluster.kill(damaged);
+                }
+                cluster.kill(leader);
+                flip_in_log(&cluster, damaged, &pairs[&key(0)]);
+                [damaged, behind].into_iter().for_each(|at| cluster.restart(at));
+                assert!(!cluster.wait_exit(damaged).await.success());
+                assert!(cluster.output(damaged).contains("empty data directory"));
+                cluster.restart(leader);
+                has_all(&cluster, behind, &pairs).await;
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_that_cannot_read_an_old_entry_sends_a_snapshot_and_replaces_the_segment() {
+        run(async {
+            let mut cluster = started(3, &["--partitions", "1"]).await;
+            let [leader, other, behind] = roles(&cluster).await;
+            cluster.kill(behind);
+            // The leader keeps only its latest entries in memory.
+            let pairs = fill(&cluster, 0..30, 100_000, &mut seed(834)).await;
+            flush_all(&cluster).await;
+            [leader, other].into_iter().for_each(|at| cluster.kill(at));
+            [leader, other].into_iter().for_each(|at| cluster.restart(at));
+            let leader = cluster.leader().await;
+            has_all(&cluster, leader, &pairs).await;
+            flip_in_log(&cluster, leader, &pairs[&key(0)]);
+            cluster.restart(behind);
+            has_all(&cluster, behind, &pairs).await;
+            eventually("a new segment", || async {
+                let output = cluster.output(leader);
+                if output.contains("the damaged part of the log is replaced") { Ok(()) } else { Err(output) }
+            })
+            .await;
+            cluster.kill(leader);
+            cluster.restart(leader);
+            has_all(&cluster, leader, &pairs).await;
+        });
+    }
 }

@@ -30,7 +30,10 @@ fn a_slow_request_logs_what_it_waited_for() {
         eventually("the write waits", || async {
             let found = tokio::task::spawn_blocking(move || http::get(port, "/metrics")).await.expect("a thread");
             let text = found.map_err(|error| error.to_string())?.1;
-            if text.contains("etcd_server_proposals_pending 1\n") { Ok(()) } else { Err(text) }
+            // The member's own first writes may be pending too.
+            let is_put = |line: &str| line.starts_with("grpc_server_started_total{grpc_method=\"Put\"");
+            let has_arrived = text.lines().any(|line| is_put(line) && line.ends_with(" 1"));
+            if has_arrived && !text.contains("etcd_server_proposals_pending 0\n") { Ok(()) } else { Err(text) }
         })
         .await;
         tokio::time::sleep(Duration::from_millis(200)).await;

@@ -3,6 +3,8 @@
 //! README.md describes the data. It determines the partitions, whatever `SINEW_TEST_FLAGS` specifies. No check may
 //! depend on the date.
 
+use std::time::Duration;
+
 use api::etcdserverpb::{LeaseRevokeRequest, RangeRequest, TxnRequest};
 use base::ClusterVersion;
 
@@ -116,10 +118,11 @@ fn a_repair_that_release_0_5_began_is_finished() {
         cluster.restart(DAMAGED);
         eventually("the member reports its repair", || async {
             let errors = client.status().await.map_err(|status| status.to_string())?.errors.concat();
-            if errors.contains("until it has received 2 of its replicas") { Ok(()) } else { Err(errors) }
+            if errors.contains("is receiving 2 of its replicas") { Ok(()) } else { Err(errors) }
         })
         .await;
         assert!(set_aside.exists());
+        client.with_timeout(Duration::from_secs(2)).range(local.clone()).await.expect_err("two partitions are missing");
         cluster.kill(DAMAGED);
 
         start(&mut cluster).await;
