@@ -505,7 +505,7 @@ impl Machine {
         if !finished {
             Identity { incarnation, is_ready: true, holdings: None }.write(&*disk)?;
         }
-        self.ledger.recovered(&recovered, wal.reader().damage().is_some()).map_err(StartError::Forgot)?;
+        self.ledger.recovered(&recovered, log.has_gap()).map_err(StartError::Forgot)?;
         let is_placed = self.is_partitioned() && !topology.rows.is_empty() && self.has_remote_calls(config);
         self.serves_in_repair = is_placed && !recovered[&GroupId::META].lacks_state;
         let peers = KnownPeers::open(Arc::clone(&disk))?;

@@ -48,6 +48,12 @@ impl RecoveredLog {
         self.torn.as_ref()
     }
 
+    /// Whether damage has made some frames unreadable, so that each log begins at its mark.
+    #[must_use]
+    pub const fn has_gap(&self) -> bool {
+        self.gap.is_some()
+    }
+
     /// The state a group's replica starts from, given what its state machine holds. Entries above the mark are loaded.
     /// If the log does not connect to the mark (a snapshot was installed and the log had not followed yet), the log is
     /// emptied up to the mark; that change is durable with the next [`Wal::sync`].
@@ -121,7 +127,9 @@ fn recover_after_gap(wal: &mut Wal, gap: &Gap, group: GroupId, mark: Mark) -> Re
     let is_whole = gap.proven_end(group).is_some_and(|end| end <= last) || planted(Defect::GapUnchecked);
     // A lower stamp may belong to entries that a snapshot has overtaken, which a missing entry at the mark would show.
     let follows = last == base.index || log.stamp(base.index.next()) >= Some(base.stamp);
-    if !is_whole || !follows || base.index < log.base.index {
+    // An entry is still found in a segment that has been released if the gap had its rewritten copy.
+    let is_stored = |at| log.location(Index(at)).is_some_and(|it| index.segments.contains_key(&it.segment));
+    if !is_whole || !follows || !(base.index.0 + 1..=last.0).all(is_stored) || base.index < log.base.index {
         return Err(gap.fault.clone());
     }
     let recovered = Recovered { base, last, runs: Vec::new(), sizes: Vec::new(), ..recovered(log, mark) };

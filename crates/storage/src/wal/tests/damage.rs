@@ -76,3 +76,24 @@ fn a_damaged_segment_is_retired_once_its_unreadable_entry_is_compacted() {
     disk.crash_hard();
     assert_eq!(recover(&disk, 2).map(|found| found.entries), Ok(vec![entry(3, 1, 100)]));
 }
+
+#[test]
+fn an_entry_whose_rewritten_copy_is_lost_is_not_read_from_a_released_segment() {
+    let disk = MemDisk::new(0);
+    let (mut wal, _) = open(&disk);
+    write(&mut wal, Record::HardState { promised: ballot(1), accepted: ballot(1), commit: Index(0) });
+    write(&mut wal, Record::Append(vec![entry(1, 1, 100)].into()));
+    let place = |wal: &Wal| wal.read_index().groups[&GROUP].location(Index(1)).expect("there");
+    let mut first = Vec::new();
+    while place(&wal).segment == 1 {
+        first = disk.contents(&segment_name(1)).expect("the first segment");
+        wal.maintain().expect("maintain");
+        write(&mut wal, Record::HardState { promised: ballot(1), accepted: ballot(1), commit: Index(0) });
+    }
+    wal.seal().expect("seal");
+    let rewritten = place(&wal);
+    disk.flip(&segment_name(rewritten.segment.into()), u64::from(rewritten.offset + rewritten.len) - 1, 1);
+    // A crash may undo the release of the segment.
+    disk.put(&segment_name(1), &first);
+    assert!(recover(&disk, 0).is_err_and(|fault| fault.is_corruption()));
+}
