@@ -211,6 +211,30 @@ mod slow {
         for_each_case((3, "2"), (Some(2), 851), |_| true, repair_or_replace);
     }
 
+    /// The index, the filter and the properties share the last block of a small table.
+    #[test]
+    #[ignore = "slow"]
+    fn no_damage_at_the_end_of_a_table_fails_a_start() {
+        run(async {
+            let (mut cluster, _) = prepare(3, "1", &mut seed(856)).await;
+            let data_dir = cluster.nodes[2].data_dir.clone();
+            let tables = files(&data_dir).into_iter().filter(|file| file.iter().any(|part| part == "tables"));
+            let table = tables.max_by_key(|table| written(table)).expect("a table");
+            let end = written(&table);
+            for offset in (end - 2400..end).step_by(60) {
+                fs::remove_dir_all(&data_dir).expect("a data directory");
+                copy(&image_of(&data_dir), &data_dir);
+                invert(&table, offset, 1);
+                cluster.restart(2);
+                while cluster.client(2).status().await.is_err() {
+                    assert_eq!(cluster.exited(2), None, "byte {offset} of {end}");
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                cluster.kill(2);
+            }
+        });
+    }
+
     #[test]
     #[ignore = "slow"]
     fn damage_in_some_blocks_is_recovered() {

@@ -48,7 +48,9 @@ pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool,
         info!("the damaged data is repaired");
         return Ok(true);
     }
-    let members = mvcc::members(&*engine.view()).ok().map(|members| members.len());
+    // There are no records until the members change for the first time.
+    let records = mvcc::members(&*engine.view()).ok().filter(|records| !records.is_empty());
+    let members = records.map(|records| records.iter().filter(|record| !record.removed).count());
     if !may_give_up(data_dir, members)? {
         return Ok(false);
     }
@@ -104,7 +106,7 @@ pub(crate) fn take(mut engine: Arc<LsmEngine>) -> Result<LsmEngine, Fault> {
     Err(Fault::Refused("the damaged engine is still in use; start the member again".to_owned()))
 }
 
-/// Whether another member could send what is given up. `members` is their number, if that can be read.
+/// Whether another member could send what is given up. `members` is their number, if the engine has it.
 fn may_give_up(data_dir: &Path, members: Option<usize>) -> Result<bool, Fault> {
     let has_peers = match members {
         Some(count) => count > 1,
