@@ -18,7 +18,7 @@ use super::blobs::is_index_key;
 use super::config::unopenable_tables;
 use super::damage::{DamagedFile, FileId, tables_among};
 use super::disk_full::Work;
-use super::internals::{Block, Change, KeyRange, Levels, TableFile, blocks, find, find_value, mend_table};
+use super::internals::{Block, Change, KeyRange, Levels, TableFile, blocks, find, find_value, rebuild_table};
 use super::store::{Loading, Store};
 use super::{EngineOptions, LsmEngine, MARK_KEY, decode_mark, pointer};
 use crate::disk::{OsDisk, SyncMode};
@@ -43,8 +43,8 @@ impl LsmEngine {
         if let Some(number) = pointer::read(&OsDisk::new(root, SyncMode::Durable))? {
             for (table, number, _) in unopenable_tables(&pointer::tree_path(root, number)) {
                 // If the tree needs the table, it names it when it is opened.
-                if let Err(error) = mend_table(&table, number) {
-                    debug!(table = %table.display(), %error, "cannot mend the table");
+                if let Err(error) = rebuild_table(&table, number) {
+                    debug!(table = %table.display(), %error, "cannot rebuild the table");
                 }
             }
         }

@@ -94,9 +94,9 @@ pub(in crate::engine) fn open_table(path: &Path) -> lsm_tree::Result<()> {
 
 /// Replaces a table that cannot be opened with a new file of its rows. Fails unless all its data blocks are intact.
 /// Other links to the old file are not affected, and the list of tables keeps the old checksum.
-pub(in crate::engine) fn mend_table(path: &Path, number: u64) -> lsm_tree::Result<()> {
+pub(in crate::engine) fn rebuild_table(path: &Path, number: u64) -> lsm_tree::Result<()> {
     let mut file = File::open(path)?;
-    let draft = path.with_extension("mended");
+    let draft = path.with_extension("rebuilt");
     let mut writer = Writer::new(draft.clone(), number, 0)?;
     loop {
         let start = SeekFrom::Start(file.stream_position()?);

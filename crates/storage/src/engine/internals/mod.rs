@@ -20,7 +20,7 @@ use std::path::Path;
 use bytes::Bytes;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
 
-pub(super) use blocks::{Block, blocks, mend_table, open_table};
+pub(super) use blocks::{Block, blocks, open_table, rebuild_table};
 pub(super) use probes::{Probe, find, find_value, probes};
 pub(super) use rewrite::{Change, rewrite};
 pub(super) use swap::Swap;
