@@ -29,11 +29,7 @@ pub(crate) async fn wait_for_format(cluster: &Cluster, version: ClusterVersion) 
 
 /// Waits for the last format of the program under test, which may be an earlier release.
 pub(crate) async fn wait_for_last_format(cluster: &Cluster) {
-    let version = done(&["version"]);
-    let expected = format!("sinew-data {}", version.split('.').nth(1).expect("a minor version"));
-    eventually("all members reach the last cluster version", || async {
-        let formats: Vec<_> = cluster.nodes.iter().map(|node| format(&node.data_dir)).collect();
-        if formats.iter().all(|format| *format == expected) { Ok(()) } else { Err(format!("{formats:?}")) }
-    })
-    .await;
+    let printed = done(&["version"]);
+    let minor = printed.split('.').nth(1).and_then(|minor| minor.parse().ok()).expect("a minor version");
+    wait_for_format(cluster, ClusterVersion(minor)).await;
 }
