@@ -178,7 +178,7 @@ async fn replace(cluster: &mut Cluster) {
 }
 
 fn has_data(case: &Case) -> bool {
-    case.is_in(&["tables", "large", "wal"])
+    case.is_in(&["engine", "wal"])
 }
 
 /// Recovers a single member.
@@ -199,6 +199,7 @@ async fn recover(cluster: &mut Cluster, pairs: &Pairs, case: &Case, disk: &BadDi
     let lost: Vec<_> = differing.filter(|key| !is_earlier(key)).collect();
     assert!(lost.iter().all(|key| !found.contains_key(*key)), "{case:?}: wrong values among {lost:?}: {report}");
     assert!(lost.is_empty() || report.contains("keys ") && lost.len() <= BLOCK_KEYS, "{case:?}: {lost:?}: {report}");
+    assert!(lost.is_empty() || case.is_in(&["tables", "large"]), "{case:?}: {lost:?}: {report}");
     !report.is_empty()
 }
 

@@ -7,8 +7,11 @@ use tonic::Code;
 
 use crate::support::cluster::Cluster;
 use crate::support::commands::{done, refused, sinew};
-use crate::support::damage::{files, find, flip};
-use crate::support::repairs::{Pairs, engine, fill, has_all, key, read_all, recover_words, reports, restored, stop};
+use crate::support::damage::{files, find, flip, invert};
+use crate::support::repairs::{
+    Pairs, REPAIRED, engine, fill, flush, flush_all, has_all, key, read_all, recover_words, reports, restored, started,
+    stop,
+};
 use crate::support::scenario::{eventually, run, seed};
 
 const KEYS: usize = 120;
@@ -35,6 +38,20 @@ async fn recover(cluster: &mut Cluster, flags: &[&str]) -> String {
     cluster.restart(0);
     cluster.wait_ready().await;
     report
+}
+
+/// Checks that a member returns all keys but those of one block, and returns their number.
+async fn check_readable(cluster: &Cluster, at: usize, pairs: &Pairs) -> usize {
+    let client = cluster.client(at);
+    let mut readable = 0;
+    for (key, value) in pairs {
+        if let Ok(found) = client.get(key).await {
+            assert!(found.kvs[0].value == value, "{key}");
+            readable += 1;
+        }
+    }
+    assert!((KEYS - 10..KEYS).contains(&readable), "{readable} keys");
+    readable
 }
 
 #[test]
@@ -138,11 +155,7 @@ fn the_only_replica_of_a_partition_is_kept() {
         assert!(written >= 20, "the other partitions accept writes, but only {written} succeeded");
         cluster.command(holder, &["defrag"]).await;
 
-        let mut readable = 0;
-        for (key, value) in &pairs {
-            readable += client.get(key).await.iter().inspect(|found| assert!(found.kvs[0].value == value)).count();
-        }
-        assert!((KEYS - 10..KEYS).contains(&readable), "{readable} keys");
+        let readable = check_readable(&cluster, holder, &pairs).await;
         assert!(cluster.exited(holder).is_none() && !cluster.nodes[holder].data_dir.join("damaged").exists());
 
         cluster.running().into_iter().for_each(|at| cluster.kill(at));
@@ -153,8 +166,89 @@ fn the_only_replica_of_a_partition_is_kept() {
     });
 }
 
+#[test]
+fn a_member_that_has_flushed_earlier_than_the_others_fills_their_gap() {
+    run(async {
+        let (mut cluster, mut pairs) = restored(3, &["--partitions", "1"], KEYS, &mut seed(828)).await;
+        let old = pairs.clone();
+        pairs.extend(fill(&cluster, 20..21, 100, &mut seed(829)).await);
+        has_all(&cluster, 0, &pairs).await;
+        cluster.kill(0);
+        cluster.wait_ready().await;
+        flush_all(&cluster).await;
+        for at in 1..3 {
+            cluster.kill(at);
+            flip(&engine(&cluster, at), &old[&key(60)]);
+        }
+        // Its log cannot be replayed without this key.
+        flip(&engine(&cluster, 0), &old[&key(20)]);
+        recover(&mut cluster, &[]).await;
+        has_all(&cluster, 0, &pairs).await;
+    });
+}
+
+#[test]
+fn tables_without_their_list_are_used_only_with_the_flag_and_never_bring_a_deleted_key_back() {
+    run(async {
+        let (mut cluster, mut pairs) = restored(1, &["--partitions", "1"], KEYS, &mut seed(830)).await;
+        let (obsolete, _) = find(&engine(&cluster, 0), &pairs[&key(60)]).remove(0);
+        let obsolete_bytes = fs::read(&obsolete).expect("a table");
+        cluster.client(0).delete(&key(60)).await.expect("a delete");
+        pairs.remove(&key(60));
+        flush(&cluster, 0).await;
+        // The start removes the tables that were replaced.
+        stop(&mut cluster, 0).await;
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        pairs.extend(fill(&cluster, 10..20, 100, &mut seed(831)).await);
+        cluster.kill(0);
+        invert(&obsolete.parent().expect("the tables").with_file_name("current"), 10, 1);
+
+        fs::write(&obsolete, obsolete_bytes).expect("a table");
+        refused(&recover_words(&cluster, &["--allow-missing-data"]), "no engine can be salvaged");
+        fs::remove_file(&obsolete).expect("a table");
+        refused(&recover_words(&cluster, &[]), "values may be outdated");
+        recover(&mut cluster, &["--allow-missing-data"]).await;
+        has_all(&cluster, 0, &pairs).await;
+    });
+}
+
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_start_that_meets_damage_keeps_the_only_replica_of_another_partition() {
+        run(async {
+            let prng = &mut seed(832);
+            let mut cluster = started(3, &["--partitions", "4", "--replication-factor", "1"]).await;
+            let pairs = fill(&cluster, 0..KEYS, 2000, prng).await;
+            // A start loads all roles. These fill several blocks of group 0.
+            let mut letter = || char::from(b'a' + prng.below(26) as u8);
+            let prefixes: Vec<String> = (0..5).map(|_| (0..5000).map(|_| letter()).collect()).collect();
+            for (number, prefix) in prefixes.iter().enumerate() {
+                let role = format!("role{number}");
+                cluster.succeeds(0, &["role", "add", &role]).await;
+                cluster.succeeds(0, &["role", "grant-permission", &role, "read", prefix]).await;
+            }
+            flush_all(&cluster).await;
+            let value = &pairs[&key(60)];
+            let holder = (0..3).find(|at| !find(&engine(&cluster, *at), value).is_empty()).expect("a holder");
+            stop(&mut cluster, holder).await;
+            flip(&engine(&cluster, holder), value);
+            flip(&engine(&cluster, holder), prefixes[2].as_bytes());
+            cluster.restart(holder);
+
+            eventually("the repair of group 0", || async {
+                let output = cluster.output(holder);
+                if output.contains(REPAIRED) { Ok(()) } else { Err(output) }
+            })
+            .await;
+            cluster.succeeds(holder, &["role", "get", "role2"]).await;
+            reports(&cluster, holder, "no other member has a copy of partition").await;
+            check_readable(&cluster, holder, &pairs).await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

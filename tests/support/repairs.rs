@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use base::Prng;
+use base::{ClusterVersion, Prng};
 
+use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put, swap_request};
 use crate::support::cluster::Cluster;
-use crate::support::commands::{done, restore_words};
+use crate::support::commands::restore_words;
 use crate::support::metrics::{metrics, wait_log_compacted};
+use crate::support::releases::{prepare_with_release, start_with_release};
 use crate::support::scenario::{eventually, random_value};
-use crate::support::versions::wait_for_last_format;
+use crate::support::versions::{wait_for_format, wait_for_last_format};
 
 pub(crate) const REPAIRED: &str = "the damaged data is repaired";
 /// A cache that is too small for the values, so that reads reach the files.
@@ -43,18 +45,34 @@ pub(crate) async fn started(size: usize, flags: &[&str]) -> Cluster {
 
 /// A cluster whose keys are in its tables alone, like those of any whose log has been compacted.
 pub(crate) async fn restored(size: usize, flags: &[&str], count: usize, prng: &mut Prng) -> (Cluster, Pairs) {
-    let source = Cluster::start_with(1, &["--partitions", "1"]).await;
+    restored_by(ClusterVersion::LATEST, size, flags, count, prng).await
+}
+
+/// Like [`restored`], with members of any release.
+pub(crate) async fn restored_by(
+    release: ClusterVersion,
+    size: usize,
+    flags: &[&str],
+    count: usize,
+    prng: &mut Prng,
+) -> (Cluster, Pairs) {
+    let source = start_with_release(release, 1, &["--partitions", "1"]).await;
     let pairs = fill(&source, 0..count, 2000, prng).await;
     let file = source.nodes[0].log.with_extension("snap");
     let file = file.to_str().expect("UTF-8");
     source.succeeds(0, &["snapshot", "save", file]).await;
-    let mut cluster = Cluster::prepare(size, &[&SMALL_CACHE, flags].concat());
+    let mut cluster = prepare_with_release(release, size, &[&SMALL_CACHE, flags].concat());
     for at in 0..size {
-        done(&restore_words(file, &cluster.nodes[at]));
+        let words = restore_words(file, &cluster.nodes[at]);
+        let restore = match &cluster.nodes[at].program {
+            Some(program) => Cli::program(program).args(words),
+            None => Cli::new(words),
+        };
+        restore.succeeds();
         cluster.restart(at);
     }
     cluster.wait_ready().await;
-    wait_for_last_format(&cluster).await;
+    wait_for_format(&cluster, release).await;
     flush_all(&cluster).await;
     (cluster, pairs)
 }

@@ -1,6 +1,7 @@
 //! Upgrades from earlier releases, and the data that they wrote.
 
 mod older_releases;
+mod repairs;
 mod rolling;
 mod stored_clusters;
 mod stored_data;

@@ -5,6 +5,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use std::thread::JoinHandle;
 
 use base::{ClusterVersion, Fault, GroupId, limits};
+use mvcc::{Machine, Space, View};
 use node::revision_oracle::WINDOW;
 use node::{Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig};
 use placement::Topology;
@@ -42,7 +43,7 @@ use crate::shared::mailbox::{CompletionBatch, Outbox};
 use crate::startup::sockets::{Bound, to_async};
 use crate::startup::{StartError, runtime};
 use crate::state::MemberState;
-use crate::store::Stores;
+use crate::store::{Stores, topology_in};
 
 /// The opened contents of the data directory.
 pub struct Opened {
@@ -60,6 +61,17 @@ pub struct Opened {
     pub repaired: Option<String>,
     /// Keeps the directory locked while the node runs.
     pub data: DataDir,
+}
+
+/// Reads all that a start reads of a group's store.
+pub fn check_loadable(space: Space, view: &dyn View) -> Result<(), Fault> {
+    Machine::of_view(view, space)?;
+    applier::loaded_events(space.group(), view)?;
+    if space.is_first() {
+        mvcc::members(view)?;
+        topology_in(view)?;
+    }
+    Ok(())
 }
 
 /// The events that the node needs before any other.

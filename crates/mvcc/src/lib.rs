@@ -98,7 +98,7 @@ pub use snapshot::merge_partitions::Saved;
 pub use snapshot::restore::{
     BUMP_REVISION, is_about, is_about_users, is_dropped_on_restore, is_origin, restored, state_in, with_origin,
 };
-pub use snapshot::salvaged::{describe_rows, recount, without_history};
+pub use snapshot::salvaged::{current_rows_at, describe_rows, keys_match_state, recount, without_history};
 pub use snapshot::saved_keys::SavedKeys;
 pub use snapshot::saved_metadata::KeySummary;
 pub use snapshot::saved_rows::saved_value;
@@ -110,7 +110,7 @@ pub use store::engine::{Batch, Engine, MemEngine, Scan, View, bounds_cross};
 pub use store::group_prefix::{FIRST_ROW, GroupEngine, Space, kind as row_kind};
 pub use store::keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
-    HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS,
+    HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS, STATE as STATE_ROW,
 };
 pub use store::quota;
 pub use store::retired::is_discarded as is_key_row;

@@ -101,7 +101,7 @@ impl Server {
                 Err(error) => error,
             };
             let (StartError::Storage(fault), Some(engine)) = (&error, engine) else { return Err(error) };
-            // Each repetition removes damaged files.
+            // Each repetition removes damaged files or groups.
             if !engine.is_damage(fault) || !repair::for_start(&config.data_dir, engine)? {
                 return Err(error);
             }

@@ -2,14 +2,17 @@
 //! (decision 0052).
 //!
 //! Invariant: the log is never touched, and a copy of the engine is durable before any readable row is removed. Without
-//! an approval, that happens only if the member cannot start otherwise, and has peers.
+//! an approval, only the replicas that cannot be loaded are set aside, and only if the member has peers. They could
+//! serve no key. `member::background::repair` decides on all others.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{ClusterVersion, Fault, GroupId, ReplicaId};
 use kernel::{Mark, Position};
+use member::host_threads::check_loadable;
 use member::shared::damage::Approval;
 use mvcc::{Engine as _, Space};
 use storage::disk::{OsDisk, SyncMode, is_full};
@@ -31,7 +34,7 @@ pub(crate) fn set_aside(data_dir: &Path, damage: &Fault) -> Result<bool, Fault> 
     Ok(true)
 }
 
-/// Removes the damage that has made a start fail. Returns whether it removed any.
+/// Removes the damage that has made a start fail, and no other that has lost rows. Returns whether it removed any.
 pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool, Fault> {
     let engine = take(engine)?;
     let _lock = DataDir::lock(data_dir)?;
@@ -51,14 +54,30 @@ pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool,
     // There are no records until the members change for the first time.
     let records = mvcc::members(&*engine.view()).ok().filter(|records| !records.is_empty());
     let members = records.map(|records| records.iter().filter(|record| !record.removed).count());
-    if !may_give_up(data_dir, members)? {
+    let blocking = blocking_groups(data_dir, &engine)?;
+    if blocking.is_empty() || !may_give_up(data_dir, members)? {
         return Ok(false);
     }
     let engines = DamagedEngines::of(data_dir);
     engines.add_copy(engine.root(), &damage.finding())?;
-    engine.remove_damaged(&incomplete)?;
+    engine.remove_groups(&incomplete, &|space| blocking.contains(&space))?;
     announce(&engines, &damage);
     Ok(true)
+}
+
+/// The groups that damage keeps a start from loading, and the remains of deleted replicas, which a start must remove.
+fn blocking_groups(data_dir: &Path, engine: &LsmEngine) -> Result<Vec<Space>, Fault> {
+    let replicas = DataDir::identity_of(data_dir)?.map(|identity| identity.replicas).unwrap_or_default();
+    let listed: BTreeSet<Space> = replicas.iter().map(|(group, ..)| Space::of(*group)).collect::<Result<_, _>>()?;
+    let mut blocking = Vec::new();
+    for &space in listed.union(&engine.groups().into_iter().collect()) {
+        match check_loadable(space, &*space.view(engine.view())) {
+            Ok(()) if listed.contains(&space) => {}
+            Err(fault) if !engine.is_damage(&fault) => return Err(fault),
+            Ok(()) | Err(_) => blocking.push(space),
+        }
+    }
+    Ok(blocking)
 }
 
 /// Carries out an approved repair, after the member has stopped. If that is no longer possible, nothing is removed, and

@@ -4,13 +4,14 @@
 //! an earlier version whose successor is lost would look current.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, ControlFlow, Range};
 
 use base::{Fault, LeaseId, Revision};
 use bytes::Bytes;
 
 use crate::model::span::Span;
 use crate::read::key_counts::BucketBuilder;
+use crate::read::scan;
 use crate::store::engine::{Batch, Scan, View};
 use crate::store::state::{State, state};
 use crate::store::{by_kind, keys, rows};
@@ -48,6 +49,43 @@ pub fn recount(view: &dyn View) -> Result<Batch, Fault> {
     state.compacted = state.compacted.max(state.revision);
     changes.insert(Bytes::from_static(keys::STATE), Some(state.encode()));
     Ok(Batch { rows: changes.into_iter().collect() })
+}
+
+/// Whether the current rows are as many as the state records, and none is newer than it.
+///
+/// # Errors
+/// A row cannot be read or is malformed.
+pub fn keys_match_state(view: &dyn View) -> Result<bool, Fault> {
+    let state = state(view)?;
+    let mut count = 0;
+    let (from, to) = keys::current_bounds(&Span::all());
+    for found in view.scan(from, to) {
+        if rows::read_header(&found?.1)?.modified > state.newest().0 {
+            return Ok(false);
+        }
+        count += 1;
+    }
+    Ok(count == state.keys || state.is_retired())
+}
+
+/// Passes `each` the current rows that a store had at a revision, within a range of their row keys. The revision must
+/// not be compacted.
+///
+/// # Errors
+/// A row cannot be read or is malformed, or `each` fails.
+pub fn current_rows_at(
+    view: &dyn View,
+    range: &Range<Bytes>,
+    revision: Revision,
+    each: &mut dyn FnMut(Bytes, Bytes) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let start = keys::user_key(&range.start);
+    let span = match range.end.starts_with(&[keys::CURRENT]) {
+        true => Span::Range(start, keys::user_key(&range.end)),
+        false => Span::From(start),
+    };
+    let mut visit = |key: Bytes, row| each(keys::current(&key).into(), row).map(ControlFlow::Continue);
+    scan::visit(view, &span, Some(revision.0), &mut visit)
 }
 
 /// A store as if it were compacted at its revision, and swept.
@@ -132,7 +170,9 @@ mod tests {
             apply.execute(&Command::Put(Put { key: key.into(), ..Put::default() }), false).unwrap();
         }
         engine.write(apply.finish(Bytes::new()).0).unwrap();
+        assert_eq!(keys_match_state(&*engine.view()), Ok(true));
         engine.write(Batch { rows: vec![("cb".into(), None)] }).unwrap();
+        assert_eq!(keys_match_state(&*engine.view()), Ok(false));
         engine.write(recount(&*engine.view()).unwrap()).unwrap();
         assert_eq!(Machine::open(&engine).unwrap().state().keys, 1);
 

@@ -60,7 +60,7 @@ pub(crate) const ROLE: u8 = b'p';
 pub(crate) const USER: u8 = b'u';
 
 /// Revision, compaction floor and counters.
-pub(crate) const STATE: &[u8] = b"mstate";
+pub const STATE: &[u8] = b"mstate";
 /// The caller's position in the log.
 pub(crate) const MARK: &[u8] = b"mmark";
 /// The progress of this node's sweep.

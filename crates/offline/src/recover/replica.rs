@@ -11,12 +11,15 @@ use std::sync::Arc;
 use base::{Ballot, Fault, GroupId, Index, ReplicaId};
 use bytes::Bytes;
 use kernel::{Mark, Recovered, Remains};
-use mvcc::{Command, Engine as _, GroupEngine, Machine, Space};
+use mvcc::{Command, Engine as _, GroupEngine, Machine, Space, State, View};
 use storage::LsmEngine;
-use storage::engine::MARK_KEY;
+use storage::engine::{MARK_KEY, Salvaged};
 
-use super::survivors::{EngineCopy, Survivor};
-use super::unknown::{Guard, Unknown};
+use super::survivors::Survivor;
+use super::unknown::{Guard, Time, Unknown};
+
+const LOST_LIST: &str = "the engine's list of tables. The tables that were found have the recorded number of keys, but \
+    if one is missing or obsolete, values may be outdated, and deleted users or leases may be back";
 
 /// The newest state of a group.
 pub(super) struct Replica<'a> {
@@ -41,11 +44,20 @@ impl<'a> Replica<'a> {
         let Some(target) = candidates.first().map(Candidate::progress) else { return Ok(None) };
         // The end of another log may have been replaced by a later leader.
         candidates.iter_mut().filter(|it| it.progress() < target).for_each(Candidate::keep_committed);
-        while !advance(&mut candidates, target)? {}
-        let rank = |it: &Candidate<'_>| (Reverse((it.progress(), it.index)), it.gaps());
+        // An engine without its list is the last resort.
+        candidates.sort_by_key(|it| it.is_unproven);
+        let proven = candidates.partition_point(|it| !it.is_unproven);
+        while !advance(&mut candidates[..proven], target)? {}
+        if !candidates.iter().any(|it| it.is_complete(target)) {
+            while !advance(&mut candidates, target)? {}
+        }
+        let rank = |it: &Candidate<'_>| (Reverse((it.progress(), it.index)), it.gaps(), it.is_unproven);
         let Some(mut best) = candidates.into_iter().min_by_key(rank) else { return Ok(None) };
         let mut losses = best.give_up_unknown()?;
         losses.extend(lost_entries(survivors, &best));
+        if best.is_unproven {
+            losses.push(LOST_LIST.to_owned());
+        }
         Ok(Some(Self {
             survivor: best.survivor,
             id: best.id,
@@ -68,6 +80,8 @@ struct Candidate<'a> {
     store: GroupEngine<LsmEngine>,
     /// `None` if the store had no damage.
     unknown: Option<Unknown>,
+    /// Whether any rows are from an engine that has lost its list of tables.
+    is_unproven: bool,
     /// The index that the store has reached; `None` if its mark is lost.
     index: Option<Index>,
     remains: Remains,
@@ -98,8 +112,11 @@ fn advance(candidates: &mut [Candidate<'_>], target: Progress) -> Result<bool, F
         for donor in before.iter().chain(&*after) {
             has_advanced |= candidate.fill_from(donor)?;
         }
+    }
+    // This comes last, because a replay may compact the history that another candidate needs.
+    for candidate in candidates {
         has_advanced |= candidate.replay(false)?;
-        if candidate.progress() == target && candidate.is_replayed() && candidate.gaps() == 0 {
+        if candidate.is_complete(target) {
             return Ok(true);
         }
     }
@@ -107,14 +124,21 @@ fn advance(candidates: &mut [Candidate<'_>], target: Progress) -> Result<bool, F
 }
 
 impl<'a> Candidate<'a> {
-    fn of(all: &[Survivor], survivor: &'a Survivor, copy: &EngineCopy, group: GroupId) -> Result<Option<Self>, Fault> {
+    fn of(all: &[Survivor], survivor: &'a Survivor, copy: &Salvaged, group: GroupId) -> Result<Option<Self>, Fault> {
         let Some(&(_, protocol, id)) = survivor.identity.replicas.iter().find(|(listed, ..)| *listed == group) else {
             return Ok(None);
         };
         let (space, node) = (Space::of(group)?, survivor.identity.node);
-        let unknown = Unknown::of(space, &copy.lost);
+        let mut unknown = Unknown::of(space, &copy.lost);
         let is_lost = unknown.as_ref().is_some_and(|unknown| unknown.hides(MARK_KEY));
         let stored = copy.engine.applied_mark(space)?.filter(|_| !is_lost);
+        let is_unproven = copy.is_unlisted;
+        if is_unproven {
+            if stored.is_none() || !is_consistent(space, &*space.view(copy.engine.view()))? {
+                return Ok(None);
+            }
+            unknown.get_or_insert_default();
+        }
         let mark = stored.clone().unwrap_or_default();
         let mut best = None;
         let is_any_damaged = all.iter().any(Survivor::is_damaged);
@@ -136,7 +160,17 @@ impl<'a> Candidate<'a> {
         let is_complete = id.0 == node.0 || remains.mark.membership.contains(id) || is_lost;
         let (store, index) = (GroupEngine::new(Arc::clone(&copy.engine), space), mark.position.index);
         let index = Some(index).filter(|_| !is_lost);
-        Ok(is_complete.then_some(Self { survivor, id, store, unknown, index, remains, commit, applied: 0 }))
+        Ok(is_complete.then_some(Self {
+            survivor,
+            id,
+            store,
+            unknown,
+            is_unproven,
+            index,
+            remains,
+            commit,
+            applied: 0,
+        }))
     }
 
     fn progress(&self) -> Progress {
@@ -147,8 +181,8 @@ impl<'a> Candidate<'a> {
         self.unknown.as_ref().map_or(0, Unknown::count)
     }
 
-    fn is_replayed(&self) -> bool {
-        self.index == Some(self.remains.mark.position.index)
+    fn is_complete(&self, target: Progress) -> bool {
+        self.progress() == target && self.index == Some(self.remains.mark.position.index) && self.gaps() == 0
     }
 
     fn keep_committed(&mut self) {
@@ -158,11 +192,33 @@ impl<'a> Candidate<'a> {
 
     /// Returns whether this has taken any rows.
     fn fill_from(&mut self, donor: &Self) -> Result<bool, Fault> {
-        let (Some(unknown), Some(index)) = (&mut self.unknown, donor.index.filter(|_| donor.index <= self.index))
-        else {
-            return Ok(false);
-        };
-        unknown.fill(&self.store, (&*donor.store.view(), &donor.unknown.clone().unwrap_or_default()), index)
+        let time = self.time_in(donor)?;
+        let (Some(unknown), Some(time)) = (&mut self.unknown, time) else { return Ok(false) };
+        let lacking = donor.unknown.clone().unwrap_or_default();
+        let has_taken = unknown.fill(&self.store, (&*donor.store.view(), &lacking), time)?;
+        self.is_unproven |= has_taken && donor.is_unproven;
+        Ok(has_taken)
+    }
+
+    /// Which rows of `donor` may equal the unknown ones.
+    fn time_in(&self, donor: &Self) -> Result<Option<Time>, Fault> {
+        let (Some(own), Some(index)) = (self.index, donor.index) else { return Ok(None) };
+        if index <= own {
+            return Ok(Some(Time::Latest(index)));
+        }
+        let (Some(own), Some(later)) = (self.state()?, donor.state()?) else { return Ok(None) };
+        // Behind an open transaction, the rows are those of no single revision.
+        let is_at_revision = own.ahead == 0 && own.check_readable().is_ok();
+        let is_in_history = later.compacted <= own.revision && !later.is_retired();
+        Ok((is_at_revision && is_in_history).then_some(Time::Past(own.revision)))
+    }
+
+    /// `None` if its row is unknown.
+    fn state(&self) -> Result<Option<State>, Fault> {
+        if self.unknown.as_ref().is_some_and(|unknown| unknown.hides(mvcc::STATE_ROW)) {
+            return Ok(None);
+        }
+        mvcc::state(&*self.store.view()).map(Some)
     }
 
     /// Applies commands until one needs an unknown row. Returns whether it has applied any. With `accepts_loss`, a put
@@ -238,6 +294,14 @@ impl<'a> Candidate<'a> {
 
 fn progress(Remains { mark, .. }: &Remains) -> Progress {
     (mark.max_origin, mark.position.index)
+}
+
+/// Whether the rows of a store agree with each other. They do not if an obsolete table has brought deleted keys back.
+fn is_consistent(space: Space, view: &dyn View) -> Result<bool, Fault> {
+    match Machine::of_view(view, space).and_then(|_| mvcc::keys_match_state(view)) {
+        Err(fault) if fault.is_corruption() => Ok(false),
+        result => result,
+    }
 }
 
 /// Whether the value that a command writes is the same whatever the key had before.

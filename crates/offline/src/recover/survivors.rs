@@ -9,7 +9,7 @@ use base::{Fault, GroupId};
 use kernel::Protocol;
 use mvcc::Space;
 use storage::disk::SyncMode;
-use storage::engine::{LostRows, copy_engine};
+use storage::engine::{Salvaged, copy_engine};
 use storage::wal::SalvagedLog;
 use storage::{DamagedEngines, DataDir, EngineOptions, FirstMembers, Identity, LsmEngine, OsDisk, wal_dir};
 
@@ -20,16 +20,10 @@ pub(super) struct Survivor {
     pub(super) first: Option<FirstMembers>,
     pub(super) protocol: Protocol,
     /// Those of its engines that can be opened: the current one, and those that a repair has set aside.
-    pub(super) copies: Vec<EngineCopy>,
+    pub(super) copies: Vec<Salvaged>,
     log: Option<SalvagedLog>,
     /// What was found to be damaged.
     pub(super) damage: Vec<String>,
-}
-
-/// A copy of an engine, without the rows that may be outdated.
-pub(super) struct EngineCopy {
-    pub(super) engine: Arc<LsmEngine>,
-    pub(super) lost: Vec<LostRows>,
 }
 
 impl Survivor {
@@ -53,22 +47,25 @@ impl Survivor {
         for (number, path) in current.iter().chain(&set_aside).enumerate() {
             let copy = staging.join(format!("engine-{number}"));
             copy_engine(path, &copy)?;
+            let finding = |fault: &Fault| fault.finding().replace(&*copy.to_string_lossy(), &path.to_string_lossy());
             match LsmEngine::salvage(&copy, &spaces) {
-                Ok((engine, lost)) => {
-                    damage.extend((!lost.is_empty()).then(|| format!("{} has unreadable rows", path.display())));
-                    copies.push(EngineCopy { engine: Arc::new(engine), lost });
+                Ok(salvaged) => {
+                    damage.extend(salvaged.damage.iter().map(finding));
+                    if !salvaged.lost.is_empty() {
+                        damage.push(format!("{} has unreadable rows", path.display()));
+                    }
+                    copies.push(salvaged);
                 }
                 Err(fault) if fault.is_corruption() => {
-                    let finding = fault.finding().replace(&*copy.to_string_lossy(), &path.to_string_lossy());
-                    damage.push(format!("{} cannot be opened: {finding}", path.display()));
+                    damage.push(format!("{} cannot be opened: {}", path.display(), finding(&fault)));
                 }
                 Err(fault) => return Err(fault),
             }
         }
         if !damage.is_empty() {
             // A log that was never compacted needs no engine.
-            let engine = LsmEngine::open(staging.join("empty"), EngineOptions::default())?;
-            copies.push(EngineCopy { engine: Arc::new(engine), lost: Vec::new() });
+            let engine = Arc::new(LsmEngine::open(staging.join("empty"), EngineOptions::default())?);
+            copies.push(Salvaged { engine, lost: Vec::new(), is_unlisted: false, damage: Vec::new() });
         }
         let log = match SalvagedLog::read(disk, identity.wal()) {
             Err(fault) if !fault.is_corruption() => return Err(fault),

@@ -2,13 +2,14 @@
 //!
 //! Invariant: no unknown row has changed since its range's index, because a replay stops before it reads one, and every
 //! row that it writes becomes known. So any replica that is between that index and the store's own has the same rows.
+//! One that is further ahead has the same keys in its history.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base::{Fault, Index};
+use base::{Fault, Index, Revision};
 use bytes::Bytes;
 use mvcc::{Batch, Engine, Scan, Space, View};
 use storage::engine::LostRows;
@@ -32,15 +33,31 @@ impl Gap {
         end.strip_suffix(b"\0") == Some(start) && self.known.contains(start)
     }
 
+    fn is_history(&self) -> bool {
+        [mvcc::HISTORY_ROWS, mvcc::EVENT_ROWS].contains(&self.range.start[0])
+    }
+
     fn is_derived(&self) -> bool {
         [mvcc::ATTACHMENT_ROWS, mvcc::BUCKET_ROWS].contains(&self.range.start[0])
     }
 }
 
-/// The unknown rows of a store, as gaps that are in order and do not overlap. History is not among them, because a
-/// recovery drops it.
+/// Which rows of another replica fill a store's gaps.
+#[derive(Clone, Copy)]
+pub(super) enum Time {
+    /// Its latest ones. It is at this index, which is not above that of the store.
+    Latest(Index),
+    /// The keys that it had at this revision, which is that of the store.
+    Past(Revision),
+}
+
+/// The unknown rows of a store.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unknown(Vec<Gap>);
+pub(super) struct Unknown {
+    /// In order, and without overlaps. History is not among them, because a recovery drops it.
+    gaps: Vec<Gap>,
+    lacks_history: bool,
+}
 
 impl Unknown {
     /// Those of one group. `None` if it has lost nothing, not even history.
@@ -49,7 +66,8 @@ impl Unknown {
         if gaps.is_empty() {
             return None;
         }
-        gaps.retain(|gap| ![mvcc::HISTORY_ROWS, mvcc::EVENT_ROWS].contains(&gap.range.start[0]));
+        let lacks_history = gaps.iter().any(Gap::is_history);
+        gaps.retain(|gap| !gap.is_history());
         gaps.sort_by(|one, other| one.range.start.cmp(&other.range.start));
         let mut joined: Vec<Gap> = Vec::new();
         for gap in gaps {
@@ -64,54 +82,67 @@ impl Unknown {
             }
         }
         joined.retain(|gap| !gap.is_closed());
-        Some(Self(joined))
+        Some(Self { gaps: joined, lacks_history })
     }
 
     /// The number of gaps in rows that cannot be computed from others.
     pub(super) fn count(&self) -> usize {
-        self.0.iter().filter(|gap| !gap.is_derived()).count()
+        self.gaps.iter().filter(|gap| !gap.is_derived()).count()
     }
 
     pub(super) fn hides(&self, key: &[u8]) -> bool {
-        self.0.iter().any(|gap| gap.hides(key))
+        self.gaps.iter().any(|gap| gap.hides(key))
     }
 
     /// What is unknown, for an operator.
     pub(super) fn describe(&self) -> Vec<String> {
-        let mut found: Vec<String> = self.0.iter().flat_map(|gap| mvcc::describe_rows(&gap.range)).collect();
+        let mut found: Vec<String> = self.gaps.iter().flat_map(|gap| mvcc::describe_rows(&gap.range)).collect();
         found.dedup();
         found
     }
 
     /// Records that [`mvcc::recount`] has computed the derived rows.
     pub(super) fn recounted(&mut self) {
-        self.0.retain(|gap| !gap.is_derived());
+        self.gaps.retain(|gap| !gap.is_derived());
     }
 
     /// Records that these rows are written.
     pub(super) fn written(&mut self, batch: &Batch) {
-        for gap in &mut self.0 {
+        for gap in &mut self.gaps {
             let keys = batch.rows.iter().map(|(key, _)| key).filter(|key| gap.range.contains(*key));
             gap.known.extend(keys.map(|key| Bytes::copy_from_slice(key)));
         }
-        self.0.retain(|gap| !gap.is_closed());
+        self.gaps.retain(|gap| !gap.is_closed());
     }
 
-    /// Copies the unknown rows of `store` that `donor` knows, if they had not changed since the donor's `index`. That
-    /// must not be above the index of `store`. Returns whether any gap has become smaller.
-    pub(super) fn fill(&mut self, store: &dyn Engine, donor: (&dyn View, &Self), index: Index) -> Result<bool, Fault> {
+    /// Copies the unknown rows of `store` that `donor` knows. Returns whether any gap has become smaller.
+    pub(super) fn fill(&mut self, store: &dyn Engine, donor: (&dyn View, &Self), time: Time) -> Result<bool, Fault> {
         let (view, lacking) = donor;
-        let (mut left, mut has_shrunk) = (Vec::new(), false);
-        for mut gap in std::mem::take(&mut self.0) {
-            if gap.unchanged_since.is_none_or(|since| since > index) {
-                left.push(gap);
-                continue;
-            }
-            for row in view.scan(Bound::Included(gap.range.start.clone()), Bound::Excluded(gap.range.end.clone())) {
-                let (key, row) = row?;
-                if gap.known.insert(key.clone()) {
-                    store.write(Batch { rows: vec![(key, Some(row))] })?;
-                    has_shrunk = true;
+        let mut left = Vec::new();
+        let mut has_shrunk = false;
+        for mut gap in std::mem::take(&mut self.gaps) {
+            let mut copy = |key: Bytes, row: Bytes| {
+                // In the donor's own gaps, the history has versions whose successors are lost.
+                if lacking.hides(&key) || !gap.known.insert(key.clone()) {
+                    return Ok(());
+                }
+                has_shrunk = true;
+                store.write(Batch { rows: vec![(key, Some(row))] })
+            };
+            let Range { start, end } = gap.range.clone();
+            match time {
+                Time::Latest(index) if gap.unchanged_since.is_some_and(|since| since <= index) => {
+                    for row in view.scan(Bound::Included(start), Bound::Excluded(end)) {
+                        let (key, row) = row?;
+                        copy(key, row)?;
+                    }
+                }
+                Time::Past(revision) if start[0] == mvcc::CURRENT_ROWS && !lacking.lacks_history => {
+                    mvcc::current_rows_at(view, &(start..end), revision, &mut copy)?;
+                }
+                Time::Latest(_) | Time::Past(_) => {
+                    left.push(gap);
+                    continue;
                 }
             }
             let common = |other: &Gap| {
@@ -119,11 +150,11 @@ impl Unknown {
                 let known = gap.known.union(&other.known).filter(|key| range.contains(*key)).cloned().collect();
                 Some(Gap { range, known, ..gap }).filter(|it| !it.is_closed())
             };
-            let rest: Vec<Gap> = lacking.0.iter().filter_map(common).collect();
+            let rest: Vec<Gap> = lacking.gaps.iter().filter_map(common).collect();
             has_shrunk |= !matches!(&rest[..], [same] if same.range == gap.range && same.known == gap.known);
             left.extend(rest);
         }
-        self.0 = left;
+        self.gaps = left;
         Ok(has_shrunk)
     }
 }
@@ -180,7 +211,7 @@ impl Guard {
 
     fn gaps(&self) -> impl DoubleEndedIterator<Item = &Gap> {
         let is_lenient = self.is_lenient.load(Ordering::Relaxed);
-        self.unknown.0.iter().filter(move |gap| !is_lenient || gap.range.start[0] != mvcc::CURRENT_ROWS)
+        self.unknown.gaps.iter().filter(move |gap| !is_lenient || gap.range.start[0] != mvcc::CURRENT_ROWS)
     }
 
     fn refusal(&self) -> Fault {
@@ -241,7 +272,7 @@ impl DoubleEndedIterator for GuardedScan<'_> {
 #[cfg(test)]
 mod tests {
     use base::GroupId;
-    use mvcc::MemEngine;
+    use mvcc::{Command, DeleteRange, Machine, MemEngine, Put};
 
     use super::*;
 
@@ -263,10 +294,43 @@ mod tests {
         let mut unknown = Unknown::of(Space::FIRST, &[lost("c1".."c7", &["c3", "c4"], 10)]).unwrap();
         let donor = store(&[("c2", "same"), ("c3", "older"), ("c4", "deleted since"), ("c8", "outside")]);
         let lacking = Unknown::of(Space::FIRST, &[lost("c6".."c9", &["c8"], 5)]).unwrap();
-        let mut fill = |index| unknown.fill(&own, (&*donor.view(), &lacking), Index(index)).unwrap();
+        let mut fill = |index| unknown.fill(&own, (&*donor.view(), &lacking), Time::Latest(Index(index))).unwrap();
         assert_eq!([9, 10, 10].map(&mut fill), [false, true, false]);
         assert_eq!(own.rows(), store(&[("c2", "same"), ("c3", "newer")]).rows());
         assert_eq!(unknown.describe(), [r#"keys from "6" before "7""#]);
+    }
+
+    #[test]
+    fn a_donor_that_is_ahead_provides_the_versions_that_its_history_proves() {
+        let put = |key: &'static str| Command::Put(Put { key: key.into(), ..Put::default() });
+        let delete =
+            |key: &'static str| Command::DeleteRange(DeleteRange { key: key.into(), ..DeleteRange::default() });
+        let donor = MemEngine::new();
+        let mut machine = Machine::open(&donor).unwrap();
+        let mut run = |commands: &[Command]| {
+            let mut apply = machine.begin(donor.view()).unwrap();
+            for command in commands {
+                apply.execute(command, false).unwrap();
+            }
+            donor.write(apply.finish(Bytes::new()).0).unwrap();
+        };
+        let current = |engine: &MemEngine| ["c1", "c2", "c3", "c4", "c7"].map(|key| engine.view().get(key.as_bytes()));
+        run(&["1", "2", "3", "7", "7"].map(put));
+        let mut expected = current(&donor);
+        // This one is in the donor's own gap.
+        expected[4] = Ok(None);
+        run(&[put("1"), delete("2"), put("4"), delete("7")]);
+
+        let own = MemEngine::new();
+        let mut unknown = Unknown::of(Space::FIRST, &[lost("c".."d", &[], 10)]).unwrap();
+        let mut fill = |lost_by_donor| {
+            let lacking = Unknown::of(Space::FIRST, &[lost(lost_by_donor, &[], 20)]).unwrap();
+            unknown.fill(&own, (&*donor.view(), &lacking), Time::Past(Revision(6))).unwrap()
+        };
+        assert!(!fill("c6".."h2"), "the donor has lost history");
+        assert!(fill("c6".."c8"));
+        assert_eq!(current(&own), expected);
+        assert_eq!(unknown.describe(), [r#"keys from "6" before "8""#]);
     }
 
     #[test]
@@ -274,7 +338,7 @@ mod tests {
         let both = [lost("c1".."c5", &["c2", "c4"], 10), lost("c3".."c7", &["c6"], 20)];
         let unknown = Unknown::of(Space::FIRST, &both).unwrap();
         assert_eq!(["c2", "c4", "c6", "c7"].map(|key| unknown.hides(key.as_bytes())), [false, true, false, false]);
-        assert_eq!(unknown.0[0].unchanged_since, Some(Index(20)));
+        assert_eq!(unknown.gaps[0].unchanged_since, Some(Index(20)));
     }
 
     #[test]

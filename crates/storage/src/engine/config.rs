@@ -134,21 +134,21 @@ fn open_fault(path: &Path, error: &lsm_tree::Error) -> Fault {
     if !is_damage(error) {
         return fault("open", path, error);
     }
-    match unopenable_tables(path).find(|(_, _, own)| is_unreadable(own) == is_unreadable(error)) {
-        Some((table, _, lsm_tree::Error::Io(error))) if is_bad_sector(&error) => read_fault(&table, &error),
-        Some((table, ..)) => damaged(&table, "the end of the table does not match its checksum"),
+    match unopenable_tables(path).find(|(_, own)| is_unreadable(own) == is_unreadable(error)) {
+        Some((table, lsm_tree::Error::Io(error))) if is_bad_sector(&error) => read_fault(&table, &error),
+        Some((table, _)) => damaged(&table, "the end of the table does not match its checksum"),
         None => fault("open", path, error),
     }
 }
 
-/// The files among the tables of the tree at `path` that damage keeps from being opened, with their numbers.
-pub(super) fn unopenable_tables(path: &Path) -> impl Iterator<Item = (PathBuf, u64, lsm_tree::Error)> {
+/// The files among the tables of the tree at `path` that damage keeps from being opened.
+fn unopenable_tables(path: &Path) -> impl Iterator<Item = (PathBuf, lsm_tree::Error)> {
     let tables = path.join(TABLES);
     let numbers: BTreeSet<u64> = numbers(&tables).collect();
     numbers.into_iter().filter_map(move |number| {
         let table = tables.join(number.to_string());
         let error = open_table(&table).err().filter(is_damage)?;
-        Some((table, number, error))
+        Some((table, error))
     })
 }
 
@@ -166,12 +166,12 @@ pub(super) fn active_version(path: &Path) -> Option<u64> {
     Some(u64::from_le_bytes(current.first_chunk().copied()?))
 }
 
-/// Verifies the file that lists the tree's tables. The tree itself does not: it would silently start empty if `current`
-/// were missing, and would trust a corrupt list.
+/// Verifies the file that lists the tree's tables, and returns its path. The tree itself would silently start empty if
+/// `current` were missing, and would trust a corrupt list.
 ///
 /// `current` holds the version's number (u64), the checksum of the file `v<number>` (XXH3, 128 bits) and the kind of
 /// checksum (u8, zero).
-pub(super) fn verify_version(path: &Path) -> Result<(), Fault> {
+pub(super) fn verify_version(path: &Path) -> Result<PathBuf, Fault> {
     let read = |name: &str| {
         let file = path.join(name);
         read_from_device(&file).map_err(|error| read_fault(&file, &error))
@@ -186,7 +186,7 @@ pub(super) fn verify_version(path: &Path) -> Result<(), Fault> {
     if xxhash_rust::xxh3::xxh3_128(&read(&name)?).to_le_bytes() != checksum {
         return Err(damaged(&path.join(name), "the checksum of the list of tables does not match"));
     }
-    Ok(())
+    Ok(path.join(name))
 }
 
 /// The contents of a file, bypassing the page cache.

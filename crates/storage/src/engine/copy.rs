@@ -1,17 +1,21 @@
 //! Copies an engine, so that the copy can be modified without affecting the original.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use base::Fault;
 
 use super::blobs;
 use super::early_writeback::TABLES;
-use crate::disk::io_fault;
+use crate::disk::{io_fault, is_bad_sector};
+
+const SECTOR_BYTES: usize = 4096;
 
 /// Copies the engine in the directory `from`, which nobody uses, into `to`, which must not exist. Tables and blobs
 /// never change, so both share them where the file system can do that; everything else is copied. The copy is not
-/// durable.
+/// durable. An unreadable sector becomes zeros, which do not match their checksum.
 ///
 /// # Errors
 /// [`Fault::Io`].
@@ -27,10 +31,26 @@ fn copy(from: &Path, to: &Path, shared: bool) -> Result<(), Fault> {
         if source.is_dir() {
             copy(&source, &target, entry.file_name() == TABLES || entry.file_name() == blobs::DIRECTORY)?;
         } else if !shared || fs::hard_link(&source, &target).is_err() {
-            fs::copy(&source, &target).map_err(|error| io_fault("copy", &source, &error))?;
+            copy_file(&source, &target).map_err(|error| io_fault("copy", &source, &error))?;
         }
     }
     Ok(())
+}
+
+fn copy_file(source: &Path, target: &Path) -> io::Result<()> {
+    match fs::copy(source, target) {
+        Err(error) if is_bad_sector(&error) => {}
+        copied => return copied.map(drop),
+    }
+    let source = File::open(source)?;
+    let mut bytes = vec![0; source.metadata()?.len() as usize];
+    for (sector, offset) in bytes.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+        match source.read_exact_at(sector, offset) {
+            Err(error) if is_bad_sector(&error) => sector.fill(0),
+            read => read?,
+        }
+    }
+    fs::write(target, bytes)
 }
 
 #[cfg(test)]

@@ -19,7 +19,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::blobs::index_range;
 use super::config::{damaged, read_fault, verify_version};
-use super::internals::{Block, KeyRange, Levels, TableFile, blocks, only};
+use super::internals::{Block, Levels, TableFile, blocks};
+use super::key_ranges::{KeyRange, joined, only, overlap};
 use super::store::Store;
 use crate::disk::drop_cache;
 
@@ -66,7 +67,7 @@ impl DamagedFile {
     }
 
     fn has_lost(&self, range: &KeyRange) -> bool {
-        self.lost.iter().any(|lost| lost.start < range.end && range.start < lost.end)
+        self.lost.iter().any(|lost| overlap(lost, range))
     }
 }
 
@@ -192,7 +193,8 @@ impl Store {
     /// Verifies the list of tables, which is otherwise read only at a start. The caller excludes compactions.
     pub(super) fn scrub_list(&self) -> Result<(), Fault> {
         let _flusher = self.flusher.lock();
-        self.damage.verified(FileId::List(self.list_number()), verify_version(&self.path), || Ok(Vec::new()))
+        let result = verify_version(&self.path).map(drop);
+        self.damage.verified(FileId::List(self.list_number()), result, || Ok(Vec::new()))
     }
 
     fn lost_ranges(&self, table: &TableFile) -> Result<Vec<KeyRange>, Fault> {
@@ -214,19 +216,6 @@ pub(super) fn tables_among(files: &[DamagedFile]) -> BTreeSet<u64> {
         FileId::Blob(_) | FileId::List(_) => None,
     };
     files.iter().filter_map(number).collect()
-}
-
-/// The same keys as ranges that are in order, and neither overlap nor touch.
-pub(super) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
-    ranges.sort_by(|one, other| one.start.cmp(&other.start));
-    let mut joined: Vec<KeyRange> = Vec::new();
-    for range in ranges {
-        match joined.last_mut() {
-            Some(last) if range.start <= last.end => last.end = range.end.max(last.end.clone()),
-            _ => joined.push(range),
-        }
-    }
-    joined
 }
 
 /// Compares a whole file on the device with its checksum in the list of tables. `None` if `read` has interrupted that.

@@ -25,6 +25,7 @@
 //!   `sorted_runs`: their keys.
 //! - `disk_full`: handles a full disk. `failures`: which failures the tree survives.
 //! - `damage`: finds and remembers damaged files. `repair`: avoids and removes them. `salvage`: reads what is left.
+//!   `reconstruct`: replaces the files without which that cannot be opened.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
 //! - `copy`: the same state in another directory.
@@ -47,11 +48,13 @@ mod early_writeback;
 mod failures;
 mod foreign;
 mod internals;
+mod key_ranges;
 mod layers;
 mod merge;
 mod new_tables;
 mod pointer;
 mod reclaim;
+mod reconstruct;
 mod repair;
 mod replacement;
 mod resident;
@@ -78,7 +81,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use crate::disk::{OsDisk, SyncMode, is_full};
 use builder::Source;
 use config::{Caches, Flushes};
-use internals::KeyRange;
+use key_ranges::KeyRange;
 use store::{Loading, Store};
 
 pub use backpressure::Pressure;
@@ -88,7 +91,7 @@ pub use copy::copy_engine;
 pub use damage::DamagedFile;
 pub use early_writeback::pace_compactions;
 pub use reclaim::Reclamation;
-pub use salvage::LostRows;
+pub use salvage::{LostRows, Salvaged};
 pub use slices::Effort;
 pub use survey::{GroupSize, GroupSizes};
 
@@ -552,6 +555,10 @@ fn has_rows_of(batch: &Batch, space: Space) -> bool {
 
 /// Whether a tree has rows of groups other than the first.
 fn holds_others(store: &Arc<Store>) -> Result<bool, Fault> {
+    // Their first rows may be unreadable.
+    if store.groups().iter().any(|space| !space.is_first()) {
+        return Ok(true);
+    }
     let view = Arc::clone(store).view();
     let found = view.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(mvcc::FIRST_ROW))).next();
     found.transpose().map(|row| row.is_some())

@@ -1,7 +1,7 @@
 //! What a tree does about the damaged files that `damage` has found: it compacts around them, and removes them.
 //!
-//! Invariant: an unreadable block is dropped only together with all rows of the groups that it may have held, at every
-//! level and in one durable step. So no row that it has replaced or deleted comes back.
+//! Invariant: the keys of a lost block stay unreadable until all rows of their group are removed, at every level and
+//! in one durable step. So no row that the block has replaced or deleted comes back.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,10 @@ use base::Fault;
 use mvcc::Space;
 
 use super::LsmEngine;
-use super::damage::{DamagedFile, joined, ranges_of, tables_among};
+use super::damage::{DamagedFile, ranges_of, tables_among};
 use super::disk_full::Work;
 use super::internals::{Change, Levels, TableFile};
+use super::key_ranges::{KeyRange, difference, joined};
 use super::store::Store;
 
 /// The runs above the damage at which some are combined.
@@ -26,22 +27,36 @@ impl LsmEngine {
     /// # Errors
     /// [`Fault::Corrupt`] if there is further damage; [`Fault::Io`]. Nothing has changed then.
     pub fn remove_damaged(&self, files: &[DamagedFile]) -> Result<(), Fault> {
+        self.remove_groups(files, &|space| files.iter().any(|file| file.affects(space)))
+    }
+
+    /// Like [`Self::remove_damaged`], but removes only the chosen groups. The others keep their rows, and their
+    /// lost ranges remain unreadable, so a scrub finds that damage again.
+    ///
+    /// # Errors
+    /// As for [`Self::remove_damaged`].
+    pub fn remove_groups(&self, files: &[DamagedFile], is_chosen: &dyn Fn(Space) -> bool) -> Result<(), Fault> {
         let _replacing = self.replacing.lock();
         let _compacting = self.compacting.lock();
         let store = self.store();
         store.seal();
         store.flush()?;
-        let is_affected = |space: &Space| files.iter().any(|file| file.affects(*space));
-        let spaces: Vec<Space> = store.groups().into_iter().filter(is_affected).collect();
-        // A lost block may also have deleted the rows of a group that has left.
-        let lost = files.iter().flat_map(|file| file.lost.iter().cloned());
-        let ranges = joined(spaces.iter().copied().flat_map(ranges_of).chain(lost).collect());
-        if !store.remove(Change::RemoveDamaged(&ranges, &tables_among(files)), &ranges, &spaces)? {
+        let (chosen, kept): (Vec<Space>, Vec<Space>) = store.groups().into_iter().partition(|space| is_chosen(*space));
+        let ranges = removed_ranges(files, &chosen, &kept);
+        if !store.remove(Change::RemoveDamaged(&ranges, &tables_among(files)), &ranges, &chosen)? {
             return Err(store.damage_or_refusal());
         }
         store.damage.clear_suspicion();
         Ok(())
     }
+}
+
+/// The rows of the `chosen` groups, and the lost ranges that no `kept` group needs. A lost block may also have deleted
+/// the rows of a group that has left.
+fn removed_ranges(files: &[DamagedFile], chosen: &[Space], kept: &[Space]) -> Vec<KeyRange> {
+    let kept = joined(kept.iter().copied().flat_map(ranges_of).collect());
+    let unneeded = files.iter().flat_map(|file| &file.lost).flat_map(|lost| difference(lost, &kept));
+    joined(chosen.iter().copied().flat_map(ranges_of).chain(unneeded).collect())
 }
 
 impl Store {

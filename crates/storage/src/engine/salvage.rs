@@ -3,25 +3,38 @@
 //! A row in a lost range is current if a newer table has it. Any other there may have been replaced or deleted by the
 //! lost block.
 //!
-//! Invariant: the salvaged engine shows no row that may be outdated, and [`LostRows`] says where rows may be missing.
+//! Invariant: the salvaged engine shows no row that may be outdated, unless it has lost its list of tables.
+//! [`LostRows`] says where rows may be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use base::{Fault, Index};
 use bytes::Bytes;
 use lsm_tree::SeqNo;
 use mvcc::{Batch, Space};
-use tracing::debug;
 
 use super::blobs::is_index_key;
-use super::config::unopenable_tables;
-use super::damage::{DamagedFile, FileId, tables_among};
+use super::damage::{FileId, tables_among};
 use super::disk_full::Work;
-use super::internals::{Block, Change, KeyRange, Levels, TableFile, blocks, find, find_value, rebuild_table};
+use super::internals::{Block, Change, Levels, TableFile, blocks, find, find_value};
+use super::key_ranges::KeyRange;
+use super::reconstruct::{Reconstruction, reconstruct};
 use super::store::{Loading, Store};
-use super::{EngineOptions, LsmEngine, MARK_KEY, decode_mark, pointer};
-use crate::disk::{OsDisk, SyncMode};
+use super::{EngineOptions, LsmEngine, MARK_KEY, decode_mark};
+
+/// A copy of an engine, without the rows that a lost block may have replaced.
+pub struct Salvaged {
+    /// The copy.
+    pub engine: Arc<LsmEngine>,
+    /// Where it may lack rows.
+    pub lost: Vec<LostRows>,
+    /// Whether its list of tables was lost. Nothing then proves that no table was missing or obsolete.
+    pub is_unlisted: bool,
+    /// The damage of the files that say which tables are current.
+    pub damage: Vec<Fault>,
+}
 
 /// A range of row keys in which an engine may lack rows.
 #[derive(Clone, Debug)]
@@ -38,16 +51,9 @@ impl LsmEngine {
     /// Opens the [copy](super::copy_engine) at `root` of an engine with these groups, and removes its damage.
     ///
     /// # Errors
-    /// [`Fault::Corrupt`] if its tables cannot be listed or opened; [`Fault::Io`].
-    pub fn salvage(root: &Path, spaces: &[Space]) -> Result<(Self, Vec<LostRows>), Fault> {
-        if let Some(number) = pointer::read(&OsDisk::new(root, SyncMode::Durable))? {
-            for (table, number, _) in unopenable_tables(&pointer::tree_path(root, number)) {
-                // If the tree needs the table, it names it when it is opened.
-                if let Err(error) = rebuild_table(&table, number) {
-                    debug!(table = %table.display(), %error, "cannot rebuild the table");
-                }
-            }
-        }
+    /// [`Fault::Corrupt`] if both a table and the list of tables are damaged; [`Fault::Io`].
+    pub fn salvage(root: &Path, spaces: &[Space]) -> Result<Salvaged, Fault> {
+        let Reconstruction { damage, is_unlisted, lost_ends } = reconstruct(root)?;
         let engine = Self::open_with(root.to_owned(), EngineOptions::default(), Loading::Tolerant)?;
         let store = engine.store();
         store.scrub(None, &mut |_| true)?;
@@ -56,16 +62,26 @@ impl LsmEngine {
         let mut lost = Vec::new();
         for file in &files {
             for range in &file.lost {
-                lost.push(store.examine(file, range, spaces, &mut doubtful)?);
+                lost.push(store.examine(file.id, range, spaces, &mut doubtful)?);
             }
+        }
+        for (number, range) in &lost_ends {
+            // The sequence numbers of these rows are lost too, so their age is not known for any group.
+            lost.push(store.examine(FileId::Table(*number), range, &[], &mut doubtful)?);
         }
         if !files.is_empty() {
             let tables = tables_among(&files);
-            store.change_tables(Work::Reclamation, Change::RemoveDamaged(&[], &tables), |swap| store.commit(swap))?;
+            store.change_tables(Work::Reclamation, Change::DropLost(&tables), |swap| store.commit(swap))?;
             let rows = doubtful.into_iter().filter(|key| !is_index_key(key)).map(|key| (key, None));
             store.write(Batch { rows: rows.collect() })?;
         }
-        Ok((engine, lost))
+        for &space in spaces {
+            let Some(mark) = engine.applied_mark(space)? else { continue };
+            for rows in &mut lost {
+                rows.unchanged_since.entry(space).or_insert(mark.position.index);
+            }
+        }
+        Ok(Salvaged { engine: Arc::new(engine), lost, is_unlisted, damage })
     }
 }
 
@@ -73,7 +89,7 @@ impl Store {
     /// Finds out which rows of a lost range are current, and adds the keys of the others to `doubtful`.
     fn examine(
         &self,
-        file: &DamagedFile,
+        file: FileId,
         range: &KeyRange,
         spaces: &[Space],
         doubtful: &mut BTreeSet<Bytes>,
@@ -81,8 +97,8 @@ impl Store {
         let levels = Levels::of(self.tree());
         let mut known = BTreeSet::new();
         let mut seqno = None;
-        if let FileId::Table(number) = file.id {
-            for table in levels.tables().filter(|table| table.overlaps(range)) {
+        if let FileId::Table(number) = file {
+            for table in levels.tables().filter(|table| table.overlaps(range) || table.number() == number) {
                 if table.number() == number {
                     seqno = Some(table.highest_seqno());
                 }

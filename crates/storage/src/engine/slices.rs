@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use lsm_tree::SeqNo;
 
-use super::internals::KeyRange;
+use super::key_ranges::KeyRange;
 use super::survey::{Sample, SampledTable, State, Survey};
 
 /// A slice reads about this many full tables.

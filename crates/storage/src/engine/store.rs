@@ -31,6 +31,7 @@ use super::damage::Damage;
 use super::disk_full::{DiskFullState, Work};
 use super::foreign;
 use super::internals::{Levels, TableFile, add_tables, release_versions, version_number};
+use super::key_ranges::ROW_KEY_BYTES_MAX;
 use super::layers::{Layers, newest_first, newest_rows};
 use super::merge::copy;
 use super::new_tables::NewTables;
@@ -51,9 +52,6 @@ const OLDER_VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Rows are not loaded into memory from more full tables than this. They may be mostly garbage, and flushes would wait.
 const RESIDENT_SCAN_TABLES_MAX: u64 = 16;
-
-/// Longest row key: the tree stores the length in 16 bits.
-pub(super) const ROW_KEY_BYTES_MAX: usize = 65_535;
 
 /// The first bytes of the keys of marks: of all replicated groups but the first, and of that one.
 const MARK_TAGS: [u8; 2] = [MARK_KEY[0].to_ascii_uppercase(), MARK_KEY[0]];

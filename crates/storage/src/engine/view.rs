@@ -12,9 +12,10 @@ use parking_lot::RwLock;
 use super::blobs::{below_index, is_index_key};
 use super::buffer::Cursor;
 use super::internals::{PinnedVersion, pin_version, scan_with_deletions};
+use super::key_ranges::ROW_KEY_BYTES_MAX;
 use super::layers::Layers;
 use super::merge::{Rows, TreeRows, copy, merge};
-use super::store::{ROW_KEY_BYTES_MAX, Store};
+use super::store::Store;
 
 /// The batches below a sequence number.
 struct StoreView {

@@ -20,7 +20,7 @@ use crate::wal_basic::mark;
 
 const GROUPS: [u64; 4] = [0, 1, 2, 513];
 
-fn space(group: u64) -> Space {
+pub(crate) fn space(group: u64) -> Space {
     Space::of(GroupId(group)).expect("a small number")
 }
 

@@ -10,6 +10,7 @@ mod engine_groups;
 mod engine_model;
 mod engine_probes;
 mod engine_reclaim;
+mod engine_salvage;
 mod engine_stress;
 mod file_failures;
 mod first_start;

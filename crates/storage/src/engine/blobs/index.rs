@@ -15,7 +15,8 @@ use mvcc::Space;
 
 use super::reference::Reference;
 use crate::engine::config::{damaged, fault};
-use crate::engine::internals::{KeyRange, Row, tree_row};
+use crate::engine::internals::{Row, tree_row};
+use crate::engine::key_ranges::KeyRange;
 
 /// Index rows sort last, so a flush can append them after it has seen all other rows.
 const PREFIX: &[u8] = b"\xff";

@@ -13,7 +13,8 @@ use mvcc::Space;
 use super::index::{Change, index_row};
 use super::reference::{Reference, is_version};
 use super::{Blobs, is_large};
-use crate::engine::internals::{KeyRange, Row, tree_row};
+use crate::engine::internals::{Row, tree_row};
+use crate::engine::key_ranges::KeyRange;
 
 /// Blobs that are written before any of them is synced, so that they share one commit of the file system's journal.
 const UNSYNCED_FILES_MAX: usize = 8;

@@ -4,21 +4,19 @@
 //! a range lost; any other failure is an error.
 
 use std::fs::File;
-use std::io::{Seek as _, SeekFrom};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lsm_tree::coding::Decode as _;
 use lsm_tree::table::block::decoder::ParsedItem;
-use lsm_tree::table::block::{BlockType, Header};
-use lsm_tree::table::{Block as RawBlock, DataBlock, Writer};
-use lsm_tree::{Cache, Checksum, CompressionType, Table};
+use lsm_tree::table::{Block as RawBlock, DataBlock};
+use lsm_tree::{Cache, Checksum, Table};
 
 use super::probes::read_index;
-use super::{KeyRange, Row, TableFile, only};
+use super::{Row, TableFile};
 use crate::engine::config::is_damage;
+use crate::engine::key_ranges::{KeyRange, only};
 
 /// A part of a table.
 pub(in crate::engine) enum Block {
@@ -79,39 +77,15 @@ fn lost_if_damaged(error: lsm_tree::Error, range: KeyRange) -> lsm_tree::Result<
     if is_damage(&error) { Ok(Block::Lost(range)) } else { Err(error) }
 }
 
-fn rows_of(block: RawBlock) -> Vec<Row> {
+pub(super) fn rows_of(block: RawBlock) -> Vec<Row> {
     let block = DataBlock::new(block);
     block.iter().map(|item| item.materialize(block.as_slice())).collect()
 }
 
 /// Reads all that the tree may read of a table when it is opened.
-pub(in crate::engine) fn open_table(path: &Path) -> lsm_tree::Result<()> {
+pub(in crate::engine) fn open_table(path: &Path) -> lsm_tree::Result<TableFile> {
     let cache = Arc::new(Cache::with_capacity_bytes(0));
     let open = || Table::recover(path.to_owned(), Checksum::from_raw(0), 0, 0, cache, None, true, true);
     // The library decodes the end of a table before it verifies its checksum.
-    catch_unwind(AssertUnwindSafe(open)).map_err(|_| lsm_tree::Error::Unrecoverable)?.map(drop)
-}
-
-/// Replaces a table that cannot be opened with a new file of its rows. Fails unless all its data blocks are intact.
-/// Other links to the old file are not affected, and the list of tables keeps the old checksum.
-pub(in crate::engine) fn rebuild_table(path: &Path, number: u64) -> lsm_tree::Result<()> {
-    let mut file = File::open(path)?;
-    let draft = path.with_extension("rebuilt");
-    let mut writer = Writer::new(draft.clone(), number, 0)?;
-    loop {
-        let start = SeekFrom::Start(file.stream_position()?);
-        // The index follows the last data block.
-        if Header::decode_from(&mut file)?.block_type != BlockType::Data {
-            break;
-        }
-        file.seek(start)?;
-        // No uncompressed block is valid LZ4: its first byte would refer to data before the start.
-        let block = RawBlock::from_reader(&mut file, CompressionType::Lz4).or_else(|_| {
-            file.seek(start)?;
-            RawBlock::from_reader(&mut file, CompressionType::None)
-        })?;
-        rows_of(block).into_iter().try_for_each(|row| writer.write(row))?;
-    }
-    writer.finish()?;
-    Ok(std::fs::rename(draft, path)?)
+    catch_unwind(AssertUnwindSafe(open)).map_err(|_| lsm_tree::Error::Unrecoverable)?.map(TableFile)
 }

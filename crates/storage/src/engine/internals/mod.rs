@@ -6,35 +6,31 @@
 //! - `versions`: adds tables, and keeps or releases earlier lists of them.
 //! - `blocks`: reads a table block by block, even if it is damaged. `probes`: reads single rows that stand for a table.
 //! - `rewrite`: writes the tables that replace others. `swap`: activates them.
+//! - `placeholder`: keeps the lost keys of a rewritten table unreadable. `rebuild`: serves `reconstruct`.
 
 mod blocks;
+mod placeholder;
 mod probes;
+mod rebuild;
 mod rewrite;
 mod swap;
 mod versions;
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::path::Path;
 
-use bytes::Bytes;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
 
-pub(super) use blocks::{Block, blocks, open_table, rebuild_table};
+use super::key_ranges::KeyRange;
+
+pub(super) use blocks::{Block, blocks, open_table};
 pub(super) use probes::{Probe, find, find_value, probes};
+pub(super) use rebuild::{Rebuilt, listed_runs, merge_tables, rebuild_table};
 pub(super) use rewrite::{Change, rewrite};
 pub(super) use swap::Swap;
 pub(super) use versions::{
     PinnedVersion, add_tables, pin_version, release_versions, scan_with_deletions, version_number, write_tables,
 };
-
-/// Row keys.
-pub(super) type KeyRange = Range<Bytes>;
-
-/// The range of a single row key.
-pub(super) fn only(key: &[u8]) -> KeyRange {
-    Bytes::copy_from_slice(key)..[key, &[0]].concat().into()
-}
 
 /// A version of a row, or its deletion, as a table stores it.
 pub(super) type Row = InternalValue;

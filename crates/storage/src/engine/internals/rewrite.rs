@@ -10,17 +10,20 @@
 //! All other rows stay in their runs, unless whole runs are combined. The tree itself is not changed.
 
 use std::collections::BTreeSet;
+use std::iter::Peekable;
 use std::ops::Bound;
+use std::path::PathBuf;
 
 use base::planted::{Defect, planted};
 use lsm_tree::config::BloomConstructionPolicy;
 use lsm_tree::merge::Merger;
 use lsm_tree::table::Writer;
-use lsm_tree::{CompressionType, Slice, Table, Tree};
+use lsm_tree::{Checksum, CompressionType, Slice, Table, Tree};
 
-use super::{Block, KeyRange, Levels, Row, Run, TableFile, blocks, row_bytes};
+use super::{Block, Levels, Row, Run, TableFile, blocks, placeholder, row_bytes};
 use crate::engine::config::FILTER_BITS_PER_ROW;
 use crate::engine::early_writeback::{EarlyWriteback, TABLES};
+use crate::engine::key_ranges::{KeyRange, difference, joined};
 
 type Bounds = (Bound<Slice>, Bound<Slice>);
 
@@ -31,9 +34,11 @@ pub(in crate::engine) enum Change<'a> {
     Merge(&'a KeyRange),
     /// They are removed. The ranges are in order, and do not overlap.
     Remove(&'a [KeyRange]),
-    /// Like [`Self::Remove`], and the tables with these numbers keep only what can be read. Their lost ranges must be
-    /// among the removed ones, or older rows reappear.
+    /// Like [`Self::Remove`], and the tables with these numbers are rewritten. Their lost keys outside the ranges
+    /// remain unreadable.
     RemoveDamaged(&'a [KeyRange], &'a BTreeSet<u64>),
+    /// The tables with these numbers keep only what can be read, so older rows reappear in their lost ranges.
+    DropLost(&'a BTreeSet<u64>),
     /// These runs, which [`Levels::runs_above`] has chosen, become one. It keeps their deletions.
     Combine(&'a [Run]),
 }
@@ -46,6 +51,7 @@ impl Change<'_> {
             Self::Merge(range) => table.overlaps(range),
             Self::Remove(ranges) => overlaps(ranges),
             Self::RemoveDamaged(ranges, damaged) => overlaps(ranges) && !damaged.contains(&table.number()),
+            Self::DropLost(_) => false,
             Self::Combine(runs) => runs.iter().flatten().any(|it| it.number() == table.number()),
         }
     }
@@ -59,14 +65,11 @@ pub(in crate::engine) fn rewrite(
     table_bytes: u64,
 ) -> lsm_tree::Result<Levels> {
     let writeback = EarlyWriteback::new(&tree.config.path);
-    let mut output = Output { tree, table_bytes, writeback, damaged: BTreeSet::new() };
+    let mut output = Output { tree, table_bytes, writeback, change };
     let (ranges, merged) = match change {
         Change::Merge(range) => (std::slice::from_ref(range), Some(output.write(live_rows(before, range))?)),
-        Change::Remove(ranges) => (ranges, None),
-        Change::RemoveDamaged(ranges, damaged) => {
-            output.damaged.clone_from(damaged);
-            (ranges, None)
-        }
+        Change::Remove(ranges) | Change::RemoveDamaged(ranges, _) => (ranges, None),
+        Change::DropLost(_) => (&[][..], None),
         Change::Combine(runs) => return output.combine(before, runs),
     };
     let mut runs = Vec::new();
@@ -101,15 +104,20 @@ fn newest(rows: impl Iterator<Item = lsm_tree::Result<Row>>) -> impl Iterator<It
     })
 }
 
-/// The rows of a damaged table that can be read, and are outside the ranges.
-fn intact_rows<'a>(table: &'a TableFile, ranges: &'a [&KeyRange]) -> impl Iterator<Item = lsm_tree::Result<Row>> {
-    let rows = blocks(table, None).flat_map(|block| match block {
+/// The rows of these blocks up to the next lost one.
+fn rows_until_lost(
+    blocks: &mut Peekable<impl Iterator<Item = lsm_tree::Result<Block>>>,
+) -> impl Iterator<Item = lsm_tree::Result<Row>> {
+    std::iter::from_fn(move || blocks.next_if(|block| !is_lost(block))).flat_map(|block| match block {
         Ok(Block::Rows(rows)) => rows.into_iter().map(Ok).collect(),
         Ok(Block::Lost(_)) => Vec::new(),
         Err(error) => vec![Err(error)],
-    });
-    let is_inside = move |key: &[u8]| ranges.iter().any(|range| range.start <= *key && range.end > *key);
-    rows.filter(move |row| !row.as_ref().is_ok_and(|row| is_inside(&row.key.user_key)))
+    })
+}
+
+/// A block with an empty range had only older versions of the row before it. All versions belong in one table.
+fn is_lost(block: &lsm_tree::Result<Block>) -> bool {
+    matches!(block, Ok(Block::Lost(range)) if !range.is_empty())
 }
 
 fn bounds(range: &KeyRange) -> Bounds {
@@ -117,7 +125,7 @@ fn bounds(range: &KeyRange) -> Bounds {
 }
 
 /// The parts of a table's key range that are outside the ranges, which all overlap it.
-fn gaps(table: &TableFile, ranges: &[&KeyRange]) -> Vec<Bounds> {
+fn gaps(table: &TableFile, ranges: &[KeyRange]) -> Vec<Bounds> {
     let (mut gaps, mut from) = (Vec::new(), table.first_key());
     for range in ranges {
         if range.start > from {
@@ -133,8 +141,7 @@ struct Output<'a> {
     tree: &'a Tree,
     table_bytes: u64,
     writeback: EarlyWriteback,
-    /// The numbers of the tables that keep only what can be read.
-    damaged: BTreeSet<u64>,
+    change: Change<'a>,
 }
 
 impl Output<'_> {
@@ -156,9 +163,11 @@ impl Output<'_> {
     fn without(&mut self, run: &Run, ranges: &[KeyRange], must_clear: bool) -> lsm_tree::Result<Run> {
         let mut kept = Run::new();
         for table in run {
-            let ranges: Vec<_> = ranges.iter().filter(|range| table.overlaps(range)).collect();
-            if self.damaged.contains(&table.number()) {
-                kept.extend(self.write(intact_rows(table, &ranges))?);
+            let ranges: Vec<_> = ranges.iter().filter(|range| table.overlaps(range)).cloned().collect();
+            if let Change::RemoveDamaged(_, damaged) | Change::DropLost(damaged) = self.change
+                && damaged.contains(&table.number())
+            {
+                kept.extend(self.replace_damaged(table, &ranges)?);
                 continue;
             }
             let mut inside = ranges.iter().flat_map(|range| table.0.range(bounds(range)));
@@ -179,14 +188,52 @@ impl Output<'_> {
         Ok(kept)
     }
 
+    /// The tables that replace a damaged one, without its rows in the ranges.
+    fn replace_damaged(&mut self, table: &TableFile, ranges: &[KeyRange]) -> lsm_tree::Result<Run> {
+        let mut run = Run::new();
+        let mut blocks = blocks(table, None).peekable();
+        let mut lost: Vec<KeyRange> = Vec::new();
+        while blocks.peek().is_some() {
+            // The block after a lost one may begin with older versions of a lost row.
+            let is_dropped = |row: &Row| {
+                let key: &[u8] = &row.key.user_key;
+                ranges.iter().chain(&lost).any(|range| range.start <= *key && range.end > *key)
+            };
+            run.extend(self.write(rows_until_lost(&mut blocks).filter(|row| !row.as_ref().is_ok_and(is_dropped)))?);
+            let mut next_lost = Vec::new();
+            while let Some(Ok(Block::Lost(range))) = blocks.next_if(is_lost) {
+                next_lost.extend(difference(&range, ranges));
+            }
+            for range in joined(next_lost) {
+                if matches!(self.change, Change::RemoveDamaged(..)) {
+                    let (number, path) = self.next_file();
+                    let checksum = placeholder::write(&path, number, &range, table.highest_seqno())?;
+                    run.push(self.open(path, checksum)?);
+                }
+                lost.push(range);
+            }
+        }
+        Ok(run)
+    }
+
+    fn next_file(&self) -> (u64, PathBuf) {
+        let number = self.tree.table_id_counter.next();
+        (number, self.tree.config.path.join(TABLES).join(number.to_string()))
+    }
+
+    fn open(&self, path: PathBuf, checksum: Checksum) -> lsm_tree::Result<TableFile> {
+        let blocks = self.tree.config.cache.clone();
+        let files = self.tree.config.descriptor_table.clone();
+        Table::recover(path, checksum, 0, self.tree.id, blocks, files, false, false).map(TableFile)
+    }
+
     /// Writes rows, which come in order, in the format of the tables below level 0.
     fn write(&mut self, rows: impl Iterator<Item = lsm_tree::Result<Row>>) -> lsm_tree::Result<Run> {
-        let (mut rows, mut run) = (rows.peekable(), Run::new());
-        let config = &self.tree.config;
+        let mut rows = rows.peekable();
+        let mut run = Run::new();
         while rows.peek().is_some() {
-            let number = self.tree.table_id_counter.next();
-            let path = config.path.join(TABLES).join(number.to_string());
-            let mut writer = Writer::new(path.clone(), number, config.level_count - 1)?
+            let (number, path) = self.next_file();
+            let mut writer = Writer::new(path.clone(), number, self.tree.config.level_count - 1)?
                 .use_partitioned_index()
                 .use_partitioned_filter()
                 .use_data_block_compression(CompressionType::Lz4)
@@ -205,8 +252,7 @@ impl Output<'_> {
                 }
             }
             if let Some((_, checksum)) = writer.finish()? {
-                let (blocks, files) = (config.cache.clone(), config.descriptor_table.clone());
-                run.push(TableFile(Table::recover(path, checksum, 0, self.tree.id, blocks, files, false, false)?));
+                run.push(self.open(path, checksum)?);
             }
         }
         Ok(run)

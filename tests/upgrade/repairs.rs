@@ -1,0 +1,41 @@
+//! Repairs that the previous release has begun and cannot finish.
+
+mod slow {
+    use base::ClusterVersion;
+
+    use crate::support::commands::{done, refused};
+    use crate::support::damage::flip;
+    use crate::support::repairs::{engine, fill, has_all, key, recover_words, restored_by};
+    use crate::support::scenario::{eventually, run, seed};
+
+    #[test]
+    #[ignore = "slow"]
+    fn engines_that_the_previous_release_has_set_aside_on_all_members_are_recovered() {
+        run(async {
+            let prng = &mut seed(833);
+            let flags = ["--partitions", "1"];
+            let (mut cluster, mut pairs) = restored_by(ClusterVersion::PREVIOUS, 3, &flags, 120, prng).await;
+            pairs.extend(fill(&cluster, 40..45, 100, prng).await);
+            for (at, number) in [20, 60, 100].into_iter().enumerate() {
+                cluster.kill(at);
+                flip(&engine(&cluster, at), &pairs[&key(number)]);
+            }
+            for at in 0..3 {
+                cluster.restart(at);
+                let set_aside = cluster.nodes[at].data_dir.join("damaged/1");
+                eventually("a compaction meets the damage", || async {
+                    let ran = cluster.command(at, &["defrag"]).await;
+                    if set_aside.exists() { Ok(()) } else { Err(format!("{ran:?}")) }
+                })
+                .await;
+                cluster.kill(at);
+            }
+
+            refused(&recover_words(&cluster, &[])[..2], "keys after");
+            assert!(done(&recover_words(&cluster, &[])).contains("No key is lost"));
+            cluster.nodes[0].program = None;
+            cluster.restart(0);
+            has_all(&cluster, 0, &pairs).await;
+        });
+    }
+}
