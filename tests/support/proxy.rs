@@ -51,6 +51,8 @@ pub(crate) struct Counts {
     pub(crate) damaged: AtomicU64,
     /// Lost on a link that was cut.
     pub(crate) cut: AtomicU64,
+    /// The bytes of remote calls and their replies.
+    pub(crate) call_bytes: AtomicU64,
 }
 
 /// The network between the nodes of one cluster. Links go from and to nodes by their place in the cluster.
@@ -196,6 +198,7 @@ async fn relay(
         while network.is_cut(from, to) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        network.counts().call_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         writer.write_all(&bytes).await?;
         bytes.clear();
     }

@@ -1,4 +1,5 @@
 //! Watches, through the API and through `sinew watch`.
 
 mod command;
+mod remote_history;
 mod streams;

@@ -219,7 +219,7 @@ impl WatchStream {
         let reading = self.context.requester.clone().scope(async move {
             let page = loop {
                 if hub.has_feed() {
-                    break service.feeds.page(&read).await;
+                    break service.feeds.page(&hub, &read).await;
                 }
                 let (reader, request) = (Arc::clone(&hub), read.clone());
                 match service.blocking.read_history(move || Ok(reader.read(&request)?)).await.and_then(|page| page) {

@@ -21,6 +21,7 @@ use super::{LocalMember, OnLearner, ServerHost};
 use crate::clock;
 use crate::errors::Error;
 use crate::state::MemberState;
+use crate::watch::LocalHub;
 
 /// The minimum time between two warnings about failed fetches.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -99,8 +100,8 @@ impl Feeds {
     }
 
     /// Reads a page of history for a watch; see [`feed::page`].
-    pub async fn page(&self, read: &PageRead) -> Result<Page, Error> {
-        Ok(feed::page(&self.host(), read).await?)
+    pub async fn page(&self, hub: &LocalHub, read: &PageRead) -> Result<Page, Error> {
+        Ok(feed::page(&self.host(), hub.number, read).await?)
     }
 
     /// Passes the result of a fetch to the hubs and to the requests that wait for a key.

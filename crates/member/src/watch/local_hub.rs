@@ -34,7 +34,7 @@ static NEXT_NUMBER: AtomicUsize = AtomicUsize::new(0);
 /// One client thread's watches.
 pub struct LocalHub {
     /// Distinguishes the hub in the member's feed.
-    number: usize,
+    pub(crate) number: usize,
     pub(crate) queue: SharedSteps,
     inner: Mutex<Inner>,
     partitions: Arc<dyn Partitions>,

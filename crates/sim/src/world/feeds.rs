@@ -179,7 +179,7 @@ impl World<'_> {
     /// Reads a page of history from the holders of its partitions.
     pub(super) fn fetch_history(&mut self, machine: usize, stream: StreamId, read: PageRead) {
         self.start_feed_procedure(machine, async move |host| {
-            FeedResult::Page(stream, read.watcher, feed::page(host, &read).await)
+            FeedResult::Page(stream, read.watcher, feed::page(host, 0, &read).await)
         });
     }
 

@@ -5,18 +5,20 @@
 //! events. So a watch is rerouted before it can pass a change that went to another partition, and cancelled before it
 //! can receive one that it may not see.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
-use mvcc::{Change, EventBudget, EventPage, EventQuery, Reject};
+use futures_util::future::join_all;
+use mvcc::{EventBudget, EventPage, EventQuery, Reject};
 use watch_hub::PageRead;
 
+use super::backlog::Backlog;
 use super::member::{Feed, Fetch};
-use super::message::{History, Part, Request, Response, size_of_change};
+use super::message::{History, Part, Request, Response};
 use super::poll::POLL_TIMEOUT;
+use super::subscriptions::Subscriber;
 use crate::member::{Member, within};
 use crate::remote::{self, Call, CallError, CallFailure, HolderError, Service, Target};
 
@@ -63,15 +65,29 @@ pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
     Fetched { fetch, result }
 }
 
-/// Reads a page of history for a hub. It is [postponed](PageRead::postponed) if one of its partitions has been split.
+/// Reads a page of history for the hub with this number, and keeps what was fetched beyond it for the next one. It is
+/// [postponed](PageRead::postponed) if one of its partitions has been split.
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
-pub async fn page(host: &impl Host, read: &PageRead) -> Result<Page, CallError> {
+pub async fn page(host: &impl Host, hub: usize, read: &PageRead) -> Result<Page, CallError> {
     let partitions =
         host.feed(|feed| (!read.source.has_retired(&feed.partitions)).then(|| read.source.groups(&feed.partitions)));
     let Some(partitions) = partitions else { return Ok(Ok(read.postponed())) };
-    match history(host, &partitions, &read.query, read.until, read.budget).await {
+    let watch = Subscriber::Watch(hub, read.watcher);
+    let kept = host.feed(|feed| feed.read_ahead.take(watch)).filter(|it| it.continues_with(&partitions, &read.query));
+    let mut backlog = kept.unwrap_or_else(|| Backlog::new(&partitions, &read.query));
+    let mut window = read.budget;
+    if backlog.needs_calls(read.until) {
+        window = host.feed(|feed| feed.read_ahead.next_window(watch, read.budget));
+    }
+    let page = next_page(host, &mut backlog, read.until, read.budget, window).await;
+    let now = host.now();
+    host.feed(|feed| match &page {
+        Ok(Ok(page)) if page.next <= read.until => feed.read_ahead.keep(watch, backlog, now),
+        Ok(_) | Err(_) => feed.read_ahead.release(watch),
+    });
+    match page {
         Err(CallError::Holder(HolderError::Rejected(Reject::Moved))) => Ok(Ok(read.postponed())),
         page => page,
     }
@@ -90,36 +106,63 @@ pub async fn history(
     until: Revision,
     budget: EventBudget,
 ) -> Result<Page, CallError> {
-    let from = query.from.max(Revision(1));
-    if from > until {
-        return Ok(Ok(EventPage { changes: Vec::new(), next: from, current: until }));
-    }
-    let request = History { query: EventQuery { from, ..query.clone() }, until, budget };
-    loop {
-        match scatter(host, partitions, &request).await {
-            Ok(parts) => return Ok(merge(parts, &request)),
-            Err(error) if is_transient(&error) => host.pause(HISTORY_BACKOFF).await,
-            Err(error) => return Err(error),
+    next_page(host, &mut Backlog::new(partitions, query), until, budget, budget).await
+}
+
+/// Takes a page from a backlog, after refilling that up to `window` if necessary.
+async fn next_page(
+    host: &impl Host,
+    backlog: &mut Backlog,
+    until: Revision,
+    budget: EventBudget,
+    window: EventBudget,
+) -> Result<Page, CallError> {
+    while backlog.needs_calls(until) {
+        let mut calls = Vec::new();
+        for (partitions, request) in backlog.requests(until, window) {
+            calls.push(scatter(host, partitions, request));
+        }
+        let mut responses = Vec::new();
+        for result in join_all(calls).await {
+            match result {
+                Ok(received) => responses.extend(received),
+                Err(error) if is_transient(&error) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let gaps = responses.iter().flatten().filter(|(_, part)| part.changes.is_none());
+        if let Some(lost) = gaps.map(|(_, part)| part.through).max() {
+            return Ok(Err(Revision(lost.0 + 1)));
+        }
+        for parts in responses {
+            backlog.receive(parts);
+        }
+        if backlog.needs_calls(until) {
+            host.pause(HISTORY_BACKOFF).await;
         }
     }
+    Ok(Ok(backlog.take_page(until, budget)))
 }
 
 const fn is_transient(error: &CallError) -> bool {
     error.allows_retry(Service::Feed) || matches!(error, CallError::Holder(HolderError::Overloaded))
 }
 
-/// Returns a part for each partition.
+/// Returns the response of each holder. The bytes of `request` are those for one partition.
 async fn scatter(
     host: &impl Host,
-    partitions: &[GroupId],
-    request: &History,
-) -> Result<BTreeMap<GroupId, Part>, CallError> {
-    let (body, after) = (Request::History(request.clone()).encode(), Revision(request.query.from.0 - 1));
-    let attempt = |target: Target, partitions| {
-        let call = Call { service: Service::Feed, partitions, body: body.clone() };
+    partitions: Vec<GroupId>,
+    request: History,
+) -> Result<Vec<Vec<(GroupId, Part)>>, CallError> {
+    let after = Revision(request.query.from.0 - 1);
+    let attempt = |target: Target, partitions: Vec<GroupId>| {
+        let bytes_max = request.budget.bytes_max.saturating_mul(partitions.len());
+        let budget = EventBudget { bytes_max, ..request.budget };
+        let body = Request::History(History { budget, ..request.clone() }).encode();
+        let call = Call { service: Service::Feed, partitions, body };
         async move { Ok::<_, CallError>(attempt(host, target.member(host), call, after).await) }
     };
-    Ok(remote::scatter(host, Service::Feed, partitions, attempt).await?.into_iter().flatten().collect())
+    remote::scatter(host, Service::Feed, &partitions, attempt).await
 }
 
 async fn attempt(
@@ -152,29 +195,4 @@ async fn admit(host: &impl Host, body: Bytes, after: &[Revision]) -> Result<Vec<
         host.feed(|feed| feed.rules = feed.rules.max(rules));
     }
     Ok(parts)
-}
-
-/// Joins the parts into a page within the budget. It ends with the shortest part at the latest, so its revisions are
-/// whole. Within a revision, one partition follows the other, as in a hub.
-fn merge(parts: BTreeMap<GroupId, Part>, request: &History) -> Page {
-    if let Some(lost) = parts.values().filter(|part| part.changes.is_none()).map(|part| part.through).max() {
-        return Err(Revision(lost.0 + 1));
-    }
-    let through = parts.values().map(|part| part.through).fold(request.until, Revision::min);
-    let mut revisions = BTreeMap::<Revision, Vec<_>>::new();
-    for change in parts.into_values().filter_map(|part| part.changes).flatten() {
-        revisions.entry(change.revision).or_default().extend(change.events);
-    }
-    let mut page = EventPage { changes: Vec::new(), next: Revision(through.0 + 1), current: request.until };
-    let (mut count, mut bytes) = (0, 0);
-    for (revision, events) in revisions.into_iter().take_while(|(revision, _)| *revision <= through) {
-        if count >= request.budget.events_max.max(1) || bytes >= request.budget.bytes_max.max(1) {
-            page.next = revision;
-            break;
-        }
-        let change = Change { revision, events };
-        (count, bytes) = (count + change.events.len(), bytes + size_of_change(&change));
-        page.changes.push(change);
-    }
-    Ok(page)
 }

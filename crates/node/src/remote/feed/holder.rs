@@ -4,8 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{ClusterVersion, GroupId, NodeId, Revision};
-use mvcc::{EventCache, State, View};
+use base::{ClusterVersion, Fault, GroupId, NodeId, Revision};
+use mvcc::{EventBudget, EventCache, ReadError, State, View};
+
+use crate::remote::HolderError;
+
+/// The events to examine in one read of a partition, and the bytes to return in one response.
+pub(super) const BUDGET: EventBudget = EventBudget { events_max: 4096, bytes_max: 1024 * 1024 };
 
 /// The member that serves a feed call.
 pub trait Replicas {
@@ -83,5 +88,26 @@ impl Holder {
 
     pub(super) fn compaction(&self, partition: GroupId) -> Compaction {
         self.compactions.get(&partition).copied().unwrap_or_default()
+    }
+}
+
+pub(super) fn open(replicas: &impl Replicas, partition: GroupId) -> Result<(Box<dyn View>, State), HolderError> {
+    let view = replicas.view(partition).ok_or(HolderError::NotHere)?;
+    let state = mvcc::state(&*view).map_err(|fault| damaged(&fault))?;
+    Ok((view, state))
+}
+
+pub(super) fn unavailable() -> HolderError {
+    HolderError::Unavailable("sinew: a partition of the watch is unavailable".to_owned())
+}
+
+pub(super) fn damaged(fault: &Fault) -> HolderError {
+    HolderError::Fault(fault.to_string())
+}
+
+pub(super) fn read_error(error: ReadError) -> HolderError {
+    match error {
+        ReadError::Fault(fault) => damaged(&fault),
+        ReadError::Reject(reject) => HolderError::Rejected(reject),
     }
 }

@@ -17,6 +17,7 @@ use watch_hub::{Hub, Interest, Source, Step};
 
 use super::calls::Fetched;
 use super::message::{Cursor, NO_CURSOR, Part, Request};
+use super::read_ahead::ReadAhead;
 use super::subscriptions::{Subscriber, SubscriptionId, Subscriptions};
 use crate::protocol::KnownGrants;
 use crate::remote::{Call, Locator, Service};
@@ -89,6 +90,7 @@ pub struct Feed {
     pub(super) partitions: Vec<GroupId>,
     pub(super) subscriptions: Subscriptions,
     pub(super) followed: BTreeMap<GroupId, Followed>,
+    pub(super) read_ahead: ReadAhead,
     lanes: BTreeMap<NodeId, Lane>,
     grants: KnownGrants,
     /// The highest revision in any step so far, or at which a cursor has started without a gap.
@@ -107,6 +109,7 @@ impl Feed {
             partitions,
             subscriptions: Subscriptions::default(),
             followed: BTreeMap::new(),
+            read_ahead: ReadAhead::default(),
             lanes: BTreeMap::new(),
             grants: KnownGrants::default(),
             newest: Revision(0),
@@ -143,7 +146,10 @@ impl Feed {
                         hub.supplied_after(watcher, self.newest.max(created_at));
                     }
                 }
-                Interest::Removed(watcher) => self.subscriptions.remove(Subscriber::Watch(number, watcher)),
+                Interest::Removed(watcher) => {
+                    self.subscriptions.remove(Subscriber::Watch(number, watcher));
+                    self.read_ahead.release(Subscriber::Watch(number, watcher));
+                }
             }
         }
     }
@@ -213,6 +219,7 @@ impl Feed {
     /// The fetches to send now. The host calls this after every other change of the feed, and at [`Feed::deadline`].
     pub fn plan(&mut self, locator: &Locator, now: Instant) -> Vec<Fetch> {
         self.maybe_shrink(now);
+        self.read_ahead.expire(now, |watch| self.subscriptions.contains(watch));
         let mut wanted = BTreeMap::<NodeId, BTreeMap<GroupId, Cursor>>::new();
         for (partition, followed) in &mut self.followed {
             if let Some(holder) = followed.choose(&locator.candidates(*partition), now) {

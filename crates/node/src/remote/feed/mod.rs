@@ -19,15 +19,19 @@
 //! | `subscriptions`, `filter` | the partitions and keys that it needs |
 //! | `switch` | continues on the targets of a partition that has been split |
 //! | `calls` | one fetch, and one page of history over several holders |
-//! | `poll`, `holder` | serves a call from local replicas; what the calls on one holder share |
+//! | `backlog`, `read_ahead` | the history that was fetched beyond a page, and the memory for it |
+//! | `poll`, `history_page`, `holder` | serves a call from local replicas; what the calls on one holder share |
 //! | `message` | requests and responses |
 
+mod backlog;
 mod calls;
 mod filter;
+mod history_page;
 mod holder;
 mod member;
 mod message;
 mod poll;
+mod read_ahead;
 mod subscriptions;
 mod switch;
 

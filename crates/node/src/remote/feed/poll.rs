@@ -11,20 +11,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, Fault, GroupId, NodeId, Revision, limits};
+use base::{ClusterVersion, GroupId, NodeId, Revision, limits};
 use bytes::Bytes;
 use mvcc::read::history::events_where;
-use mvcc::{AddedRules, EventBudget, EventQuery, Joined, ReadError, Span, State, View};
+use mvcc::{AddedRules, EventBudget, EventQuery, Joined, Span, State};
 
 use super::filter::Filter;
-use super::holder::Replicas;
+use super::history_page;
+use super::holder::{BUDGET, Replicas, damaged, open, read_error, unavailable};
 use super::message::{Cursor, History, NO_CURSOR, Part, Request, Response, size_of_change};
 use crate::remote::HolderError;
 
 /// How long a holder keeps a call without responding.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The events to examine in one read of a partition, and the bytes to return in one response.
-const BUDGET: EventBudget = EventBudget { events_max: 4096, bytes_max: 1024 * 1024 };
 
 /// What the host does next for a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -157,7 +156,11 @@ impl Poll {
                     }
                 }
             }
-            Kind::History(history, page) => *page = Some(read_history(replicas, &self.partitions, history)?),
+            Kind::History(history, page) => {
+                let groups: Vec<GroupId> = self.partitions.iter().map(|partition| partition.group).collect();
+                let complete_to = self.partitions.iter().map(|partition| partition.complete_to(replicas)).min();
+                *page = Some(history_page::read(replicas, &groups, history, complete_to.unwrap_or_default())?);
+            }
         }
         Ok(())
     }
@@ -272,62 +275,5 @@ impl Partition {
         // The hubs would not keep a revision of this size. Each watch reads its own keys from history instead.
         self.part.changes = (bytes <= limits::WATCH_RECENT_BYTES_MAX).then_some(page.changes);
         Ok(bytes)
-    }
-}
-
-/// Reads a page of each partition, as far as it is complete. The partitions share the budget.
-fn read_history(
-    replicas: &impl Replicas,
-    partitions: &[Partition],
-    history: &History,
-) -> Result<Vec<Part>, HolderError> {
-    let budget = EventBudget {
-        events_max: history.budget.events_max.min(BUDGET.events_max) / partitions.len().max(1),
-        bytes_max: history.budget.bytes_max.min(BUDGET.bytes_max) / partitions.len().max(1),
-    };
-    let start = Part::empty(Revision(history.query.from.0 - 1));
-    let (mut until, mut bytes, mut parts) = (history.until, 0, Vec::new());
-    for partition in partitions {
-        until = until.min(partition.complete_to(replicas));
-        let (view, state) = open(replicas, partition.group)?;
-        if state.is_sealed() {
-            return Err(unavailable());
-        }
-        if history.query.from < state.compacted {
-            parts.push(Part { through: Revision(state.compacted.0 - 1), changes: None, ..start });
-            continue;
-        }
-        let view = Joined::new(vec![view], until).map_err(read_error)?;
-        let page =
-            replicas.event_cache().events(&[partition.group], &view, &history.query, budget).map_err(read_error)?;
-        bytes += page.changes.iter().map(size_of_change).sum::<usize>();
-        if bytes > limits::RESPONSE_BYTES_MAX {
-            return Err(HolderError::Exhausted("sinew: the events of a revision exceed the response limit".to_owned()));
-        }
-        // The caller uses no part beyond the end of the shortest.
-        until = Revision(page.next.0 - 1);
-        parts.push(Part { through: until, changes: Some(page.changes), ..start });
-    }
-    Ok(parts)
-}
-
-fn open(replicas: &impl Replicas, partition: GroupId) -> Result<(Box<dyn View>, State), HolderError> {
-    let view = replicas.view(partition).ok_or(HolderError::NotHere)?;
-    let state = mvcc::state(&*view).map_err(|fault| damaged(&fault))?;
-    Ok((view, state))
-}
-
-fn unavailable() -> HolderError {
-    HolderError::Unavailable("sinew: a partition of the watch is unavailable".to_owned())
-}
-
-fn damaged(fault: &Fault) -> HolderError {
-    HolderError::Fault(fault.to_string())
-}
-
-fn read_error(error: ReadError) -> HolderError {
-    match error {
-        ReadError::Fault(fault) => damaged(&fault),
-        ReadError::Reject(reject) => HolderError::Rejected(reject),
     }
 }

@@ -245,7 +245,8 @@ impl Walk {
         let (stream, watch) = (StreamId(number as u64), &mut self.watches[number]);
         loop {
             // If no holder can serve the page, the watch stalls until the next call.
-            if let Some(page) = watch.read.as_ref().and_then(|read| page(&self.cluster.host(), read).now_or_never()) {
+            if let Some(page) = watch.read.as_ref().and_then(|read| page(&self.cluster.host(), 0, read).now_or_never())
+            {
                 self.hub.page(stream, watch.read.take().unwrap().watcher, page.unwrap());
             }
             match self.hub.next(stream) {

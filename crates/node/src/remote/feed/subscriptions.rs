@@ -32,6 +32,10 @@ pub(super) struct Subscriptions {
 }
 
 impl Subscriptions {
+    pub(super) fn contains(&self, subscriber: Subscriber) -> bool {
+        self.all.contains_key(&subscriber)
+    }
+
     pub(super) const fn filter(&self) -> &Filter {
         &self.filter
     }
