@@ -7,6 +7,7 @@
 mod backup;
 mod cases;
 mod cpu_quota;
+mod distance;
 mod edge;
 mod elastic;
 mod etcd_version;

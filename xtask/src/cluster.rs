@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::http::get;
+use crate::relay::Relays;
 
 /// How long the nodes may take to elect a leader on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,6 +37,8 @@ pub struct Cluster {
     unused: Vec<u16>,
     folder: PathBuf,
     has_tls: bool,
+    /// If present, the nodes reach each other through these.
+    relays: Option<Relays>,
 }
 
 struct Node {
@@ -95,17 +98,28 @@ impl Cluster {
         arguments: &[impl AsRef<OsStr>],
         has_tls: bool,
     ) -> Result<Self, String> {
-        Self::start_from(None, binary, folder, size, arguments, has_tls)
+        Self::start_from(None, binary, folder, size, arguments, has_tls, None)
+    }
+
+    /// Like [`Self::start`] without TLS, but with a relay in front of each peer port.
+    pub fn start_behind(
+        relays: &Relays,
+        binary: &Path,
+        folder: &Path,
+        size: usize,
+        arguments: &[&str],
+    ) -> Result<Self, String> {
+        Self::start_from(None, binary, folder, size, arguments, false, Some(relays.clone()))
     }
 
     /// Starts a standby of Sinew from a snapshot.
     pub fn start_standby(snapshot: &Path, binary: &Path, folder: &Path, size: usize) -> Result<Self, String> {
-        Self::start_from(Some((snapshot, &["--standby"])), binary, folder, size, &["serve"], false)
+        Self::start_from(Some((snapshot, &["--standby"])), binary, folder, size, &["serve"], false, None)
     }
 
     /// Starts one member of Sinew from a snapshot.
     pub fn restore(snapshot: &Path, binary: &Path, folder: &Path, arguments: &[&str]) -> Result<Self, String> {
-        Self::start_from(Some((snapshot, &[])), binary, folder, 1, arguments, false)
+        Self::start_from(Some((snapshot, &[])), binary, folder, 1, arguments, false, None)
     }
 
     /// `snapshot` has the file and the flags for `snapshot restore`.
@@ -116,9 +130,11 @@ impl Cluster {
         size: usize,
         arguments: &[impl AsRef<OsStr>],
         has_tls: bool,
+        relays: Option<Relays>,
     ) -> Result<Self, String> {
         clear(folder)?;
-        let mut cluster = Self { nodes: Vec::new(), unused: free_ports(2)?, folder: folder.to_owned(), has_tls };
+        let mut cluster =
+            Self { nodes: Vec::new(), unused: free_ports(2)?, folder: folder.to_owned(), has_tls, relays };
         let peers = free_ports(size)?;
         let members: Vec<String> =
             peers.iter().enumerate().map(|(at, port)| format!("node{at}={}", cluster.url(*port))).collect();
@@ -236,7 +252,12 @@ impl Cluster {
         let (client, peer) = (self.url(client_port), self.url(peer_port));
         command.args(["--name", &name]).arg("--data-dir").arg(self.folder.join(&name));
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        let mut listen_port = peer_port;
+        if let Some(relays) = &self.relays {
+            listen_port = free_ports(1)?[0];
+            relays.add(peer_port, listen_port)?;
+        }
+        command.args(["--listen-peer-urls", &self.url(listen_port), "--initial-advertise-peer-urls", &peer]);
         let http_port = if self.has_tls { free_ports(1)?[0] } else { client_port };
         if self.has_tls {
             command.arg(format!("--listen-metrics-urls=http://127.0.0.1:{http_port}"));

@@ -94,8 +94,12 @@ impl Deployment {
     /// Starts `size` members of Sinew without TLS. All flags but `flags` have their defaults.
     pub(crate) fn start_plain(binary: &Path, size: usize, flags: &str, folder: &Path) -> Result<Self, String> {
         let arguments: Vec<&str> = ["serve"].into_iter().chain(flags.split_whitespace()).collect();
-        let cluster = Cluster::start(binary, folder, size, &arguments, false)?;
-        Ok(Self { cluster, client: binary.to_owned(), client_flags: Vec::new() })
+        Ok(Self::of(Cluster::start(binary, folder, size, &arguments, false)?, binary))
+    }
+
+    /// Takes over a cluster without TLS.
+    pub(crate) fn of(cluster: Cluster, client: &Path) -> Self {
+        Self { cluster, client: client.to_owned(), client_flags: Vec::new() }
     }
 
     /// Writes each of the keys that these flags of `sinew bench` describe.

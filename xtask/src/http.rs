@@ -5,9 +5,11 @@
 //! Invariant: a request is sent once. No code here visits each byte of a body, because this program is not optimized
 //! and its benchmarks transfer gigabytes.
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Lines, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
+
+const JSON: &str = "Content-Type: application/json\r\n";
 
 /// The body of a successful GET, on a connection of its own.
 ///
@@ -33,6 +35,14 @@ pub struct Connection {
     stream: Option<BufReader<TcpStream>>,
 }
 
+/// A response whose body has not been read.
+struct Response {
+    status: u16,
+    length: Option<usize>,
+    is_persistent: bool,
+    stream: BufReader<TcpStream>,
+}
+
 impl Connection {
     /// Connects with the first request. The timeout applies to each read and write.
     #[must_use]
@@ -45,7 +55,7 @@ impl Connection {
     /// # Errors
     /// The exchange fails, or the status is not a success.
     pub fn send(&mut self, method: &str, path: &str, body: &str) -> Result<String, String> {
-        let result = match self.exchange(method, path, "Content-Type: application/json\r\n", body.as_bytes()) {
+        let result = match self.exchange(method, path, JSON, body.as_bytes()) {
             Ok((200..300, body)) => String::from_utf8(body).map_err(|cause| cause.to_string()),
             Ok((status, body)) => Err(format!("status {status}: {}", String::from_utf8_lossy(&body))),
             Err(cause) => Err(cause.to_string()),
@@ -58,6 +68,30 @@ impl Connection {
     /// # Errors
     /// The connection fails, times out or ends early.
     pub fn exchange(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<(u16, Vec<u8>)> {
+        let Response { status, length, is_persistent, mut stream } = self.request(method, path, headers, body)?;
+        let mut body = vec![0; length.unwrap_or(0)];
+        if length.is_some() {
+            stream.read_exact(&mut body)?;
+        } else {
+            stream.read_to_end(&mut body)?;
+        }
+        self.stream = is_persistent.then_some(stream);
+        Ok((status, body))
+    }
+
+    /// Posts JSON, and returns the lines of a response that does not end.
+    ///
+    /// # Errors
+    /// As for [`Self::send`].
+    pub fn stream(mut self, path: &str, body: &str) -> Result<Lines<BufReader<TcpStream>>, String> {
+        match self.request("POST", path, JSON, body.as_bytes()) {
+            Ok(Response { status: 200, stream, .. }) => Ok(stream.lines()),
+            Ok(Response { status, .. }) => Err(format!("POST {path} on port {}: status {status}", self.port)),
+            Err(cause) => Err(format!("POST {path} on port {}: {cause}", self.port)),
+        }
+    }
+
+    fn request(&mut self, method: &str, path: &str, headers: &str, body: &[u8]) -> io::Result<Response> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.connect()?,
@@ -83,14 +117,7 @@ impl Connection {
             }
             is_persistent |= line == "connection: keep-alive";
         }
-        let mut body = vec![0; length.unwrap_or(0)];
-        if length.is_some() {
-            stream.read_exact(&mut body)?;
-        } else {
-            stream.read_to_end(&mut body)?;
-        }
-        self.stream = is_persistent.then_some(stream);
-        Ok((status, body))
+        Ok(Response { status, length, is_persistent, stream })
     }
 
     fn connect(&self) -> io::Result<BufReader<TcpStream>> {

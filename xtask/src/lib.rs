@@ -20,6 +20,7 @@ mod deployment;
 pub mod dist;
 pub mod http;
 pub mod reflow;
+pub mod relay;
 pub mod release;
 pub mod soak;
 pub mod tidy;

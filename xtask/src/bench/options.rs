@@ -17,20 +17,21 @@ Without a scenario, it compares pairs of clusters:
   --rounds N           the number of rounds, whose medians are reported (default: 3)
   --output FILE        the results file (default: target/bench/comparison.json)
 A scenario takes --binary, --duration and --rounds, whose defaults are its own, and:
-  --data PERCENT       moves, growth, large-store, kubernetes: write only this share of the data (default: 100)
+  --data PERCENT       distance, moves, growth, large-store, kubernetes: the share of the data (default: 100)
   --gb N               size: the gigabytes of keys and values, from 0.01 to 1000 (required)
                        kubernetes: the gigabytes of ConfigMaps (default: 8.7)
   --only NAME,...      size: measure only these operations
                        kubernetes: run only these of the parts calls, nodes, nodes-etcd and configmaps
+                       distance: measure only these of etcd, one-partition, six-nodes and nine-nodes
                        scale-out: measure only these of the rows hashed, automatic, one-directory and factor-all
   --against FILE       scale-out: also measure this Sinew binary; the flag may be repeated
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
-  --etcd FILE          counts, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
+  --etcd FILE          counts, distance, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
-/// The flags of the comparisons. The scenarios `size` and `kubernetes` also take the first, and `scale-out` two.
+/// The flags of the comparisons. `size`, `kubernetes` and `distance` also take the first, and `scale-out` two.
 const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
 const SCENARIO_FLAGS: [&str; 5] = ["--data", "--gb", "--apiserver", "--nodes", "--serve"];
@@ -56,7 +57,7 @@ impl Options {
     pub(super) fn parse(target: &Path, arguments: &[&str]) -> Result<Self, String> {
         let scenario = SCENARIOS.iter().find(|scenario| arguments.first() == Some(&scenario.name));
         let (name, flags, foreign_flags) = match scenario {
-            Some(Scenario { name: name @ ("size" | "kubernetes"), .. }) => {
+            Some(Scenario { name: name @ ("size" | "kubernetes" | "distance"), .. }) => {
                 (*name, &arguments[1..], &COMPARISON_FLAGS[1..])
             }
             Some(Scenario { name: name @ "scale-out", .. }) => (*name, &arguments[1..], &COMPARISON_FLAGS[2..]),

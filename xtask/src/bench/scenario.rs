@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::options::Options;
-use super::{backup, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, recovery, scale_out, size};
+use super::{
+    backup, distance, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, recovery, scale_out, size,
+};
 use crate::cluster::clear;
 use crate::conformance::{console, run_command};
 use crate::deployment::{Deployment, Setup};
@@ -36,6 +38,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("kubernetes", "the store of a Kubernetes API server", kubernetes::measure).with_etcd(),
     Scenario::new("counts", "CPU time of a count over large values", ranges::large_counts).with_etcd(),
     Scenario::new("failover", "the pause of writes after the leader is killed", failover::pauses).with_etcd(),
+    Scenario::new("distance", "round trips and bulk reads with 50 ms between nodes", distance::measure).with_etcd(),
     Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),
     Scenario::new("many-nodes", "messages and flushes of up to 30 nodes", scale_out::many_nodes),
     Scenario::new("floods", "a small client's latency beside a greedy one", floods::latencies).with_etcd(),

@@ -1,0 +1,193 @@
+//! The latency of single requests through the JSON gateway, alone and beside other writers.
+//!
+//! Each measurement prepares what it needs, times one step, and uses leases that outlast the run.
+
+use std::io::{BufReader, Lines};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde_json::{Value, json};
+
+use super::{Column, ROUND_TRIP};
+use crate::bench::scenario::{TIMEOUT, items};
+use crate::deployment::bench_key;
+use crate::http::{Connection, send};
+
+/// The clients that put other keys in a busy cluster.
+const WRITERS: u64 = 16;
+/// Long enough for a new watch, or a request for a lock, to have nothing left to do but wait.
+const SETTLING_ROUND_TRIPS: u32 = 20;
+
+type Timed = Result<Duration, String>;
+type Measurement = fn(&Sample) -> Timed;
+
+const ROWS: [(&str, Measurement); 10] = [
+    ("put", |sample| timed(|| sample.put(&Value::Null))),
+    ("get", |sample| timed(|| sample.call("kv/range", &sample.own_key()))),
+    ("100 keys of a list over all ranges", Sample::list),
+    ("first put with a lease", |sample| sample.grant().and_then(|lease| timed(|| sample.put(&lease)))),
+    ("a free lock, with a new lease", |sample| sample.grant().and_then(|lease| timed(|| sample.lock(&lease)))),
+    ("from an unlock until the next client has the lock", Sample::hand_over),
+    ("revocation of a lease with one key", Sample::revoke),
+    ("new watch", |sample| timed(|| sample.watch(&sample.own_key()))),
+    ("from sending a put to its event: one key", |sample| sample.event(&sample.own_key())),
+    ("the same, watching all ranges", |sample| sample.event(&all_keys())),
+];
+
+/// The mean round trips of each row, over all nodes and keys of all ranges.
+pub(super) fn measure(ports: &[u16], keys: u64, samples: u32) -> Result<Column, String> {
+    let all_rows = |phase: &str| -> Result<Vec<f64>, String> {
+        let mut means = Vec::new();
+        for (row, (label, measurement)) in ROWS.iter().enumerate() {
+            let mut total = Duration::ZERO;
+            for number in 0..samples {
+                let sample = Sample::new(ports, keys, number.into(), &format!("{phase}-{row}"));
+                total += measurement(&sample).map_err(|cause| format!("{label}: {cause}"))?;
+            }
+            means.push(total.div_duration_f64(samples * ROUND_TRIP));
+        }
+        Ok(means)
+    };
+    let idle = all_rows("idle")?;
+    let is_done = AtomicBool::new(false);
+    let write = |writer: u64| {
+        let mut number = writer;
+        while !is_done.load(Ordering::Relaxed) {
+            Sample::new(ports, keys, number, "other").put(&Value::Null)?;
+            number += WRITERS;
+        }
+        Ok::<_, String>(())
+    };
+    let busy = thread::scope(|scope| {
+        let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
+        let busy = all_rows("busy");
+        is_done.store(true, Ordering::Relaxed);
+        for writer in writers {
+            writer.join().expect("a writer does not panic")?;
+        }
+        busy
+    })?;
+    Ok(ROWS
+        .iter()
+        .enumerate()
+        .map(|(row, (label, _))| (*label, format!("{:.1}, {:.1}", idle[row], busy[row])))
+        .collect())
+}
+
+/// A client of one node, with a key that no other uses.
+struct Sample {
+    port: u16,
+    /// That of another node.
+    next_port: u16,
+    /// In Base64.
+    key: String,
+}
+
+impl Sample {
+    fn new(ports: &[u16], keys: u64, number: u64, name: &str) -> Self {
+        // Multiples of the golden ratio are spread evenly, and in no fixed relation to the node.
+        let position = (number as f64 * 0.618_034).fract() * keys as f64;
+        let key = BASE64.encode(format!("{}-{name}-{number}", bench_key(position as u64)));
+        let port = |number: u64| ports[number as usize % ports.len()];
+        Self { port: port(number), next_port: port(number + 1), key }
+    }
+
+    fn call(&self, method: &str, request: &Value) -> Result<Value, String> {
+        parse(&send(self.port, "POST", &format!("/v3/{method}"), &request.to_string(), TIMEOUT)?)
+    }
+
+    fn own_key(&self) -> Value {
+        json!({ "key": self.key })
+    }
+
+    fn put(&self, lease: &Value) -> Result<Value, String> {
+        self.call("kv/put", &json!({ "key": self.key, "lease": lease }))
+    }
+
+    fn grant(&self) -> Result<Value, String> {
+        Ok(self.call("lease/grant", &json!({ "TTL": 86_400 }))?["ID"].take())
+    }
+
+    fn lock(&self, lease: &Value) -> Result<Value, String> {
+        self.call("lock/lock", &json!({ "name": self.key, "lease": lease }))
+    }
+
+    fn list(&self) -> Timed {
+        let mut request = all_keys();
+        request["limit"] = json!(100);
+        // The time to encode the values as JSON would count as round trips.
+        request["keys_only"] = json!(true);
+        timed(|| self.call("kv/range", &request))
+    }
+
+    fn hand_over(&self) -> Timed {
+        let next = Self { port: self.next_port, next_port: self.port, key: self.key.clone() };
+        let next_lease = next.grant()?;
+        let held = self.lock(&self.grant()?)?;
+        thread::scope(|scope| {
+            let waiter = scope.spawn(|| next.lock(&next_lease).map(|_| Instant::now()));
+            thread::sleep(SETTLING_ROUND_TRIPS * ROUND_TRIP);
+            let start = Instant::now();
+            self.call("lock/unlock", &json!({ "key": held["key"] }))?;
+            let locked = waiter.join().expect("the waiter does not panic")?;
+            locked.checked_duration_since(start).ok_or_else(|| "two clients have held the lock".to_owned())
+        })
+    }
+
+    fn revoke(&self) -> Timed {
+        let lease = self.grant()?;
+        self.put(&lease)?;
+        timed(|| self.call("lease/revoke", &json!({ "ID": lease })))
+    }
+
+    fn watch(&self, keys: &Value) -> Result<Lines<BufReader<TcpStream>>, String> {
+        let request = json!({ "create_request": keys }).to_string();
+        let mut responses = Connection::new(self.port, TIMEOUT).stream("/v3/watch", &request)?;
+        wait_for(&mut responses, |response| response["created"] == true)?;
+        Ok(responses)
+    }
+
+    fn event(&self, keys: &Value) -> Timed {
+        let mut responses = self.watch(keys)?;
+        let is_own = |response: &Value| items(&response["events"]).any(|event| event["kv"]["key"] == self.key);
+        thread::scope(|scope| {
+            let watcher = scope.spawn(move || wait_for(&mut responses, is_own).map(|()| Instant::now()));
+            thread::sleep(SETTLING_ROUND_TRIPS * ROUND_TRIP);
+            let start = Instant::now();
+            self.put(&Value::Null)?;
+            Ok(watcher.join().expect("the watcher does not panic")? - start)
+        })
+    }
+}
+
+fn all_keys() -> Value {
+    json!({ "key": BASE64.encode("bench/"), "range_end": BASE64.encode("bench0") })
+}
+
+fn wait_for(responses: &mut Lines<BufReader<TcpStream>>, is_wanted: impl Fn(&Value) -> bool) -> Result<(), String> {
+    let deadline = Instant::now() + TIMEOUT;
+    for line in responses.take_while(|_| Instant::now() < deadline) {
+        let response = parse(&line.map_err(|cause| format!("reading a watch: {cause}"))?)?;
+        if response["result"].is_null() || response["result"]["canceled"] == true {
+            return Err(format!("a watch has failed: {response}"));
+        }
+        if is_wanted(&response["result"]) {
+            return Ok(());
+        }
+    }
+    Err("a watch has ended or timed out".to_owned())
+}
+
+fn parse(response: &str) -> Result<Value, String> {
+    serde_json::from_str(response).map_err(|cause| format!("unexpected response {response}: {cause}"))
+}
+
+fn timed<T>(request: impl FnOnce() -> Result<T, String>) -> Timed {
+    let start = Instant::now();
+    request()?;
+    Ok(start.elapsed())
+}
