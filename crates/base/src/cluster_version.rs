@@ -92,6 +92,16 @@ impl ClusterVersion {
     pub const DEFERRED_GRANTS: Self = Self(5);
     /// A leader reminds a follower of what it has acknowledged, and members verify their replicas for each other.
     pub const DAMAGE_CHECKS: Self = Self(6);
+    /// The revision oracle responds at once, and the requester confirms its leader with the voters of group 0.
+    pub const REQUESTER_CONFIRMS: Self = Self(6);
+    /// A call carries the grants of its revision, so the holder sends no request to the revision oracle.
+    pub const GRANTS_IN_CALLS: Self = Self(6);
+    /// Holders return larger pages of lists and snapshots.
+    pub const LARGE_PAGES: Self = Self(6);
+    /// The entry of a write carries the copies of its leases.
+    pub const COPIES_IN_WRITES: Self = Self(6);
+    /// The topology names the zones that are preferred for leaders.
+    pub const LEADER_ZONES: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);
