@@ -102,7 +102,7 @@ impl WatchClients {
             let mut prng = stream(seed, 30 + number);
             WatchClient {
                 node: NodeId(between(&mut prng, 1, nodes)),
-                is_slow: percent(&mut prng, 20),
+                is_slow: percent(&mut prng, 20) && !config.is_timed,
                 prng,
                 stream: None,
                 watches: Vec::new(),

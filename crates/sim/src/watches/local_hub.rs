@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::limits;
 use mvcc::EventBudget;
 use watch_hub::{Config, Hub, Step, StepQueue, StreamId};
 
@@ -45,11 +46,11 @@ pub(crate) struct LocalHub {
 }
 
 impl LocalHub {
-    /// With limits so small that the slow paths are taken often.
+    /// With limits so small that the slow paths are taken often, unless the run is timed.
     pub(crate) fn new(run: &crate::config::Config, routes: &Routes, has_feed: bool) -> Self {
         let seed = run.seed;
         let mut prng = stream(seed, 21);
-        let config = Config {
+        let mut config = Config {
             progress_interval: Duration::from_millis(between(&mut prng, 300, 5000)),
             watchers_per_stream_max: 100,
             recent_bytes_max: *pick(&mut prng, &[1_000, 20_000, 500_000]),
@@ -60,7 +61,15 @@ impl LocalHub {
             },
             seed,
         };
-        let steps_bytes_max = *pick(&mut prng, &[500, 2_000, 1_000_000]);
+        let mut steps_bytes_max = *pick(&mut prng, &[500, 2_000, 1_000_000]);
+        if run.is_timed {
+            config.progress_interval = limits::WATCH_PROGRESS_INTERVAL;
+            config.recent_bytes_max = limits::WATCH_RECENT_BYTES_MAX;
+            config.pending_max = limits::WATCH_PENDING_MAX;
+            config.budget =
+                EventBudget { events_max: limits::WATCH_EVENTS_MAX, bytes_max: limits::WATCH_RESPONSE_BYTES };
+            steps_bytes_max = limits::WATCH_RECENT_BYTES_MAX;
+        }
         let (steps, streams) = (StepQueue::default(), BTreeMap::new());
         let feed = LocalFeed::new(routes.partitions().collect(), routes.is_partitioned() && has_feed);
         let hub = match (routes.is_partitioned(), feed.is_enabled) {

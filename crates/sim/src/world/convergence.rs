@@ -39,7 +39,7 @@ impl World<'_> {
     }
 
     /// What the hosts do periodically.
-    fn run_host_timers(&mut self) {
+    pub(super) fn run_host_timers(&mut self) {
         let now = self.now();
         for machine in 0..self.machines.len() {
             if self.machines[machine].is_working(now) {

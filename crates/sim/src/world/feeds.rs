@@ -322,7 +322,7 @@ impl World<'_> {
 
     /// Usually short, but sometimes the thread is busy.
     fn feed_delay(&mut self) -> u64 {
-        let is_late = percent(&mut self.random.host, 5);
+        let is_late = percent(&mut self.random.host, 5) && !self.config.is_timed;
         between(&mut self.random.host, 2, if is_late { 30_000 } else { 300 })
     }
 

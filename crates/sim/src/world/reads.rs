@@ -224,8 +224,9 @@ impl World<'_> {
         if level.is_some() || matches!(&reading, Reading::Range(request) if request.serializable) {
             self.publish_states(call.machine);
         }
+        let page_size = if self.config.is_timed { PAGE_BYTES.len() - 1 } else { ticket as usize % PAGE_BYTES.len() };
         self.start_procedure(ticket, Call { read: Some(reading.clone()), ..call }, async move |host| {
-            host.reads.page_size.set(ticket as usize % PAGE_BYTES.len());
+            host.reads.page_size.set(page_size);
             let is_latest = matches!(&reading, Reading::Range(request) if request.revision.0 <= 0);
             match retry_moved(&*host, || attempt(&host, &reading, level)).await {
                 // The revision of a session is one that the client has received.

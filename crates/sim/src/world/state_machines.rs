@@ -200,7 +200,7 @@ impl World<'_> {
         self.publish(machine, group, (state_before.revision, state_after.revision), is_kept.then_some(changes));
         let (at, node) = (self.now(), self.machines[machine].id);
         self.trace.note(at, 6 + 16 * machine as u64, || format!("{node} has applied {group} {index}"));
-        if index.0.is_multiple_of(HASHED_EVERY) {
+        if index.0.is_multiple_of(HASHED_EVERY) && !self.config.is_timed {
             self.compare_state(machine, group, index)?;
         }
         for (ticket, reply) in replies {

@@ -271,7 +271,7 @@ impl World<'_> {
         let Some(process) = &mut self.machines[machine].process else { return };
         if process.watches.queue(step) {
             // Usually immediate, but sometimes the thread is busy.
-            let late = percent(&mut self.random.host, 10);
+            let late = percent(&mut self.random.host, 10) && !self.config.is_timed;
             let delay = between(&mut self.random.host, 2, if late { 60_000 } else { 300 });
             self.after(delay, WatchStep::StepsArrive { machine, life });
         }
@@ -351,7 +351,7 @@ impl World<'_> {
                 self.pump_soon(machine, stream, pause);
             }
             Next::Read(read) => {
-                let delay = self.watches.read_us(client);
+                let delay = if self.config.is_timed { 0 } else { self.watches.read_us(client) };
                 self.after(delay, WatchStep::Read { machine, life, stream, read: Box::new(read) });
                 self.pump_soon(machine, stream, 0);
             }
@@ -382,7 +382,7 @@ impl World<'_> {
     pub(super) fn return_page(&mut self, machine: usize, stream: StreamId, watcher: WatcherId, page: Page) {
         self.counters.count(Counter::WatchPages);
         let (life, page) = (self.machines[machine].life, Box::new(page));
-        let delay = log_uniform(&mut self.random.host, 20, 10_000);
+        let delay = log_uniform(&mut self.random.host, 20, if self.config.is_timed { 300 } else { 10_000 });
         self.after(delay, WatchStep::Page { machine, life, stream, watcher, page });
     }
 }
