@@ -82,3 +82,4 @@ pub use timeline::{Cut, Locked, Span, SpanKind, Timeline, Traffic};
 pub use trace::Line;
 pub use watches::WatchRecord;
 pub use workload::{Intent, LISTS_PREFIX, PlannedOperation, key_bytes, list_bytes};
+pub use world::testbed::{Received, Testbed, TestbedClient};

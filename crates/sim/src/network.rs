@@ -27,6 +27,8 @@ pub(crate) struct LinkState {
     pub(crate) cuts: u32,
     /// Clogs in force.
     pub(crate) clogs: u32,
+    /// The weather without faults.
+    fair: Weather,
     /// Active weather faults. The last one applies.
     weathers: Vec<(u64, Weather)>,
     held: Vec<Bytes>,
@@ -49,7 +51,6 @@ pub(crate) enum Delivery {
 pub(crate) struct Network {
     size: u64,
     links: Vec<LinkState>,
-    fair: Weather,
     /// The links that each active fault clogs, by its position in the plan.
     clogged: BTreeMap<usize, Vec<Link>>,
     /// The group whose messages each active fault drops.
@@ -65,13 +66,14 @@ impl Network {
                 epoch: 0,
                 cuts: 0,
                 clogs: 0,
+                fair,
                 weathers: Vec::new(),
                 held: Vec::new(),
                 ordered: 0,
                 old: VecDeque::new(),
             })
             .collect();
-        Self { size, links, fair, clogged: BTreeMap::new(), silent: BTreeMap::new() }
+        Self { size, links, clogged: BTreeMap::new(), silent: BTreeMap::new() }
     }
 
     pub(crate) fn link(&self, (from, to): Link) -> &LinkState {
@@ -96,7 +98,13 @@ impl Network {
 
     /// The delays and losses of a link.
     pub(crate) fn weather(&self, link: Link) -> Weather {
-        self.link(link).weathers.last().map_or(self.fair, |(_, weather)| *weather)
+        let state = self.link(link);
+        state.weathers.last().map_or(state.fair, |(_, weather)| *weather)
+    }
+
+    /// Sets the delay that a link has without faults.
+    pub(crate) fn set_delay(&mut self, link: Link, delay_us: u64) {
+        self.link_mut(link).fair.delay_us = delay_us;
     }
 
     /// Starts a weather fault. `number` identifies it for `end_weather`.

@@ -48,6 +48,7 @@ mod rules;
 mod split_faults;
 mod state_machines;
 mod tasks;
+pub(crate) mod testbed;
 mod users;
 mod watch_partitions;
 pub(crate) mod watches;

@@ -7,6 +7,7 @@ mod comparisons;
 mod damage;
 mod jobs;
 mod planted;
+mod round_trips;
 mod runs;
 mod swarm;
 mod workload;
