@@ -60,7 +60,7 @@ async fn watchers(all: usize, slow: usize) {
         let arrivals = arrivals.clone();
         readers.spawn(async move {
             loop {
-                let response = stream.next().await;
+                let response = stream.next_without_timeout().await;
                 assert!(!response.canceled, "{response:?}");
                 for at in revisions(&response.events) {
                     arrivals.send((at, Instant::now())).expect("the test listens");
