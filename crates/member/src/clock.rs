@@ -1,12 +1,10 @@
 //! The server's source of time and non-cryptographic random numbers.
 
 use std::hash::{BuildHasher as _, Hasher as _};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use base::Instant;
 use jiff::Timestamp;
-use procfs::FromRead as _;
-use procfs::process::Schedstat;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The time of `CLOCK_BOOTTIME` in microseconds. It is monotonic and keeps running while the machine is suspended, so a
@@ -14,16 +12,6 @@ use rustix::time::{ClockId, clock_gettime};
 pub fn now() -> Instant {
     let time = clock_gettime(ClockId::Boottime);
     Instant(u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000)
-}
-
-/// How far the wall clock is ahead of [`now`]. This changes only when the wall clock is stepped.
-pub(crate) fn wall_offset() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().saturating_sub(Duration::from_micros(now().0))
-}
-
-/// The total time for which the calling thread has waited for a CPU. `None` if the kernel does not report it.
-pub(crate) fn cpu_wait() -> Option<Duration> {
-    Schedstat::from_file("/proc/thread-self/schedstat").ok().map(|times| Duration::from_nanos(times.run_delay))
 }
 
 /// Seeds jitter and request ids; not for secrets. The standard library's hasher is seeded by the operating system.

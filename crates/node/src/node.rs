@@ -160,11 +160,6 @@ impl Node {
                 self.elastic.on_usage(usage);
             }
             Event::BackgroundWork(work) => turn.budget.on_host_work(work),
-            Event::ClocksRead { cpu_wait, wall_offset } => {
-                if let Some(partitioned) = partitioned {
-                    partitioned.oracle.cadence.on_clocks_read(now, cpu_wait, wall_offset);
-                }
-            }
             Event::ConditionChanged(condition) => {
                 self.elastic.on_condition(condition);
                 self.balance.on_condition(condition);
@@ -566,7 +561,7 @@ impl Node {
             }
             let mark = group.replica.mark().clone();
             if let Some(oracle) = &mut oracle {
-                oracle.on_committed(self.turn.now, id, &ready.committed, &mark);
+                oracle.on_committed(id, &ready.committed, &mark);
             } else if let Some(allocator) = self.early_allocator.as_mut().filter(|_| id == GroupId::META) {
                 decisions(&ready.committed)
                     .for_each(|(index, origin, reserved)| allocator.decided(index, origin, reserved));

@@ -192,8 +192,6 @@ impl NodeThread {
             self.throttle_due = now + node::budget::INTERVAL;
             let work = self.throttle.exchange(now, self.node.background_share());
             self.node.handle(now, Event::BackgroundWork(work));
-            let cpu_wait = clock::cpu_wait().unwrap_or_default();
-            self.node.handle(now, Event::ClocksRead { cpu_wait, wall_offset: clock::wall_offset() });
         }
         if self.node.next_deadline() <= now {
             self.node.handle(now, Event::Tick);

@@ -16,8 +16,6 @@ use std::time::Duration;
 
 use base::Instant;
 
-use super::cadence::Schedule;
-
 /// Requests in a round that count as many.
 const MANY: usize = 8;
 
@@ -46,8 +44,6 @@ const READS: Limits =
 #[derive(Debug)]
 pub(crate) struct Pace {
     limits: &'static Limits,
-    /// If it is set, it alone decides when a round starts.
-    pub(crate) schedule: Option<Schedule>,
     /// When the last round started, and what it carried.
     started: Instant,
     carried: usize,
@@ -79,16 +75,7 @@ impl Pace {
     fn new(limits: &'static Limits) -> Self {
         let start = Instant::default();
         let finished = Some(start);
-        Self {
-            limits,
-            schedule: None,
-            started: start,
-            carried: 0,
-            finished,
-            expected: 0,
-            waiting_since: None,
-            waiting: 0,
-        }
+        Self { limits, started: start, carried: 0, finished, expected: 0, waiting_since: None, waiting: 0 }
     }
 
     /// A request waits for the next round.
@@ -120,7 +107,6 @@ impl Pace {
     pub(crate) fn due(&self) -> Option<Instant> {
         let since = self.waiting_since?;
         Some(match self.finished {
-            _ if let Some(schedule) = self.schedule => schedule.next(since),
             None => since + self.limits.wait_max,
             Some(finished) if self.carried > MANY && !self.is_enough() => finished + self.pause(finished),
             Some(_) => since,

@@ -4,7 +4,7 @@
 //! - `leader_hints`: the leaders of the partitions that the node does not hold.
 //! - `backpressure`: the limits on memory that all groups share.
 //! - `proposals`, `reads`: the writes that wait to be committed, and the reads that wait for a confirmation.
-//! - `batching`, `cadence`: when the next round of writes or reads may start.
+//! - `batching`: when the next round of writes or reads may start.
 //! - `membership`, `leader_transfer`: membership changes, and the target of a leadership transfer.
 //! - `lag`: whether this replica stays behind its leader, or its state machine is stuck.
 //! - `log_retention`, `log_sizes`, `snapshot_flow_control`: catching up followers that lag.
@@ -13,7 +13,6 @@
 mod auth_changes;
 mod backpressure;
 mod batching;
-mod cadence;
 mod lag;
 mod leader_hints;
 mod leader_order;
@@ -39,7 +38,6 @@ use crate::protocol::{
 use auth_changes::AuthChanges;
 pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
-pub(crate) use cadence::Cadence;
 use lag::{Lag, Stall};
 pub(crate) use leader_hints::LeaderHints;
 pub(crate) use leader_order::LeaderOrder;

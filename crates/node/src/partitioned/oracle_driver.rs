@@ -15,7 +15,7 @@ use mvcc::{Command, LeaseCheckpoint};
 
 use super::read_gate::{Barrier, ReadGate};
 use super::transactions::Transactions;
-use crate::group::{Cadence, Group, Groups, Pace, Queued, Reader};
+use crate::group::{Group, Groups, Pace, Queued, Reader};
 use crate::protocol::{Effect, KeyStatus, PeerMessage, ReplyTo, Response};
 use crate::revision_oracle::{
     Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
@@ -66,9 +66,6 @@ pub(crate) struct OracleDriver {
     actions: Vec<Action<Write, Barrier>>,
     /// One pace for all partitions, so that their commands share a request for revisions and a disk write.
     pace: Pace,
-    pub(crate) cadence: Cadence,
-    /// A prepare waits for the next round. Its locks may block other requests, so it does not wait for the cadence.
-    has_prepare: bool,
     /// Reads do not wait for the disk writes of commands, but join a request for those if it is due first.
     read_pace: Pace,
     /// A leader or a connection changed, or a response is overdue.
@@ -95,8 +92,6 @@ impl OracleDriver {
             oracle: RevisionOracle::new(allocator, partitions, first_number),
             actions: Vec::new(),
             pace: Pace::of_writes(),
-            cadence: Cadence::default(),
-            has_prepare: false,
             read_pace: Pace::of_reads(),
             must_resend: false,
             resend_timeout: RESEND_TIMEOUT,
@@ -160,7 +155,6 @@ impl OracleDriver {
     /// Queues a command that holds its locks, for a partition that this node leads.
     pub(super) fn write(&mut self, now: Instant, group: GroupId, write: Write) {
         self.pace.wait(now);
-        self.has_prepare |= matches!(write, Write::Prepare(_));
         match write.block() {
             Some(block) => self.oracle.write_block(group, block, write),
             None => self.oracle.write(group, write),
@@ -247,13 +241,11 @@ impl OracleDriver {
     }
 
     /// Entries are committed and about to be passed to the state machine.
-    pub(crate) fn on_committed(&mut self, now: Instant, group: GroupId, committed: &[Committed], mark: &Mark) {
+    pub(crate) fn on_committed(&mut self, group: GroupId, committed: &[Committed], mark: &Mark) {
         let effective = committed.iter().filter(|committed| committed.effective);
         let mut commands =
             effective.flat_map(|committed| committed.entries.iter()).filter(|entry| entry.kind == EntryKind::Command);
         if group != GroupId::META {
-            let count = committed.iter().map(|run| run.entries.len() as u64).sum();
-            self.cadence.on_committed(now, group, count, mark.position.index);
             let revision = commands.rev().find_map(|entry| mvcc::stamp_of(&entry.payload));
             return self.unapplied.entry(group).or_default().push_back((
                 mark.position.index,
@@ -397,12 +389,10 @@ impl OracleDriver {
         if !self.oracle.is_requesting_current() {
             self.read_pace.finish(now);
         }
-        self.pace.schedule = self.cadence.schedule().filter(|_| turn.config.spreads_leaders() && !self.has_prepare);
         let (is_reachable, reads) = (turn.can_reach_oracle(), self.oracle.waiting_reads());
         if is_due(&mut self.pace, now, is_reachable && self.oracle.wants_revisions()) {
             let carried = self.oracle.request_revisions(&mut self.actions);
             self.pace.start(now, carried);
-            self.has_prepare = false;
         } else if is_due(&mut self.read_pace, now, is_reachable && reads > 0) {
             self.oracle.request_current(&mut self.actions);
         } else {
@@ -491,7 +481,6 @@ impl OracleDriver {
         let Some(group) = turn.groups.touch(id) else {
             return if let Write::Client(queued) = write { Some(queued) } else { None };
         };
-        self.cadence.on_appended(turn.now, id, group.replica.last_index().next());
         match write {
             Write::Client(queued) => {
                 if !is_outdated {

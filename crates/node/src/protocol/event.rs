@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base::{ClusterVersion, Fault, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision, Synced};
 use bytes::Bytes;
@@ -284,13 +283,6 @@ pub enum Event {
     UsageMeasured(Usage),
     /// The host reports its background work, about once per [`crate::budget::INTERVAL`].
     BackgroundWork(crate::budget::BackgroundWork),
-    /// The host reports its other clocks, equally often. Only the batching of writes depends on them.
-    ClocksRead {
-        /// The total time for which the node was ready to run, but had no CPU.
-        cpu_wait: Duration,
-        /// How far the wall clock is ahead of the node's clock.
-        wall_offset: Duration,
-    },
     /// The response to [`crate::Effect::ChangeReplica`]. No event about the old replica follows it. If there is a new
     /// replica, the host next sends its leases, transactions, reservation and cluster version, as it does at startup.
     ReplicaChanged {
