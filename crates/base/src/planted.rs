@@ -356,8 +356,24 @@ defects! {
     IdleSinceEarlierEpoch = "T23",
     /// A partition counts as idle although a partition that the member does not know yet has a newer grant.
     IdleDespiteSuccessor = "T24",
-    /// The response to an abandoned request for revisions resets the backoff of the next one.
-    LateResponseResetsBackoff = "T25",
+    /// A request for revisions is abandoned as soon as its response is overdue.
+    OverdueRequestAbandoned = "T25",
+    /// A voter confirms the oracle's leader although it has promised another ballot.
+    PromiseOfAnyBallot = "T26",
+    /// A promise that was reported for one request to the oracle also counts for later ones.
+    PromiseOfEarlierRequest = "T27",
+    /// A requester counts promises among the voters that it knows, instead of those of the oracle's leader.
+    VotersOfRequester = "T28",
+    /// A requester counts only the incoming voters of a joint membership.
+    OutgoingVotersIgnored = "T29",
+    /// A partition uses revisions that are below those of its preceding request.
+    DescendingResponseUsed = "T30",
+    /// The end of a log is reported as soon as the oldest request for revisions has its response.
+    SettleAfterOldestRequest = "T31",
+    /// The end of a transaction is appended as soon as the oldest request for revisions has its response.
+    EndAfterOldestRequest = "T32",
+    /// A holder serves the revision of a call by the grants that its own node knows.
+    HolderUsesOwnGrants = "T33",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
     /// A backup that is started without `--retention` replaces the archive's retention with the default.

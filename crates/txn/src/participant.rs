@@ -4,8 +4,8 @@
 //! - grants a request all its locks at once, and only then requests its revision;
 //! - holds the locks, including read locks, until the end of the transaction is *applied*, because an entry that is
 //!   only appended can be lost while a later one survives. Where the log rules that out, appending is enough;
-//! - appends no transaction's end while a revision request is in flight, because the revisions that it returns could be
-//!   below the transaction's.
+//! - appends a transaction's end after the revision requests that were in flight when it arrived, because their
+//!   revisions could be below the transaction's.
 //!
 //! A conflict never causes a rejection: requests wait, oldest first. A request that waits for a younger transaction
 //! forces it to end (wound-wait, Rosenkrantz et al. 1978), so deadlocks cannot persist. This includes single-partition
@@ -17,7 +17,7 @@
 mod planted;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use base::limits::REQUESTS_IN_FLIGHT_MAX;
@@ -156,8 +156,8 @@ pub struct Participant<W> {
     queue: Locks<QueuePosition>,
     /// Requests that have just arrived, or whose predecessor has just left. No others can be admitted.
     due: BTreeSet<QueuePosition>,
-    /// Ends of transactions, held back while a revision request is in flight.
-    ends: Vec<Entry>,
+    /// Ends of transactions, each with the last revision request that it waits for, once that is known.
+    ends: Vec<(Entry, Option<u64>)>,
     requesters: BTreeSet<(TxnId, Query, NodeId)>,
 }
 
@@ -260,7 +260,7 @@ impl<W> Participant<W> {
                     self.wait(name, Waiting::new(Work::Prepare(part)));
                 }
             }
-            Entry::Finish(..) if !self.ends.contains(&entry) => self.ends.push(entry),
+            Entry::Finish(..) if self.ends.iter().all(|(end, _)| *end != entry) => self.ends.push((entry, None)),
             Entry::Finish(..) | Entry::Forget(_) => {}
             Entry::Veto(_) | Entry::Promise(..) | Entry::Accept(..) => effects.push(Effect::Append(entry)),
         }
@@ -400,21 +400,28 @@ impl<W> Participant<W> {
         self.waiting.remove(&position)
     }
 
-    /// Appends pending ends, and admits the requests whose locks are free. `holds_ends` must be set while a revision
-    /// request for this partition is in flight. Returns the number of requests that started waiting.
-    pub fn advance(&mut self, holds_ends: bool, effects: &mut Vec<Effect<W>>) -> usize {
+    /// Appends the ends of transactions that wait for no revision request. `requests` are the numbers of the oldest and
+    /// the newest one that this partition has in flight. Numbers must ascend.
+    pub fn append_ends(&mut self, requests: Option<RangeInclusive<u64>>, effects: &mut Vec<Effect<W>>) {
+        let is_due = |(_, awaited): &mut (Entry, Option<u64>)| {
+            let Some(requests) = &requests else { return true };
+            let newest = if planted(Defect::EndAfterOldestRequest) { requests.start() } else { requests.end() };
+            *awaited.get_or_insert(*newest) < *requests.start() || planted(Defect::EndOvertakesRevisions)
+        };
+        for (end, _) in self.ends.extract_if(.., is_due).collect::<Vec<_>>() {
+            if planted(Defect::UnlockedAtAppend) {
+                self.unlock_at_append(&end);
+            }
+            effects.push(Effect::Append(end));
+        }
+    }
+
+    /// Admits the requests whose locks are free. Returns the number of requests that started waiting.
+    pub fn advance(&mut self, effects: &mut Vec<Effect<W>>) -> usize {
         if !matches!(self.role, Role::Leader(_)) {
             return 0;
         }
         assert!(self.locks.len() <= self.holders.len(), "{}: a lock has no holder", self.group);
-        if !holds_ends || planted(Defect::EndOvertakesRevisions) {
-            for end in std::mem::take(&mut self.ends) {
-                if planted(Defect::UnlockedAtAppend) {
-                    self.unlock_at_append(&end);
-                }
-                effects.push(Effect::Append(end));
-            }
-        }
         let mut begun = 0;
         while let Some(position) = self.due.pop_first() {
             self.maybe_admit(position, effects);

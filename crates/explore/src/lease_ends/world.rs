@@ -231,7 +231,8 @@ impl State {
 
     fn advance(&mut self, config: &Config) {
         let (is_requesting, mut effects) = (self.admitted.iter().any(|(_, at)| at.is_some()), Vec::new());
-        self.participant.advance(is_requesting, &mut effects);
+        self.participant.append_ends(is_requesting.then_some(0..=0), &mut effects);
+        self.participant.advance(&mut effects);
         let has_effects = !effects.is_empty();
         for effect in effects {
             match effect {

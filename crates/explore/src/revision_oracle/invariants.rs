@@ -51,7 +51,10 @@ impl Ledger {
 
     /// Records a request for revisions.
     pub(super) fn request_revisions(&mut self, number: u64, count: u64) {
-        self.requested.push((number, count));
+        // The order of the requests does not distinguish states.
+        if let Err(index) = self.requested.binary_search(&(number, count)) {
+            self.requested.insert(index, (number, count));
+        }
     }
 
     /// Records an allocation of revisions.

@@ -5,19 +5,22 @@
 //! guarantees of a replicated log, `world` the transitions, `importer` those of an import, `splitter` those of a split,
 //! `invariants` the checks, and `crate::breadth` the search.
 //!
-//! Not modelled: time (a request may time out at any moment), membership changes, snapshots, and the state machine.
+//! Not modelled: time (a request may time out at any moment), snapshots, and the state machine. [`voters`] is a
+//! second model, for changes of the membership.
 
 mod importer;
 mod invariants;
 mod sets;
 mod splitter;
+pub mod voters;
 mod world;
 
+use node::revision_oracle::Confirmer;
 use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{for_defect, scenario, small, with_grants};
+pub use sets::{for_defect, scenario, small, with_grants, without_waiting};
 pub use world::Situation;
 
 /// The bounds of a search.
@@ -32,6 +35,7 @@ pub struct Config {
     /// Whether a request by itself confirms its receiver's leadership, as it does with three voters that include the
     /// sender.
     requests_confirm: bool,
+    confirmer: Confirmer,
     /// How many nodes, from the first on, use grants. They begin with a completed read, so their replicas are settled.
     nodes_with_grants: u64,
     /// Whether partition 1 is split into partition 2. Readers keep the old map, and writers use the new one.

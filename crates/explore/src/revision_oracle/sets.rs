@@ -4,6 +4,7 @@
 use std::str::FromStr;
 
 use base::planted::Defect;
+use node::revision_oracle::Confirmer;
 
 use super::world::Budget;
 use super::{Config, Situation};
@@ -13,7 +14,9 @@ const NOTHING: Budget = Budget {
     partition_elections: 0,
     writes: 0,
     reads: 0,
+    calls: 0,
     repeats: 0,
+    resends: 0,
     duplicates: 0,
     crashes: 0,
     upgrades: 0,
@@ -26,6 +29,7 @@ const BASE: Config = Config {
     partitions: 1,
     window: 2,
     requests_confirm: false,
+    confirmer: Confirmer::Leader,
     nodes_with_grants: 0,
     has_split: false,
     budget: NOTHING,
@@ -153,15 +157,49 @@ pub fn with_grants() -> Vec<Config> {
     ]
 }
 
+/// Small exhaustive searches of the rules that save round trips: requesters confirm the oracle's leader, their requests
+/// overlap or are resent, and holders get their grants from callers.
+#[must_use]
+pub fn without_waiting() -> Vec<Config> {
+    use Situation::{HeldByGrants, NewOracle, OldOracle, Overlap, Read, ReadImported, ReadSealed, Written};
+    let search = |name, budget, goals: &'static [Situation]| Config {
+        name,
+        budget,
+        goals,
+        window: 8,
+        requests_confirm: true,
+        nodes_with_grants: 2,
+        ..BASE
+    };
+    let at_once = |name, budget, goals| Config { confirmer: Confirmer::Requester, ..search(name, budget, goals) };
+    let read = Budget { writes: 1, reads: 1, ..NOTHING };
+    let call = Budget { writes: 1, calls: 1, ..NOTHING };
+    let writes = Budget { writes: 2, ..NOTHING };
+    vec![
+        at_once("at-once-reads", Budget { clock_elections: 1, ..read }, &[Read, NewOracle, OldOracle]),
+        at_once("at-once-writes", Budget { clock_elections: 1, ..writes }, &[Overlap, NewOracle, OldOracle]),
+        at_once("at-once-resends", Budget { resends: 1, ..read }, &[Written, Read]),
+        at_once("at-once-import", Budget { imports: 1, ..read }, &[Written, ReadImported]),
+        search("overlap-reads", Budget { reads: 1, ..writes }, &[Overlap, Read]),
+        search("overlap-resends", Budget { resends: 1, clock_elections: 1, ..writes }, &[Overlap, NewOracle]),
+        search("calls", Budget { calls: 2, ..call }, &[HeldByGrants]),
+        search("calls-clock", Budget { clock_elections: 1, ..call }, &[HeldByGrants, NewOracle]),
+        search("calls-partition", Budget { partition_elections: 1, ..call }, &[HeldByGrants]),
+        Config { partitions: 2, has_split: true, ..search("calls-split", call, &[Written, Read, ReadSealed]) },
+    ]
+}
+
 /// The search that must find a defect of the revision oracle. For defects too deep for a search, see [`scenario`].
 #[must_use]
 pub fn for_defect(defect: Defect) -> Option<Config> {
-    let named = |name| with_grants().into_iter().find(|config| config.name == name);
+    let named = |name| with_grants().into_iter().chain(without_waiting()).find(|config| config.name == name);
     let budget = match defect {
         Defect::EarlierEpochTrusted | Defect::IdleSinceEarlierEpoch => return named("grants-clock"),
         Defect::SwitchKeepsEpoch | Defect::IdleDespiteSuccessor => return named("grants-split"),
         Defect::UnnamedGrantIgnored => return named("grants-upgrade"),
         Defect::GrantAtFirstRevision => return named("grants-writes"),
+        Defect::DescendingResponseUsed | Defect::SettleAfterOldestRequest => return named("overlap-reads"),
+        Defect::HolderUsesOwnGrants => return named("calls-partition"),
         Defect::ClockWithoutProof => Budget { clock_elections: 1, writes: 1, reads: 1, ..NOTHING },
         Defect::ClockBeforeEpochStart | Defect::WindowNotDurable | Defect::WindowOfAnother => {
             Budget { clock_elections: 1, writes: 2, duplicates: 1, ..NOTHING }
@@ -304,6 +342,7 @@ impl FromStr for Config {
                 "writes" => budget.writes = number,
                 "reads" => budget.reads = number,
                 "repeats" => budget.repeats = number,
+                "resends" => budget.resends = number,
                 "duplicates" => budget.duplicates = number,
                 "upgrades" => budget.upgrades = number,
                 "imports" => budget.imports = number.min(9),

@@ -5,17 +5,22 @@
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::revision_oracle::{Action, Allocator, End, Extension, Leadership, Message, RevisionOracle, To};
+use node::revision_oracle::{
+    Action, Allocation, Allocator, Confirmer, End, Extension, Grants, Leadership, Message, RevisionOracle, To,
+};
 
 use super::Config;
 use super::importer::{self, BATCH_REVISIONS, Importer};
 use super::invariants::Ledger;
 use super::splitter::{self, SOURCE, TARGET};
+use super::voters::membership;
 use crate::breadth::{Model, situations};
 use crate::groups::{Entry, Group, What, has_effect};
 
 /// The size of each node's range of request numbers.
 const NUMBERS: u64 = 100;
+/// Stands for the voters of group 0 that a requester probes. It has promised the ballot of the last election.
+const VOTER: u64 = 9;
 
 /// What is in the logs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -60,6 +65,14 @@ struct Packet {
     ballot: Ballot,
 }
 
+/// A read that has its revision, and is on its way to a holder.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Call {
+    read: u8,
+    revision: Revision,
+    grants: (Index, Grants),
+}
+
 /// How often each thing may still happen.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Budget {
@@ -67,7 +80,10 @@ pub(super) struct Budget {
     pub(super) partition_elections: u8,
     pub(super) writes: u8,
     pub(super) reads: u8,
+    /// Reads that any node serves at the revision that another has obtained.
+    pub(super) calls: u8,
     pub(super) repeats: u8,
+    pub(super) resends: u8,
     pub(super) duplicates: u8,
     pub(super) crashes: u8,
     pub(super) upgrades: u8,
@@ -82,6 +98,7 @@ pub(super) struct State {
     nodes: Vec<Node>,
     /// In ascending order.
     net: Vec<Packet>,
+    calls: Vec<Call>,
     left: Budget,
     importer: Option<Importer>,
     has_split: bool,
@@ -105,6 +122,10 @@ pub(super) enum Step {
     Write(usize, usize),
     /// A client reads all partitions, at a node.
     Read(usize),
+    /// The same at a node that calls a holder.
+    Call(usize),
+    /// A call arrives at a node.
+    Hold(usize, usize),
     /// A node requests revisions for its pending operations.
     RequestRevisions(usize),
     /// A node requests the current revision for its reads alone.
@@ -113,6 +134,8 @@ pub(super) enum Step {
     Split(usize, usize, Command),
     /// A node's requests time out.
     Repeat(usize),
+    /// A node sends a request again, and still accepts the first response.
+    Resend(usize, u64),
     /// A node loses what it has in memory.
     Crash(usize),
     /// The oracle's leader learns that the cluster version supports reservations.
@@ -150,6 +173,10 @@ situations! {
     ReadByGrants,
     /// A read found the source of a split sealed.
     ReadSealed,
+    /// A partition had several requests for revisions in flight.
+    Overlap,
+    /// A holder served a call without sending any message, at the revision of a write or later.
+    HeldByGrants,
 }
 
 impl Model for State {
@@ -204,6 +231,7 @@ impl State {
             groups,
             nodes,
             net: Vec::new(),
+            calls: Vec::new(),
             left: config.budget,
             importer,
             has_split: config.has_split,
@@ -243,6 +271,12 @@ impl State {
         }
     }
 
+    /// The partitions in the map of the readers.
+    fn known_partitions(&self) -> Vec<GroupId> {
+        let end = if self.has_split { TARGET } else { self.groups.len() };
+        (1..end).map(group_id).collect()
+    }
+
     fn see(&mut self, situation: Situation) {
         self.situations |= 1 << situation as u8;
     }
@@ -278,6 +312,11 @@ impl State {
             }
             let may = |left: u8, step: Step| (left > 0).then_some(step);
             steps.extend(may(self.left.reads, Step::Read(at)));
+            steps.extend(may(self.left.calls, Step::Call(at)));
+            steps.extend((0..self.calls.len()).map(|nth| Step::Hold(at, nth)));
+            let in_flight =
+                (id.0 * NUMBERS..node.clock.next_number()).filter(|number| node.clock.is_in_flight(*number));
+            steps.extend(in_flight.filter_map(|number| may(self.left.resends, Step::Resend(at, number))));
             let (has_commands, has_reads) = (node.clock.wants_revisions(), node.clock.waiting_reads() > 0);
             steps.extend((has_commands || has_reads).then_some(Step::RequestRevisions(at)));
             steps.extend((has_commands && has_reads).then_some(Step::RequestCurrent(at)));
@@ -337,13 +376,30 @@ impl State {
             Step::Read(node) => {
                 state.left.reads -= 1;
                 let read = state.ledger.begin_read();
-                let end = if state.has_split { TARGET } else { state.groups.len() };
-                let partitions = (1..end).map(group_id).collect();
+                let partitions = state.known_partitions();
                 state.nodes[node].clock.read(read, partitions);
+                node
+            }
+            Step::Call(node) => {
+                state.left.calls -= 1;
+                let read = state.ledger.begin_read();
+                state.nodes[node].clock.read(read, Vec::new());
+                node
+            }
+            Step::Hold(node, nth) => {
+                let Call { read, revision, grants } = state.calls.remove(nth);
+                let partitions = state.known_partitions();
+                state.nodes[node].clock.read_at(read, partitions, revision, grants, &mut actions);
+                if actions.is_empty() && revision.0 > 0 {
+                    state.see(Situation::HeldByGrants);
+                }
                 node
             }
             Step::RequestRevisions(node) => {
                 state.nodes[node].clock.request_revisions(&mut actions);
+                if state.nodes[node].clock.requests_in_flight(group_id(1)).is_some_and(|it| it.start() < it.end()) {
+                    state.see(Situation::Overlap);
+                }
                 node
             }
             Step::RequestCurrent(node) => {
@@ -356,7 +412,12 @@ impl State {
             }
             Step::Repeat(node) => {
                 state.left.repeats -= 1;
-                state.nodes[node].clock.resend(&mut actions);
+                state.nodes[node].clock.restart_requests(&mut actions);
+                node
+            }
+            Step::Resend(node, number) => {
+                state.left.resends -= 1;
+                state.nodes[node].clock.resend(number, &mut actions);
                 node
             }
             Step::Crash(node) => {
@@ -437,6 +498,9 @@ impl State {
             }
             Step::Write(node, group) => format!("a client writes to {} at {}", group_id(*group), id_of(*node)),
             Step::Read(node) => format!("a client reads at {}", id_of(*node)),
+            Step::Call(node) => format!("a client reads through a holder at {}", id_of(*node)),
+            Step::Hold(node, nth) => format!("{} is called for {:?}", id_of(*node), self.calls[*nth]),
+            Step::Resend(node, number) => format!("{} resends request {number}", id_of(*node)),
             Step::RequestRevisions(node) => format!("{} requests revisions", id_of(*node)),
             Step::RequestCurrent(node) => format!("{} requests the current revision", id_of(*node)),
             Step::Split(node, _, command) => format!("{} proposes {command:?}", id_of(*node)),
@@ -552,6 +616,15 @@ impl State {
                         self.send(at, To::Node(to), Message::Settled { number, group, end })?;
                     }
                 }
+                Action::ReportPromise { to, number } => {
+                    let ballot = self.groups[0].ballot();
+                    let message = Message::Promise { number, ballot };
+                    self.net.push(Packet { from: NodeId(VOTER), to: Some(to), message, ballot });
+                }
+                Action::Readable(read, groups, revision) if groups.is_empty() => {
+                    let grants = self.nodes[at].clock.known_grants().for_holder(&self.known_partitions(), revision);
+                    self.calls.push(Call { read, revision, grants: grants.expect("searches with calls have grants") });
+                }
                 Action::Readable(read, _, revision) => {
                     self.serve(at, read, revision).and_then(|()| self.check_idle(at))?
                 }
@@ -586,10 +659,12 @@ impl State {
     fn send(&mut self, at: usize, to: To, message: Message) -> Result<(), String> {
         match message {
             Message::Allocate { number, count } => self.ledger.request_revisions(number, count),
-            Message::AllocateFor { number, ref shares, .. } => {
+            Message::AllocateFor { number, ref shares, .. } | Message::AllocateAtOnce { number, ref shares, .. } => {
                 self.ledger.request_revisions(number, shares.iter().map(|(_, count)| count).sum())
             }
-            Message::Time { number, before } | Message::Grants { number, before, .. } => {
+            Message::Time { number, before }
+            | Message::Grants { number, before, .. }
+            | Message::Unconfirmed { number, allocation: Allocation { before, .. }, .. } => {
                 self.ledger.give(number, before)?;
                 let leader = self.groups[GroupId::META.0 as usize].led_on_by(id_of(at)).map(|leader| leader.ballot);
                 let last = self.groups[0].ballot();
@@ -603,11 +678,13 @@ impl State {
                     self.see(Situation::OldOracle);
                 }
             }
-            Message::Settle { .. } | Message::Settled { .. } => {}
+            Message::Settle { .. } | Message::Settled { .. } | Message::Probe { .. } | Message::Promise { .. } => {}
         }
         let to = match to {
             To::Node(node) => Some(node),
             To::Leader(_) => None,
+            // The sender also plays the part of `VOTER`.
+            To::Voters => Some(id_of(at)),
         };
         let ballot = self.groups[usize::try_from(message.group().0).expect("few groups")].ballot();
         self.net.push(Packet { from: id_of(at), to, message, ballot });
@@ -617,7 +694,7 @@ impl State {
     /// Checks R5 for the writes that are decided. R4 shows that no others follow.
     fn check_idle(&self, at: usize) -> Result<(), String> {
         let grants = self.nodes[at].clock.known_grants();
-        let known: Vec<_> = (1..if self.has_split { TARGET } else { self.groups.len() }).map(group_id).collect();
+        let known = self.known_partitions();
         let idle_since = grants.idle_since(&known);
         for (group, log) in self.groups.iter().enumerate().skip(1) {
             let partition = group_id(if self.has_split { SOURCE } else { group });
@@ -659,6 +736,10 @@ fn new_clock(config: &Config, node: NodeId, first_number: u64) -> RevisionOracle
     let mut oracle = RevisionOracle::new(Allocator::new(Revision(0), config.window), partitions, first_number);
     if node.0 <= config.nodes_with_grants {
         oracle.enable_grants();
+    }
+    if config.confirmer == Confirmer::Requester {
+        oracle.prefer_confirmer(Confirmer::Requester);
+        oracle.follow_voters(&membership(&[VOTER], &[]));
     }
     oracle
 }

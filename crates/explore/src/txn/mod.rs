@@ -27,7 +27,7 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{batches, early_release, large, lock_cycle, lost_end, phantom, removal, small, stage};
+pub use sets::{batches, early_release, large, lock_cycle, lost_end, phantom, removal, small, stage, unrelated_writes};
 pub use walk::{WalkCoverage, walk};
 pub use world::Situation;
 

@@ -123,7 +123,10 @@ impl State {
     /// Advances a participant and executes its effects.
     pub(super) fn react(&mut self, node: usize, group: usize, mut effects: Vec<Participating<u8>>) {
         let replica = &mut *self.nodes[node].replicas[group];
-        replica.participant.advance(replica.requested.is_some(), &mut effects);
+        let requests = replica.requested.first().zip(replica.requested.last());
+        let numbers = requests.map(|((_, oldest), (_, newest))| oldest.unsigned_abs()..=newest.unsigned_abs());
+        replica.participant.append_ends(numbers, &mut effects);
+        replica.participant.advance(&mut effects);
         if self.has_log_matching {
             for effect in &effects {
                 if let Participating::Append(TxnEntry::Finish(txn, _)) = effect {
@@ -131,7 +134,7 @@ impl State {
                 }
             }
             let before = effects.len();
-            replica.participant.advance(replica.requested.is_some(), &mut effects);
+            replica.participant.advance(&mut effects);
             if effects.len() > before {
                 self.see(Situation::AdmittedEarly);
             }
@@ -158,12 +161,10 @@ impl State {
         let first = self.clock + 1;
         self.clock += works.iter().map(revisions).sum::<i64>();
         let last = works.last().and_then(block);
-        replica.requested = Some((works, first));
+        replica.requested.push((works, first));
         let Some(last) = last else { return };
         let mut replicas = self.nodes[node].replicas.iter();
-        if let Some(next) =
-            replicas.position(|it| it.requested.is_none() && it.to_stamp.first().and_then(block) == Some(last))
-        {
+        if let Some(next) = replicas.position(|it| it.to_stamp.first().and_then(block) == Some(last)) {
             self.clock -= i64::from(last.padding());
             self.request_revisions(node, next);
         }
@@ -172,7 +173,7 @@ impl State {
     pub(super) fn stamp(&mut self, node: usize, group: usize) -> Result<(), String> {
         let partition_state = Arc::clone(self.partition_state(node, group));
         let replica = &mut *self.nodes[node].replicas[group];
-        let (works, mut next) = replica.requested.take().expect("a revision request is in flight");
+        let (works, mut next) = replica.requested.remove(0);
         let mut effects = Vec::new();
         for work in works {
             let revision = next;
@@ -224,7 +225,7 @@ impl State {
         let replica = &mut *self.nodes[node].replicas[group];
         let mut lost = replica.participant.lead(role);
         if !matches!(role, Role::Leader(_)) {
-            let requested = replica.requested.take().into_iter().flat_map(|(works, _)| works);
+            let requested = replica.requested.drain(..).flat_map(|(works, _)| works);
             lost.extend(requested.chain(replica.to_stamp.drain(..)).filter_map(|work| match work {
                 Work::Write(_, request) => Some(request),
                 Work::Prepare(_) => None,

@@ -132,6 +132,13 @@ pub fn stage(protocol: CommitProtocol) -> Config {
     staged("stage", protocol, vec![both(0), write(0), write(1)])
 }
 
+/// A transaction, and two writes of another key in its first partition.
+#[must_use]
+pub fn unrelated_writes(protocol: CommitProtocol) -> Config {
+    let write = || request(0, &[(0, part(&[], &[1]))]);
+    staged("unrelated-writes", protocol, vec![both(0), write(), write()])
+}
+
 /// Two transactions that conflict only in the second partition, and a write that conflicts with both in the first.
 #[must_use]
 pub fn lock_cycle(protocol: CommitProtocol) -> Config {

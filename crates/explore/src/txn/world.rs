@@ -86,8 +86,8 @@ pub(super) struct Replica {
     pub(super) participant: Participant<u8>,
     /// What waits until revisions are asked for.
     pub(super) to_stamp: Vec<Work<u8>>,
-    /// What a revision request is in flight for, and the first of them.
-    pub(super) requested: Option<(Vec<Work<u8>>, i64)>,
+    /// The revision requests in flight, oldest first, each with its first revision. That is also its number.
+    pub(super) requested: Vec<(Vec<Work<u8>>, i64)>,
     /// The revision up to which a watch has received all events.
     pub(super) watched: i64,
 }
@@ -183,9 +183,9 @@ pub(super) enum Step {
     Demote(usize, usize),
     /// A leader requests revisions.
     RequestRevisions(usize, usize),
-    /// The requested revisions arrive.
+    /// The revisions of the oldest request arrive.
     Stamp(usize, usize),
-    /// The request for revisions times out and is retried.
+    /// The requests for revisions time out and are retried.
     GiveUp(usize, usize),
     /// A message arrives at a node. If the flag is set, a duplicate stays in flight.
     Deliver(usize, usize, bool),
@@ -255,7 +255,7 @@ impl Model for State {
             if id_of(node) == leader {
                 participant.lead(Role::Leader(ballot));
             }
-            Replica { applied: 1, participant, to_stamp: Vec::new(), requested: None, watched: 0 }
+            Replica { applied: 1, participant, to_stamp: Vec::new(), requested: Vec::new(), watched: 0 }
         };
         let node = |node: usize| Node {
             replicas: (0..config.partitions).map(|group| Shared::new(replica(node, group))).collect(),
@@ -375,11 +375,8 @@ impl State {
         steps.extend(
             leader.filter(|leader| leader.ballot < self.groups[group].ballot()).map(|_| Step::Demote(node, group)),
         );
-        steps.extend(
-            (replica.requested.is_none() && !replica.to_stamp.is_empty())
-                .then_some(Step::RequestRevisions(node, group)),
-        );
-        if replica.requested.is_some() {
+        steps.extend((!replica.to_stamp.is_empty()).then_some(Step::RequestRevisions(node, group)));
+        if !replica.requested.is_empty() {
             steps.push(Step::Stamp(node, group));
             steps.extend((self.left.repeats > 0).then_some(Step::GiveUp(node, group)));
         }
@@ -429,7 +426,7 @@ impl State {
             Step::GiveUp(node, group) => {
                 self.left.repeats = self.left.repeats.saturating_sub(1);
                 let replica = &mut *self.nodes[node].replicas[group];
-                let (works, _) = replica.requested.take().expect("a revision request is in flight");
+                let works = replica.requested.drain(..).flat_map(|(works, _)| works);
                 replica.to_stamp.splice(0..0, works);
                 self.react(node, group, Vec::new());
             }
@@ -548,7 +545,7 @@ impl State {
         let leader = self.groups[group].leaders.last().filter(|leader| leader.leads_on)?;
         let replica = &self.nodes[index_of_node(leader.ballot.node)].replicas[group];
         let is_active = self.history[group].0[replica.applied - 1].top == leader.ballot;
-        let has_all = replica.requested.as_ref().is_none_or(|(_, first)| *first > read.revision);
+        let has_all = replica.requested.iter().all(|(_, first)| *first > read.revision);
         (is_active && has_all).then_some((leader.ballot, leader.log.len()))
     }
 

@@ -2,7 +2,7 @@
 //! found.
 
 use base::planted::{Defect, plant};
-use explore::revision_oracle::{follow, for_defect, run, scenario, small, with_grants};
+use explore::revision_oracle::{follow, for_defect, run, scenario, small, voters, with_grants, without_waiting};
 
 /// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 100_000;
@@ -138,6 +138,45 @@ fn t24_idle_source_of_a_split_is_found() {
     must_find(Defect::IdleDespiteSuccessor, &["R5:"]);
 }
 
+#[test]
+fn a_requester_never_confirms_a_replaced_leader() {
+    for config in [voters::Config::CHANGE, voters::Config::OVERLAP] {
+        let report = voters::run(&config);
+        assert!(report.is_exhausted && report.missed.is_empty(), "{config:?}: {report:?}");
+    }
+}
+
+#[test]
+fn wrong_confirmations_by_a_requester_are_found() {
+    for (defect, config) in [
+        (Defect::ClockWithoutProof, voters::Config::CHANGE),
+        (Defect::PromiseOfAnyBallot, voters::Config::CHANGE),
+        (Defect::PromiseOfEarlierRequest, voters::Config::OVERLAP),
+        (Defect::VotersOfRequester, voters::Config::CHANGE),
+        (Defect::OutgoingVotersIgnored, voters::Config::CHANGE),
+    ] {
+        plant(Some(defect));
+        let report = voters::run(&config);
+        plant(None);
+        assert!(report.counterexample.is_some(), "{} is not found: {report:?}", defect.id());
+    }
+}
+
+#[test]
+fn t30_descending_response_is_found() {
+    must_find(Defect::DescendingResponseUsed, &["R2:"]);
+}
+
+#[test]
+fn t31_end_of_a_log_after_the_oldest_request_is_found() {
+    must_find(Defect::SettleAfterOldestRequest, &["R4:"]);
+}
+
+#[test]
+fn t33_holder_with_its_own_grants_is_found() {
+    must_find(Defect::HolderUsesOwnGrants, &["R4:"]);
+}
+
 mod soak {
     use super::*;
 
@@ -145,7 +184,7 @@ mod soak {
     #[ignore = "soak"]
     fn small_searches_of_the_oracle_are_exhausted_without_a_violation() {
         let mut states = 0;
-        for config in small().into_iter().chain(with_grants()) {
+        for config in without_waiting().into_iter().chain(small()).chain(with_grants()) {
             let start = std::time::Instant::now();
             let report = run(&config);
             if let Some(counterexample) = &report.counterexample {

@@ -4,7 +4,7 @@
 use base::planted::{Defect, plant};
 use explore::txn::{
     CommitProtocol, Config, Situation, WalkCoverage, early_release, follow, lock_cycle, lost_end, phantom, run, small,
-    stage, walk,
+    stage, unrelated_writes, walk,
 };
 
 /// Fewer distinct states than this means that the searches have lost coverage.
@@ -199,6 +199,32 @@ fn x8_end_that_overtakes_revisions_is_found() {
         "n2 receives from n1: Finish n1/1 commit at 4",
     ];
     must_show(Defect::EndOvertakesRevisions, &stage(CommitProtocol::Parallel), &scenario, "O1:");
+}
+
+#[test]
+fn t32_end_after_the_oldest_request_is_found() {
+    // Revisions 3 and 4 are on their way in two responses, and the transaction commits at 5.
+    let scenario = [
+        "request 0 begins",
+        "n2 receives from n1: Prepare n1/1 to g1",
+        "n2 requests revisions for g1",
+        "n2 gets its revisions for g1",
+        "g1 decides 1.n2:Prepare n1/1 at 2",
+        "n2 applies 1.n2:Prepare n1/1 at 2 of g1",
+        "n1 receives from n2: g1 responds about n1/1: Prepared",
+        "request 1 begins",
+        "n2 requests revisions for g1",
+        "request 2 begins",
+        "n2 requests revisions for g1",
+        "n2 receives from n1: Prepare n1/1 to g2",
+        "n2 requests revisions for g2",
+        "n2 gets its revisions for g2",
+        "g2 decides 1.n2:Prepare n1/1 at 5",
+        "n2 applies 1.n2:Prepare n1/1 at 5 of g2",
+        "n1 receives from n2: g2 responds about n1/1: Prepared",
+        "n2 receives from n1: Finish n1/1 commit at 5",
+    ];
+    must_show(Defect::EndAfterOldestRequest, &unrelated_writes(CommitProtocol::Parallel), &scenario, "O1:");
 }
 
 #[test]

@@ -44,6 +44,8 @@ const READS: Limits =
 #[derive(Debug)]
 pub(crate) struct Pace {
     limits: &'static Limits,
+    /// While a round is in progress, the next one starts at least this long after it.
+    pub(crate) spacing: Duration,
     /// When the last round started, and what it carried.
     started: Instant,
     carried: usize,
@@ -75,7 +77,16 @@ impl Pace {
     fn new(limits: &'static Limits) -> Self {
         let start = Instant::default();
         let finished = Some(start);
-        Self { limits, started: start, carried: 0, finished, expected: 0, waiting_since: None, waiting: 0 }
+        Self {
+            limits,
+            spacing: Duration::ZERO,
+            started: start,
+            carried: 0,
+            finished,
+            expected: 0,
+            waiting_since: None,
+            waiting: 0,
+        }
     }
 
     /// A request waits for the next round.
@@ -107,7 +118,7 @@ impl Pace {
     pub(crate) fn due(&self) -> Option<Instant> {
         let since = self.waiting_since?;
         Some(match self.finished {
-            None => since + self.limits.wait_max,
+            None => (since + self.limits.wait_max).max(self.started + self.spacing),
             Some(finished) if self.carried > MANY && !self.is_enough() => finished + self.pause(finished),
             Some(_) => since,
         })

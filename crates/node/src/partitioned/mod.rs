@@ -1,6 +1,7 @@
 //! Everything that a node needs only when the cluster has several partitions.
 //!
 //! - `oracle_driver`: gets revisions from the leader of group 0 for writes and cross-partition reads.
+//! - `oracle_timers`: resends and spaces its requests.
 //! - `transactions`: locks and cross-partition transactions.
 //! - `read_gate`: reads wait for the open transactions that may write their keys.
 //! - `lease_copies`: leases with keys in several partitions.
@@ -12,13 +13,14 @@
 //! appended.
 //!
 //! Invariant: within a turn, the writes that have their revisions are appended first, then the outcomes of
-//! transactions, and only then are new revisions requested. So no outcome is appended while its partition waits for
-//! revisions.
+//! transactions, and only then are new revisions requested. So an outcome waits for no request that began after it
+//! arrived.
 
 mod colocation;
 mod holders;
 mod lease_copies;
 mod oracle_driver;
+mod oracle_timers;
 mod quiescence;
 mod read_gate;
 mod transactions;

@@ -4,6 +4,7 @@
 //! steps of an import bring their own, and those of a split need none.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Revision};
@@ -13,19 +14,16 @@ use mvcc::cross_partition::Part;
 use mvcc::cross_partition::batch::BatchPart;
 use mvcc::{Command, LeaseCheckpoint};
 
+use super::oracle_timers::OracleTimers;
 use super::read_gate::{Barrier, ReadGate};
 use super::transactions::Transactions;
 use crate::group::{Group, Groups, Pace, Queued, Reader};
-use crate::protocol::{Effect, KeyStatus, PeerMessage, ReplyTo, Response};
+use crate::protocol::{Effect, Grants, KeyStatus, PeerMessage, ReplyTo, Response};
 use crate::revision_oracle::{
-    Action, Allocator, AuthIndex, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
+    Action, Allocator, AuthIndex, Confirmer, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
 };
 use crate::turn::Turn;
 
-/// How long a request waits for its response before it is resent. It doubles each time, so that a slow response is
-/// eventually accepted.
-const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
-const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(4);
 /// The ids of the oracle's leadership confirmations start here. Those of reads and leases are lower.
 const FIRST_CONFIRMATION: u64 = 1 << 63;
 
@@ -68,10 +66,9 @@ pub(crate) struct OracleDriver {
     pace: Pace,
     /// Reads do not wait for the disk writes of commands, but join a request for those if it is due first.
     read_pace: Pace,
-    /// A leader or a connection changed, or a response is overdue.
+    /// A leader or a connection has changed.
     must_resend: bool,
-    resend_timeout: Duration,
-    resend_at: Instant,
+    timers: OracleTimers,
     next_confirmation: ReadId,
     /// Payload bytes of the commands that wait for locks or for revisions.
     waiting_bytes: usize,
@@ -94,8 +91,7 @@ impl OracleDriver {
             pace: Pace::of_writes(),
             read_pace: Pace::of_reads(),
             must_resend: false,
-            resend_timeout: RESEND_TIMEOUT,
-            resend_at: Instant::default(),
+            timers: OracleTimers::new(first_number),
             next_confirmation: ReadId(FIRST_CONFIRMATION | first_number),
             waiting_bytes: 0,
             unapplied: BTreeMap::new(),
@@ -169,11 +165,28 @@ impl OracleDriver {
         groups: Vec<GroupId>,
         keys: Option<Vec<txn::Span>>,
     ) {
-        if groups.iter().any(|id| *id == GroupId::META || turn.groups.get(*id).is_none()) {
+        if !are_held(turn, &groups) {
             return turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
         }
         self.read_pace.wait(turn.now);
         self.oracle.read(Barrier { reader, keys, wants_grants: false }, groups);
+    }
+
+    /// Like [`Self::on_read`], at a revision that another node has obtained; see [`RevisionOracle::read_at`].
+    pub(crate) fn on_read_at(
+        &mut self,
+        turn: &mut Turn,
+        reader: Reader,
+        groups: Vec<GroupId>,
+        keys: Option<Vec<txn::Span>>,
+        revision: Revision,
+        grants: (Index, Grants),
+    ) {
+        if !are_held(turn, &groups) {
+            return turn.reply(reader.ticket, Response::Refused(Refusal::NotLeader(None)));
+        }
+        self.oracle.read_at(Barrier { reader, keys, wants_grants: false }, groups, revision, grants, &mut self.actions);
+        self.timers.start(turn.now, self.oracle.next_number());
     }
 
     /// Starts a request for the current revision and the grants.
@@ -203,13 +216,14 @@ impl OracleDriver {
 
     pub(crate) fn on_message(&mut self, turn: &Turn, from: NodeId, promised: Ballot, auth: Index, message: Message) {
         self.auth.observe(auth);
-        // If late responses reset the backoff, every request on a slow link would be abandoned before its response.
-        if self.oracle.awaits(&message) {
-            self.restart_timer(turn.now, RESEND_TIMEOUT);
-        }
         let group = turn.groups.get(message.group());
         let confirms = group.is_some_and(|group| group.replica.is_confirmed_by(from, promised));
+        let number = message.number();
+        let was_in_flight = self.oracle.is_in_flight(number);
         self.oracle.receive(from, message, confirms, &mut self.actions);
+        if was_in_flight && !self.oracle.is_in_flight(number) {
+            self.timers.on_response(turn.now, number);
+        }
     }
 
     pub(crate) fn on_reservation_loaded(
@@ -282,9 +296,9 @@ impl OracleDriver {
         self.gate.on_changed(group, first);
     }
 
-    /// Whether a request for revisions is in flight for a partition.
-    pub(super) fn is_requesting_for(&self, group: GroupId) -> bool {
-        self.oracle.is_requesting_for(group)
+    /// See [`RevisionOracle::requests_in_flight`].
+    pub(super) fn requests_in_flight(&self, group: GroupId) -> Option<RangeInclusive<u64>> {
+        self.oracle.requests_in_flight(group)
     }
 
     pub(super) fn has_waiters(&self) -> bool {
@@ -304,12 +318,7 @@ impl OracleDriver {
         self.must_resend = true;
     }
 
-    fn restart_timer(&mut self, now: Instant, timeout: Duration) {
-        self.resend_timeout = timeout.min(RESEND_TIMEOUT_MAX);
-        self.resend_at = now + self.resend_timeout;
-    }
-
-    /// Responds to the requests whose deadline has passed, and schedules a resend if a response is overdue.
+    /// Responds to the requests whose deadline has passed, and resends those whose response is overdue.
     pub(super) fn expire(&mut self, turn: &mut Turn, transactions: &mut Transactions) {
         let now = turn.now;
         let is_expired = |write: &Write| matches!(write, Write::Client(queued) if queued.deadline <= now);
@@ -321,18 +330,28 @@ impl OracleDriver {
         while let Some((_, reader, _)) = self.settled.pop_front_if(|(_, reader, _)| reader.deadline <= now) {
             turn.reply(reader.ticket, Response::TimedOut);
         }
-        let is_overdue = self.has_waiters() && now >= self.resend_at;
-        if is_overdue {
-            self.resend();
-            self.restart_timer(now, self.resend_timeout * 2);
+        let is_silent =
+            self.timers.maybe_time_out(now, turn.peers.silence_max, |number| self.oracle.is_in_flight(number));
+        if is_silent {
+            self.oracle.abandon_requests();
         }
-        if is_overdue || !turn.can_reach_oracle() {
+        for number in self.timers.take_overdue(now, |number| self.oracle.is_pending(number)) {
+            self.oracle.resend(number, &mut self.actions);
+        }
+        let is_unusable = !turn.can_reach_oracle() || self.oracle.is_standby();
+        if is_silent || is_unusable {
             // While the oracle is unavailable, a command waits at its source, where it is certainly not applied.
             let is_resubmitted = |write: &Write| match write {
                 Write::Client(queued) => matches!(queued.reply, ReplyTo::Remote(..)),
-                Write::Internal(_) | Write::Prepare(_) => true,
+                Write::Internal(_) => true,
+                Write::Prepare(_) => is_unusable,
             };
             dropped.extend(self.take_writes(transactions, is_resubmitted));
+            // If the oracle may only be slow, a prepare stays until its transaction ends. Otherwise the other
+            // partitions would hold their locks until the coordinator happens to resend it.
+            let has_ended =
+                |write: &Write| matches!(write, Write::Prepare(part) if !transactions.holds_locks(&part.txn));
+            dropped.extend(self.oracle.take_writes(has_ended));
         }
         for (group, write) in dropped {
             self.release(&write);
@@ -373,9 +392,10 @@ impl OracleDriver {
                 self.oracle.enable_grants();
             }
             self.oracle.follow_log(meta.replica.last_index(), meta.applied);
+            self.oracle.follow_voters(meta.replica.membership());
         }
         if std::mem::take(&mut self.must_resend) {
-            self.oracle.resend(&mut self.actions);
+            self.oracle.restart_requests(&mut self.actions);
         }
     }
 
@@ -389,11 +409,16 @@ impl OracleDriver {
         if !self.oracle.is_requesting_current() {
             self.read_pace.finish(now);
         }
-        let (is_reachable, reads) = (turn.can_reach_oracle(), self.oracle.waiting_reads());
+        self.pace.spacing = if self.oracle.is_requesting() { self.timers.queueing_delay() } else { Duration::ZERO };
+        self.read_pace.spacing = self.timers.queueing_delay();
+        let is_reachable = turn.can_reach_oracle();
+        let reads = self.oracle.waiting_reads();
         if is_due(&mut self.pace, now, is_reachable && self.oracle.wants_revisions()) {
+            self.oracle.prefer_confirmer(best_confirmer(turn));
             let carried = self.oracle.request_revisions(&mut self.actions);
             self.pace.start(now, carried);
         } else if is_due(&mut self.read_pace, now, is_reachable && reads > 0) {
+            self.oracle.prefer_confirmer(best_confirmer(turn));
             self.oracle.request_current(&mut self.actions);
         } else {
             return;
@@ -401,7 +426,7 @@ impl OracleDriver {
         if self.read_pace.due().is_some() {
             self.read_pace.start(now, reads);
         }
-        self.restart_timer(now, self.resend_timeout);
+        self.timers.start(now, self.oracle.next_number());
     }
 
     /// Carries out the oracle's actions until it has no more.
@@ -420,6 +445,7 @@ impl OracleDriver {
                         returned.extend(unproposed.map(|write| (group, write)));
                     }
                     Action::ReportEnd { to, number, group } => self.report_end(turn, to, number, group),
+                    Action::ReportPromise { to, number } => self.report_promise(turn, to, number),
                     Action::Readable(barrier, groups, revision) => self.gate.arrive(barrier, groups, revision),
                 }
             }
@@ -440,16 +466,34 @@ impl OracleDriver {
 
     /// Sends a message, or delivers it at once if it is for this node.
     fn send(&mut self, turn: &mut Turn, to: To, message: Message) {
-        let to = match to {
-            To::Node(node) => Some(node),
-            To::Leader(group) => turn.groups.leader(group),
-        };
-        let (Some(to), Some(group)) = (to, turn.groups.get(message.group())) else { return };
-        let promised = group.replica.ballot();
-        if to == turn.config.id {
-            self.oracle.receive(to, message, group.replica.is_confirmed_by(to, promised), &mut self.actions);
-        } else if turn.peers.is_connected(to) {
-            turn.send(to, PeerMessage::Oracle { promised, auth_index: self.auth.get(), message });
+        let Some(replica) = turn.groups.get(message.group()).map(|group| &group.replica) else { return };
+        let promised = replica.ballot();
+        match to {
+            To::Node(node) if node == turn.config.id => self.on_message(turn, node, promised, self.auth.get(), message),
+            To::Node(node) => {
+                if turn.peers.is_connected(node) {
+                    turn.send(node, PeerMessage::Oracle { promised, auth_index: self.auth.get(), message });
+                }
+            }
+            To::Leader(group) => {
+                if let Some(leader) = turn.groups.leader(group) {
+                    self.send(turn, To::Node(leader), message);
+                }
+            }
+            To::Voters => {
+                let membership = replica.membership();
+                let leader = turn.groups.leader(GroupId::META);
+                let voters = membership.all_voters().filter_map(|voter| membership.nodes.get(&voter).copied());
+                for voter in voters.filter(|voter| Some(*voter) != leader).collect::<Vec<_>>() {
+                    self.send(turn, To::Node(voter), message.clone());
+                }
+            }
+        }
+    }
+
+    fn report_promise(&mut self, turn: &mut Turn, to: NodeId, number: u64) {
+        if let Some(ballot) = turn.groups.get(GroupId::META).map(|meta| meta.replica.ballot()) {
+            self.send(turn, To::Node(to), Message::Promise { number, ballot });
         }
     }
 
@@ -545,6 +589,25 @@ pub(crate) fn decisions(committed: &[Committed]) -> impl Iterator<Item = (Index,
     effective.flat_map(|committed| committed.entries.iter()).map(|entry| {
         (entry.index, entry.origin, mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command))
     })
+}
+
+/// Whether all these groups are partitions of this node.
+fn are_held(turn: &Turn, groups: &[GroupId]) -> bool {
+    groups.iter().all(|id| *id != GroupId::META && turn.groups.get(*id).is_some())
+}
+
+/// This node confirms the oracle's leader if it can, unless the two are a quorum and so the request itself does.
+fn best_confirmer(turn: &Turn) -> Confirmer {
+    let Some(meta) = turn.groups.get(GroupId::META) else { return Confirmer::Leader };
+    let membership = meta.replica.membership();
+    let leader = turn.groups.leader(GroupId::META);
+    let needs_others = !membership.has_quorum_on(|node| node == turn.config.id || Some(node) == leader);
+    let reaches_quorum = membership.has_quorum_on(|node| node == turn.config.id || turn.peers.is_connected(node));
+    if meta.version >= ClusterVersion::REQUESTER_CONFIRMS && needs_others && reaches_quorum {
+        Confirmer::Requester
+    } else {
+        Confirmer::Leader
+    }
 }
 
 /// Whether a round is to start now. `is_wanted`: it would carry something, and the oracle is reachable.

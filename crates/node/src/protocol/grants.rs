@@ -16,8 +16,9 @@ use super::oracle_message::LISTED_MAX;
 /// Stands for every partition, in a grant whose request named none.
 pub(crate) const UNNAMED: GroupId = GroupId::META;
 
+/// The last revision of each partition.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Grants {
+pub struct Grants {
     last: BTreeMap<GroupId, Revision>,
     /// The highest of those revisions.
     newest: Revision,
@@ -71,6 +72,20 @@ impl KnownGrants {
         }
         self.through = self.through.max(revision);
         last.into_iter().for_each(|(group, revision)| self.grants.record(group, revision));
+    }
+
+    /// The newest epoch and the grants of these partitions, for a holder that is to read them at `revision`. `None` if
+    /// the oracle has not reported its grants up to there.
+    #[must_use]
+    pub fn for_holder(&self, partitions: &[GroupId], revision: Revision) -> Option<(Index, Grants)> {
+        if self.epoch == Index(0) || self.through < revision {
+            return None;
+        }
+        let mut grants = Grants::default();
+        for partition in partitions {
+            grants.record(*partition, self.grants.last_of(*partition).min(revision));
+        }
+        Some((self.epoch, grants))
     }
 
     /// The newest revision up to which all grants are known.

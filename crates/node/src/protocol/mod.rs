@@ -14,19 +14,21 @@ mod grants;
 mod holder_message;
 mod oracle_message;
 mod transaction;
+mod voters;
 mod wire;
 
 pub use batch_message::{BatchResult, Message as BatchMessage};
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
 pub use event::{Condition, Event, KeyStatus, LeaseRequestKind, Reconfiguration, Request, SnapshotId, Ticket, Usage};
-pub use grants::KnownGrants;
-pub(crate) use grants::{Grants, UNNAMED};
+pub(crate) use grants::UNNAMED;
+pub use grants::{Grants, KnownGrants};
 pub use holder_message::Message as HolderMessage;
 pub(crate) use oracle_message::LISTED_MAX;
-pub use oracle_message::{End, Message as OracleMessage};
+pub use oracle_message::{Allocation, End, Message as OracleMessage, NewGrants};
 pub use transaction::{
     Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,
 };
+pub use voters::Voters;
 pub(crate) use wire::NO_REPLY;
 pub use wire::{ForwardResult, Idle, LeaseReply, PeerMessage};

@@ -3,6 +3,8 @@
 use base::codec::list_up_to;
 use base::{Ballot, GroupId, Index, Revision, codec};
 
+use super::Voters;
+
 /// The most partitions that a message lists. It leaves room for the groups that splits have retired.
 pub(crate) const LISTED_MAX: usize = 4 * placement::PARTITIONS_MAX as usize;
 
@@ -13,6 +15,21 @@ pub struct End {
     pub ballot: Ballot,
     /// The last index that it has appended.
     pub index: Index,
+}
+
+/// The grants that a requester lacks, as in [`Message::Grants`].
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct NewGrants {
+    pub(crate) epoch: Index,
+    pub(crate) last: Vec<(GroupId, Revision)>,
+}
+
+/// The content of any response of the oracle.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Allocation {
+    /// As in [`Message::Time`].
+    pub before: Revision,
+    pub(crate) grants: Option<NewGrants>,
 }
 
 /// A message of the revision oracle. Any may be lost, duplicated or delayed.
@@ -72,9 +89,44 @@ pub enum Message {
         /// The end of the log.
         end: End,
     },
+    /// [`Message::AllocateFor`] from a sender that confirms the leader itself. This and the following messages require
+    /// [`base::ClusterVersion::REQUESTER_CONFIRMS`].
+    AllocateAtOnce {
+        /// As in [`Message::AllocateFor`].
+        number: u64,
+        /// As in [`Message::AllocateFor`].
+        shares: Vec<(GroupId, u64)>,
+        /// As in [`Message::AllocateFor`].
+        since: Option<Revision>,
+    },
+    /// The response to the preceding kind of message. Its sender may have been replaced as the leader.
+    Unconfirmed {
+        /// Copied from the request.
+        number: u64,
+        /// The ballot in which the sender leads.
+        ballot: Ballot,
+        /// The voters at the end of the sender's log.
+        voters: Voters,
+        /// Valid once a quorum of those voters has reported that ballot for this request.
+        allocation: Allocation,
+    },
+    /// Requests the ballot that a voter of group 0 has promised.
+    Probe {
+        /// The number of the request for revisions.
+        number: u64,
+    },
+    /// The response to the preceding kind of message.
+    Promise {
+        /// Copied from the request.
+        number: u64,
+        /// The highest ballot that the sender has promised.
+        ballot: Ballot,
+    },
 }
 
 codec!(struct End { ballot, index });
+codec!(struct NewGrants { epoch, last: list_up_to::<LISTED_MAX, _> });
+codec!(struct Allocation { before, grants });
 codec!(enum Message {
     1 => Allocate { number, count },
     2 => Time { number, before },
@@ -82,15 +134,42 @@ codec!(enum Message {
     4 => Settled { number, group, end },
     5 => AllocateFor { number, shares: list_up_to::<LISTED_MAX, _>, since },
     6 => Grants { number, before, epoch, last: list_up_to::<LISTED_MAX, _> },
+    7 => AllocateAtOnce { number, shares: list_up_to::<LISTED_MAX, _>, since },
+    8 => Unconfirmed { number, ballot, voters, allocation },
+    9 => Probe { number },
+    10 => Promise { number, ballot },
 });
 
 impl Message {
-    /// The group whose leader receives the request or sends the response.
+    /// The group that the message is about.
     #[must_use]
     pub const fn group(&self) -> GroupId {
         match self {
-            Self::Allocate { .. } | Self::Time { .. } | Self::AllocateFor { .. } | Self::Grants { .. } => GroupId::META,
+            Self::Allocate { .. }
+            | Self::Time { .. }
+            | Self::AllocateFor { .. }
+            | Self::Grants { .. }
+            | Self::AllocateAtOnce { .. }
+            | Self::Unconfirmed { .. }
+            | Self::Probe { .. }
+            | Self::Promise { .. } => GroupId::META,
             Self::Settle { group, .. } | Self::Settled { group, .. } => *group,
+        }
+    }
+
+    /// The number of the request, on the node that has sent it.
+    pub(crate) const fn number(&self) -> u64 {
+        match self {
+            Self::Allocate { number, .. }
+            | Self::Time { number, .. }
+            | Self::AllocateFor { number, .. }
+            | Self::Grants { number, .. }
+            | Self::Settle { number, .. }
+            | Self::Settled { number, .. }
+            | Self::AllocateAtOnce { number, .. }
+            | Self::Unconfirmed { number, .. }
+            | Self::Probe { number }
+            | Self::Promise { number, .. } => *number,
         }
     }
 }

@@ -461,6 +461,11 @@ mod tests {
             check(PeerMessage::LeaseReply { id: 7, reply }, golden);
         }
         let end = crate::protocol::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
+        let mut voters = crate::protocol::Voters::default();
+        let voter = kernel::Member { replica: ReplicaId(1), node: NodeId(6) };
+        voters.follow(&kernel::Membership::initial(&[voter]));
+        let grants = Some(crate::protocol::NewGrants { epoch: Index(2), last: vec![(GroupId(3), Revision(4))] });
+        let allocation = crate::protocol::Allocation { before: Revision(5), grants };
         let messages = [
             (OracleMessage::Allocate { number: 7, count: 300 }, &[ORACLE, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
             (OracleMessage::Time { number: 7, before: Revision(5) }, &[ORACLE, 4, 1, 9, 2, 7, 10]),
@@ -486,6 +491,16 @@ mod tests {
                 OracleMessage::Settled { number: 7, group: GroupId(5), end },
                 &[ORACLE, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
             ),
+            (
+                OracleMessage::AllocateAtOnce { number: 7, shares: vec![(GroupId(5), 3)], since: None },
+                &[ORACLE, 4, 1, 9, 7, 7, 1, 5, 3, 0],
+            ),
+            (
+                OracleMessage::Unconfirmed { number: 7, ballot: end.ballot, voters, allocation },
+                &[ORACLE, 4, 1, 9, 8, 7, 2, 3, 1, 6, 0, 10, 1, 2, 1, 3, 8],
+            ),
+            (OracleMessage::Probe { number: 7 }, &[ORACLE, 4, 1, 9, 9, 7]),
+            (OracleMessage::Promise { number: 7, ballot: end.ballot }, &[ORACLE, 4, 1, 9, 10, 7, 2, 3]),
         ];
         let idle = |group, round, commit| Idle { group: GroupId(group), round, commit: Index(commit) };
         check(PeerMessage::Quiesce(vec![idle(1, 2, 7), idle(300, 4, 8)]), &[QUIESCE, 2, 1, 2, 7, 0xac, 0x02, 4, 8]);

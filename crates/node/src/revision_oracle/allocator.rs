@@ -43,8 +43,8 @@ use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 use super::confirmation::Confirmations;
-use super::{Leadership, Message};
-use crate::protocol::Grants;
+use super::{Confirmer, Leadership, Message};
+use crate::protocol::{Allocation, Grants, NewGrants, Voters};
 use standby::Standby;
 
 /// Revisions in one window, and how many are reserved ahead.
@@ -70,12 +70,28 @@ pub(super) struct Request {
     pub(super) shares: Vec<(GroupId, u64)>,
     /// The response is to list the grants above this revision.
     pub(super) since: Option<Revision>,
+    pub(super) confirmer: Confirmer,
 }
 
 impl Request {
     /// The number of revisions; 0 requests only the current revision.
     fn count(&self) -> u64 {
         self.shares.iter().fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
+
+    /// The response of the leader of `ballot`, with its receiver.
+    fn response(&self, ballot: Ballot, voters: &Voters, allocation: Allocation) -> (NodeId, Message) {
+        let number = self.number;
+        let message = match (self.confirmer, allocation) {
+            (Confirmer::Requester, allocation) => {
+                Message::Unconfirmed { number, ballot, voters: voters.clone(), allocation }
+            }
+            (Confirmer::Leader, Allocation { before, grants: None }) => Message::Time { number, before },
+            (Confirmer::Leader, Allocation { before, grants: Some(NewGrants { epoch, last }) }) => {
+                Message::Grants { number, before, epoch, last }
+            }
+        };
+        (self.from, message)
     }
 }
 
@@ -112,7 +128,7 @@ pub struct Allocator {
     /// See [`Allocator::start_epoch`].
     epoch: Index,
     requests: Confirmations<Request>,
-    /// Served as soon as enough revisions are available.
+    /// Confirmed by this leader, or to be confirmed by their senders. Served as soon as enough revisions are available.
     confirmed: Vec<Request>,
     /// The proposed entry that will provide more revisions.
     extension: Option<Index>,
@@ -255,7 +271,7 @@ impl Allocator {
         if self.leads.is_none() || request.count() > ALLOCATION_MAX {
             return;
         }
-        if confirms || planted(Defect::ClockWithoutProof) {
+        if confirms || request.confirmer == Confirmer::Requester || planted(Defect::ClockWithoutProof) {
             self.confirmed.push(request);
         } else {
             self.requests.arrive(request);
@@ -276,10 +292,13 @@ impl Allocator {
     }
 
     /// The responses that can be sent now.
-    pub(super) fn take_responses(&mut self) -> Vec<(NodeId, Message)> {
+    pub(super) fn take_responses(&mut self, voters: &Voters) -> Vec<(NodeId, Message)> {
         let Some(windows) = self.own_windows() else { return Vec::new() };
+        let Some(Leadership { ballot, .. }) = self.leads else { return Vec::new() };
         if let Some(standby) = &mut self.standby {
-            return standby.take_responses(self.confirmed.drain(..));
+            let allocation = Allocation { before: standby.cursor, grants: None };
+            let due = standby.take_due(self.confirmed.drain(..));
+            return due.iter().map(|request| request.response(ballot, voters, allocation.clone())).collect();
         }
         let (mut given, end) = self.range(windows);
         let mut responses = Vec::new();
@@ -288,12 +307,8 @@ impl Allocator {
             if i64::try_from(request.count()).unwrap_or(i64::MAX) > end.saturating_sub(given) {
                 return true;
             }
-            let (number, before) = (request.number, Revision(given));
-            let response = match request.since {
-                Some(since) => Message::Grants { number, before, epoch, last: self.grants.above(since) },
-                None => Message::Time { number, before },
-            };
-            responses.push((request.from, response));
+            let grants = request.since.map(|since| NewGrants { epoch, last: self.grants.above(since) });
+            responses.push(request.response(ballot, voters, Allocation { before: Revision(given), grants }));
             for (group, count) in request.shares.iter().filter(|(_, count)| *count > 0) {
                 let first = given.saturating_add(1);
                 given = given.saturating_add_unsigned(*count);
@@ -355,10 +370,18 @@ mod tests {
         clock
     }
 
+    fn responses(clock: &mut Allocator) -> Vec<(NodeId, Message)> {
+        clock.take_responses(&Voters::default())
+    }
+
     /// Sends a request that confirms the leader. Returns the revision before the first one issued.
     fn allocate(clock: &mut Allocator, count: u64) -> Option<i64> {
-        clock.on_request(Request { from: NodeId(3), number: 7, shares: vec![(GroupId(1), count)], since: None }, true);
-        match clock.take_responses()[..] {
+        let shares = vec![(GroupId(1), count)];
+        clock.on_request(
+            Request { from: NodeId(3), number: 7, shares, since: None, confirmer: Confirmer::Leader },
+            true,
+        );
+        match responses(clock)[..] {
             [] => None,
             [(NodeId(3), Message::Time { number: 7, before })] => Some(before.0),
             ref other => panic!("{other:?}"),
@@ -384,7 +407,7 @@ mod tests {
         assert_eq!(clock.wants_extension(false), None);
         assert_eq!(allocate(&mut clock, 2), None, "one is left");
         clock.decided(Index(2), A, None);
-        assert_eq!(clock.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(4) })]);
+        assert_eq!(responses(&mut clock), [(NodeId(3), Message::Time { number: 7, before: Revision(4) })]);
     }
 
     #[test]
@@ -420,9 +443,9 @@ mod tests {
         assert_eq!([allocate(&mut new, 0), allocate(&mut new, 6)], [Some(5), None]);
         assert_eq!(new.wants_extension(false), Some(Extension::Reserve(Revision(11))));
         new.extending(Index(2001), Extension::Reserve(Revision(11)));
-        assert_eq!(new.take_responses(), [], "the reservation is not decided");
+        assert_eq!(responses(&mut new), [], "the reservation is not decided");
         new.decided(Index(2001), B, Some(Revision(11)));
-        assert_eq!(new.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
+        assert_eq!(responses(&mut new), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
     }
 
     #[test]
@@ -437,14 +460,14 @@ mod tests {
         assert_eq!(allocate(&mut clock, 0), None, "another member may have acknowledged entry 8");
         clock.loaded(None, Some(Revision(950)));
         clock.follow_log(Index(9), Index(8));
-        assert_eq!(clock.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
+        assert_eq!(responses(&mut clock), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
 
         assert_eq!(allocate(&mut clock, 2), None);
         clock.loaded(Some(Revision(950)), None);
         assert_eq!(clock.wants_extension(true), Some(Extension::Reserve(Revision(954))));
         clock.extending(Index(10), Extension::Reserve(Revision(954)));
         clock.decided(Index(10), A, Some(Revision(954)));
-        assert_eq!(clock.take_responses(), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
+        assert_eq!(responses(&mut clock), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
     }
 
     #[test]
@@ -455,7 +478,7 @@ mod tests {
         assert_eq!(allocate(&mut clock, 1), None);
         clock.decided(Index(1), A, None);
         clock.lead(Some(Leadership { ballot: A, is_active: true }));
-        assert_eq!(clock.take_responses().len(), 1, "the request has waited");
+        assert_eq!(responses(&mut clock).len(), 1, "the request has waited");
         assert_eq!(allocate(&mut clock, ALLOCATION_MAX + 1), None, "nobody needs so many");
     }
 

@@ -29,7 +29,9 @@ impl<W, R> RevisionOracle<W, R> {
     ) -> usize {
         let mut batches: BTreeMap<Block, Vec<GroupId>> = BTreeMap::new();
         for (group, partition) in self.busy() {
-            partition.blocks_for(number).for_each(|block| batches.entry(block).or_default().push(group));
+            for block in partition.due_blocks() {
+                batches.entry(block).or_default().push(group);
+            }
         }
         let mut added = 0;
         for (block, groups) in batches {
@@ -76,7 +78,7 @@ mod tests {
         // The first request is abandoned, and the second must be the same.
         let mut actions = Vec::new();
         oracle.request_revisions(&mut actions);
-        oracle.resend(&mut actions);
+        oracle.abandon_requests();
         oracle.request_revisions(&mut actions);
         assert!(matches!(actions[..], [_, Action::Send(_, Message::Allocate { number: 1, count: 8 })]), "{actions:?}");
         actions.clear();

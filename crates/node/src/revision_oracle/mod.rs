@@ -5,21 +5,22 @@
 //! drives it, and so does the model checker in the crate `explore`.
 //!
 //! - `allocator`: issues revisions on the leader of group 0.
+//! - `requests`: a node's requests to that leader, and how it confirms the responses.
 //! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
 //! - `blocks`: consecutive revisions for batches of transactions.
 //! - `reads`: reads over several partitions at one revision.
 //! - `protocol::grants`: the last revision of each partition, with which most reads need no partition's leader.
 //! - `frontier`: the revision at which they can be read without a leader.
 //! - `auth`: keeps partitions from acting on outdated permissions.
-//! - `confirmation`: leaders respond only after a quorum has confirmed them.
+//! - `confirmation`: requests that wait until a quorum has confirmed their receiver as the leader.
 //!
 //! ```text
-//!  a write        leader of its partition ──AskFor──► leader of group 0 ──Time──► append with the revision
-//!  a read         node of the client ──AskFor──► leader of group 0 ──Grants──► read, if the grants are applied
+//!  a write        leader of its partition ──request──► leader of group 0 ──revision──► append with the revision
+//!  a read         node of the client ──request──► leader of group 0 ──grants──► read, if the grants are applied
 //!  otherwise      ──Settle──► leader of the partition ──Settled──► wait until that is applied, then read
 //! ```
 //!
-//! Any request may be resent at any time; the response to an abandoned request is ignored.
+//! Requests overlap. Any may be resent or abandoned at any time; the response to an abandoned request is ignored.
 //!
 //! On a standby, commands get no revisions, and reads get the import cursor.
 //!
@@ -33,14 +34,16 @@ mod confirmation;
 mod frontier;
 mod partition;
 mod reads;
+mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
-use kernel::ReadId;
+use kernel::{Membership, ReadId};
 
-pub use crate::protocol::{End, OracleMessage as Message};
+pub use crate::protocol::{Allocation, End, Grants, NewGrants, OracleMessage as Message, Voters};
 use crate::protocol::{KnownGrants, UNNAMED};
 use allocator::Request;
 pub(crate) use allocator::end_of_window;
@@ -50,6 +53,8 @@ pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
 use partition::Partition;
 use reads::{Read, Round};
+pub use requests::Confirmer;
+use requests::InFlight;
 
 /// The revisions that are left unused before a partition is founded again. Its compaction floor is then clearly above
 /// every watcher's cursor, and its transaction floor above every begin revision, which may be slightly in the future.
@@ -71,6 +76,8 @@ pub enum To {
     Node(NodeId),
     /// To the leader of this group. If none is known, the message is dropped.
     Leader(GroupId),
+    /// To each voter of group 0 except its leader.
+    Voters,
 }
 
 /// What the oracle's host must do, in order.
@@ -91,6 +98,13 @@ pub enum Action<W, R> {
         /// The group.
         group: GroupId,
     },
+    /// Respond with [`Message::Promise`].
+    ReportPromise {
+        /// The requesting node.
+        to: NodeId,
+        /// The number of the request.
+        number: u64,
+    },
     /// The partitions of this read have applied every command up to this revision here.
     Readable(R, Vec<GroupId>, Revision),
 }
@@ -103,8 +117,8 @@ pub struct RevisionOracle<W, R> {
     /// The partitions in which something waits. The others are skipped.
     busy: BTreeSet<GroupId>,
     next_number: u64,
-    /// The requests for revisions in flight, each with its count per partition.
-    in_flight: BTreeMap<u64, Vec<(GroupId, u64)>>,
+    /// The requests for revisions in flight, by their numbers.
+    in_flight: BTreeMap<u64, InFlight>,
     /// Reads that wait for the next request.
     waiting: Vec<Read<R>>,
     /// Reads by the number of the request for their revision.
@@ -112,6 +126,12 @@ pub struct RevisionOracle<W, R> {
     known: KnownGrants,
     /// See [`RevisionOracle::enable_grants`].
     uses_grants: bool,
+    /// See [`RevisionOracle::follow_voters`].
+    voters: Voters,
+    /// See [`RevisionOracle::prefer_confirmer`].
+    confirmer: Confirmer,
+    /// A response has waited too long for its promises, and no request has had a quorum of them since.
+    are_voters_silent: bool,
 }
 
 impl<W, R> RevisionOracle<W, R> {
@@ -128,12 +148,26 @@ impl<W, R> RevisionOracle<W, R> {
             rounds: BTreeMap::new(),
             known: KnownGrants::default(),
             uses_grants: false,
+            voters: Voters::default(),
+            confirmer: Confirmer::Leader,
+            are_voters_silent: false,
         }
     }
 
     /// The cluster has reached [`base::ClusterVersion::GRANTS`].
     pub const fn enable_grants(&mut self) {
         self.uses_grants = true;
+    }
+
+    /// Chooses who confirms the oracle's leader for the next requests, unless the voters are silent.
+    pub const fn prefer_confirmer(&mut self, confirmer: Confirmer) {
+        self.confirmer = confirmer;
+    }
+
+    /// The log of group 0 ends with this membership. Its leader needs this between [`RevisionOracle::receive`] and
+    /// [`RevisionOracle::advance`].
+    pub fn follow_voters(&mut self, membership: &Membership) {
+        self.voters.follow(membership);
     }
 
     /// The grants that the oracle has reported to this node.
@@ -240,6 +274,26 @@ impl<W, R> RevisionOracle<W, R> {
         self.waiting.push(Read { reader, groups, skipped: 0 });
     }
 
+    /// Starts a read of these partitions at a revision that the oracle has reported to another node, with that node's
+    /// [`KnownGrants::for_holder`].
+    pub fn read_at(
+        &mut self,
+        reader: R,
+        groups: Vec<GroupId>,
+        revision: Revision,
+        grants: (Index, Grants),
+        actions: &mut Vec<Action<W, R>>,
+    ) {
+        let mut round = Round::at(Read { reader, groups, skipped: 0 }, revision, grants);
+        round.follow(&mut self.partitions, &self.known.grants);
+        if let Some(earlier) = self.rounds.values_mut().rev().find(|earlier| earlier.covers(&round)) {
+            return earlier.reads.append(&mut round.reads);
+        }
+        round.settle(self.next_number, actions);
+        self.rounds.insert(self.next_number, round);
+        self.next_number += 1;
+    }
+
     /// Queues a read of no partition at the last of [`SKIPPED`] new revisions.
     pub fn skip(&mut self, reader: R) {
         self.waiting.push(Read { reader, groups: Vec::new(), skipped: SKIPPED });
@@ -260,7 +314,7 @@ impl<W, R> RevisionOracle<W, R> {
     /// Whether a request for the revisions of commands is in flight.
     #[must_use]
     pub fn is_requesting(&self) -> bool {
-        self.in_flight.values().any(|shares| !shares.is_empty())
+        self.in_flight.values().any(|request| !request.shares.is_empty())
     }
 
     /// Whether a request for the revision of reads is in flight.
@@ -269,10 +323,10 @@ impl<W, R> RevisionOracle<W, R> {
         self.in_flight.keys().any(|number| self.rounds.contains_key(number))
     }
 
-    /// Whether a request for revisions is in flight for this partition.
+    /// The numbers of the oldest and the newest request whose revisions this partition has yet to append.
     #[must_use]
-    pub fn is_requesting_for(&self, group: GroupId) -> bool {
-        self.partitions.get(&group).is_some_and(Partition::is_requesting)
+    pub fn requests_in_flight(&self, group: GroupId) -> Option<RangeInclusive<u64>> {
+        self.partitions.get(&group)?.requests_in_flight()
     }
 
     /// Whether a read waits for more to be applied here.
@@ -294,102 +348,29 @@ impl<W, R> RevisionOracle<W, R> {
         self.busy.iter().map(|group| (*group, &self.partitions[group]))
     }
 
-    /// Sends one request for all waiting commands and reads. Returns the number of commands.
-    pub fn request_revisions(&mut self, actions: &mut Vec<Action<W, R>>) -> usize {
-        self.request(!self.holds_commands(), actions)
-    }
-
-    /// Sends one request for all waiting reads. Commands continue to wait.
-    pub fn request_current(&mut self, actions: &mut Vec<Action<W, R>>) {
-        self.request(false, actions);
-    }
-
-    fn request(&mut self, has_commands: bool, actions: &mut Vec<Action<W, R>>) -> usize {
-        let number = self.next_number;
-        let skipped = self.waiting.iter().map(|read| read.skipped).max().unwrap_or(0);
-        let mut count = u64::from(skipped);
-        let mut shares = Vec::new();
-        let count_max = if has_commands { ALLOCATION_MAX } else { count };
-        for group in &self.busy {
-            let partition = self.partitions.get_mut(group).expect("a partition of this node");
-            let share = partition.request_revisions(number, count_max - count);
-            if share > 0 {
-                shares.push((*group, share));
-                count += share;
-            }
-        }
-        let reads = std::mem::take(&mut self.waiting);
-        let commands = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
-        let carried = commands + self.request_blocks(number, &mut shares, &mut count, count_max);
-        if carried == 0 && reads.is_empty() {
-            return 0;
-        }
-        assert!(count <= ALLOCATION_MAX, "the allocator would ignore a request for {count} revisions");
-        self.next_number += 1;
-        // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
-        let request = if self.uses_grants && skipped == 0 {
-            let since = (!reads.is_empty()).then_some(self.known.grants.newest());
-            Message::AllocateFor { number, shares: shares.clone(), since }
-        } else {
-            Message::Allocate { number, count }
-        };
-        self.in_flight.insert(number, shares);
-        if !reads.is_empty() {
-            let round = Round::new(reads, skipped);
-            if planted(Defect::ReadInParallel) {
-                settle(number, &round, actions);
-            }
-            self.rounds.insert(number, round);
-        }
-        actions.push(Action::Send(To::Leader(GroupId::META), request));
-        carried
-    }
-
-    /// Abandons the requests in flight, whose responses may be lost. Their commands and reads wait for the next
-    /// request.
-    pub fn resend(&mut self, actions: &mut Vec<Action<W, R>>) {
-        for number in std::mem::take(&mut self.in_flight).into_keys() {
-            self.waiting.extend(self.rounds.remove(&number).into_iter().flat_map(|round| round.reads));
-        }
-        self.partitions.values_mut().for_each(Partition::abandon_request);
-        for (number, round) in &self.rounds {
-            settle(*number, round, actions);
-        }
-    }
-
-    /// Whether this is the first response to a request that has not been abandoned.
-    pub(crate) fn awaits(&self, message: &Message) -> bool {
-        match message {
-            Message::Time { number, .. } | Message::Grants { number, .. } => {
-                self.in_flight.contains_key(number) || planted(Defect::LateResponseResetsBackoff)
-            }
-            Message::Settled { number, group, .. } => {
-                self.rounds.get(number).and_then(|round| round.unsettled.get(group)).is_some_and(Option::is_none)
-            }
-            Message::Allocate { .. } | Message::AllocateFor { .. } | Message::Settle { .. } => false,
-        }
-    }
-
     /// Takes a message. `confirms`: the sender and this node are a quorum of the group that it is about, and the sender
     /// had promised this node's ballot when it sent the message.
     pub fn receive(&mut self, from: NodeId, message: Message, confirms: bool, actions: &mut Vec<Action<W, R>>) {
+        let request = |number, shares, since, confirmer| Request { from, number, shares, since, confirmer };
         match message {
             Message::Allocate { number, count } => {
-                self.allocator
-                    .on_request(Request { from, number, shares: vec![(UNNAMED, count)], since: None }, confirms);
+                self.allocator.on_request(request(number, vec![(UNNAMED, count)], None, Confirmer::Leader), confirms);
             }
             Message::AllocateFor { number, shares, since } => {
-                self.allocator.on_request(Request { from, number, shares, since }, confirms);
+                self.allocator.on_request(request(number, shares, since, Confirmer::Leader), confirms);
             }
-            Message::Time { number, before } => self.on_time(number, before, actions),
+            Message::AllocateAtOnce { number, shares, since } => {
+                self.allocator.on_request(request(number, shares, since, Confirmer::Requester), confirms);
+            }
+            Message::Time { number, before } => self.on_confirmed(number, Allocation { before, grants: None }, actions),
             Message::Grants { number, before, epoch, last } => {
-                // The response to a request from before a restart would leave a gap in the table.
-                if let Some(round) = self.rounds.get_mut(&number).filter(|round| round.revision.is_none()) {
-                    round.epoch = Some(epoch);
-                    self.known.record(epoch, before, last);
-                }
-                self.on_time(number, before, actions);
+                self.on_confirmed(number, Allocation { before, grants: Some(NewGrants { epoch, last }) }, actions);
             }
+            Message::Unconfirmed { number, ballot, voters, allocation } => {
+                self.on_unconfirmed(number, (ballot, voters, allocation), actions);
+            }
+            Message::Probe { number } => actions.push(Action::ReportPromise { to: from, number }),
+            Message::Promise { number, ballot } => self.on_promise(from, number, ballot, actions),
             Message::Settle { number, group } => {
                 if let Some(partition) = self.partitions.get_mut(&group) {
                     partition.settle(from, number, confirms);
@@ -401,27 +382,6 @@ impl<W, R> RevisionOracle<W, R> {
                     round.on_response(group, end);
                 }
             }
-        }
-    }
-
-    fn on_time(&mut self, number: u64, mut before: Revision, actions: &mut Vec<Action<W, R>>) {
-        let Some(shares) = self.in_flight.remove(&number) else { return };
-        let start = before;
-        if let Some(round) = self.rounds.get_mut(&number) {
-            before.0 = before.0.saturating_add(i64::from(round.skipped));
-            round.revision = Some(before);
-            round.follow(&mut self.partitions, &self.known.grants);
-            if !planted(Defect::ReadInParallel) {
-                settle(number, round, actions);
-            }
-        }
-        for (group, count) in shares {
-            // The revisions of a partition that was removed meanwhile stay unused.
-            if let Some(requested) = self.partitions.get_mut(&group).and_then(|partition| partition.on_response(number))
-            {
-                actions.extend(requested.appends(group, start, before));
-            }
-            before.0 = before.0.saturating_add(i64::try_from(count).unwrap_or(i64::MAX));
         }
     }
 
@@ -462,7 +422,7 @@ impl<W, R> RevisionOracle<W, R> {
 
     /// Emits the actions that the preceding calls made possible.
     pub fn advance(&mut self, actions: &mut Vec<Action<W, R>>) {
-        let times = self.allocator.take_responses();
+        let times = self.allocator.take_responses(&self.voters);
         actions.extend(times.into_iter().map(|(to, time)| Action::Send(To::Node(to), time)));
         let all = &mut self.partitions;
         self.busy.retain(|group| {
@@ -504,10 +464,4 @@ impl<W, R> RevisionOracle<W, R> {
         let taken = all.flat_map(|reads| reads.extract_if(.., |read| matches(read)).collect::<Vec<_>>());
         taken.map(|read| read.reader).collect()
     }
-}
-
-/// Asks the leaders of a round's partitions that have not responded.
-fn settle<W, R>(number: u64, round: &Round<R>, actions: &mut Vec<Action<W, R>>) {
-    let requests = round.pending().map(|group| (To::Leader(group), Message::Settle { number, group }));
-    actions.extend(requests.map(|(to, request)| Action::Send(to, request)));
 }

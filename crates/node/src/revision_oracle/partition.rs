@@ -3,10 +3,12 @@
 //! Invariant: the commands of a partition have ascending revisions in its log. So its leader
 //! - requests revisions only after its epoch start is applied, because until then its first entries may still be
 //!   replaced by those of a deposed leader;
-//! - has one request in flight, and uses the response only in the ballot of the request;
+//! - uses a response only in the ballot of the request;
+//! - uses responses in the order of their requests, and requests again if the oracle has served those in another order;
 //! - gives each command a revision of its own: one entry can be lost and the next one survive.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
@@ -21,8 +23,8 @@ use super::{Action, End, Leadership};
 pub(super) struct Settle {
     pub(super) from: NodeId,
     pub(super) number: u64,
-    /// The request for revisions that was in flight when this one arrived. Its revisions may be below the one to
-    /// settle.
+    /// The last request for revisions that was in flight when this one arrived. Up to there, their revisions may be
+    /// below the one to settle.
     after: Option<u64>,
 }
 
@@ -34,12 +36,25 @@ impl End {
     }
 }
 
-/// The commands of the request in flight.
+/// The revisions that a response has for one partition.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct Share {
+    /// The revisions of the whole request follow this one.
+    pub(super) start: Revision,
+    /// Those of the partition's commands follow this one.
+    pub(super) before: Revision,
+}
+
+/// The commands of one request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Requested<W> {
+struct Requested<W> {
     number: u64,
     commands: Vec<W>,
     blocks: Vec<(Placed, W)>,
+    /// The response, while an earlier request lacks its own.
+    share: Option<Share>,
+    /// The start of the preceding request, if the two were in flight together.
+    floor: Option<Revision>,
 }
 
 /// The position of a batch's prepare in a request.
@@ -52,13 +67,12 @@ pub(super) struct Placed {
 }
 
 impl<W> Requested<W> {
-    /// The appends in order. The revisions of the whole request follow `start`, and those of the commands `before`.
-    pub(super) fn appends<R>(
-        self,
-        group: GroupId,
-        start: Revision,
-        before: Revision,
-    ) -> impl Iterator<Item = Action<W, R>> {
+    const fn new(number: u64, commands: Vec<W>) -> Self {
+        Self { number, commands, blocks: Vec::new(), share: None, floor: None }
+    }
+
+    /// The appends in order.
+    fn appends<R>(self, group: GroupId, Share { start, before }: Share) -> impl Iterator<Item = Action<W, R>> {
         let commands = self.commands.into_iter().zip(1..).map(move |(command, nth)| {
             // With revision 0, the state machine counts on from the one before.
             let is_omitted = planted(Defect::OneRevisionPerRound) && nth > 1;
@@ -77,9 +91,10 @@ pub(super) struct Partition<W> {
     waiting: VecDeque<W>,
     /// The waiting prepares of batches.
     blocks: Vec<(Block, W)>,
-    requested: Option<Requested<W>>,
+    /// The requests in flight, oldest first.
+    requested: VecDeque<Requested<W>>,
     requests: Confirmations<Settle>,
-    /// Confirmed requests that wait for the request for revisions that was in flight.
+    /// Confirmed requests that wait for the requests for revisions that were in flight.
     confirmed: Vec<Settle>,
     /// How far this replica is: last index applied, and the highest origin up to there.
     applied: End,
@@ -95,7 +110,7 @@ impl<W> Partition<W> {
             leads: None,
             waiting: VecDeque::new(),
             blocks: Vec::new(),
-            requested: None,
+            requested: VecDeque::new(),
             requests: Confirmations::default(),
             confirmed: Vec::new(),
             applied: End { ballot: Ballot::ZERO, index: Index(0) },
@@ -117,7 +132,7 @@ impl<W> Partition<W> {
         if planted(Defect::RevisionsKept) {
             return Vec::new();
         }
-        self.abandon_request();
+        self.abandon_requests();
         self.waiting.drain(..).chain(self.blocks.drain(..).map(|(_, command)| command)).collect()
     }
 
@@ -132,7 +147,7 @@ impl<W> Partition<W> {
     /// Whether commands wait for which revisions can be requested now.
     pub(super) fn wants_revisions(&self) -> bool {
         let is_active = |leads: Leadership| leads.is_active || planted(Defect::RequestBeforeEpochStart);
-        self.leads.is_some_and(is_active) && self.requested.is_none() && !self.is_empty()
+        self.leads.is_some_and(is_active) && !(self.waiting.is_empty() && self.blocks.is_empty())
     }
 
     /// Moves at most `count_max` commands into a request, and returns their number.
@@ -142,35 +157,57 @@ impl<W> Partition<W> {
         }
         let count = usize::try_from(count_max).unwrap_or(usize::MAX).min(self.waiting.len());
         let commands = self.waiting.drain(..count).collect();
-        self.requested = Some(Requested { number, commands, blocks: Vec::new() });
+        self.requested.push_back(Requested::new(number, commands));
         count as u64
     }
 
-    /// The blocks whose prepares may join request `number`. They must not overtake other commands.
-    pub(super) fn blocks_for(&self, number: u64) -> impl Iterator<Item = Block> {
-        let is_open =
-            self.requested.as_ref().map_or_else(|| self.wants_revisions(), |requested| requested.number == number);
-        self.blocks.iter().filter(move |_| is_open && self.waiting.is_empty()).map(|(block, _)| *block)
+    /// The blocks whose prepares may join the request that is being built. They must not overtake other commands.
+    pub(super) fn due_blocks(&self) -> impl Iterator<Item = Block> {
+        let due = if self.wants_revisions() && self.waiting.is_empty() { &self.blocks[..] } else { &[] };
+        due.iter().map(|(block, _)| *block)
     }
 
     /// Moves one of those prepares into the request.
     pub(super) fn request_block(&mut self, number: u64, placed: Placed) {
-        let index = self.blocks.iter().position(|(block, _)| *block == placed.block).expect("listed by `blocks_for`");
-        let requested = self.requested.get_or_insert(Requested { number, commands: Vec::new(), blocks: Vec::new() });
-        assert_eq!(requested.number, number, "two requests for revisions are in flight");
+        let index = self.blocks.iter().position(|(block, _)| *block == placed.block).expect("listed by `due_blocks`");
+        let begun = self.requested.pop_back_if(|requested| requested.number == number);
+        let mut requested = begun.unwrap_or_else(|| Requested::new(number, Vec::new()));
         requested.blocks.push((placed, self.blocks.remove(index).1));
+        self.requested.push_back(requested);
     }
 
-    /// Takes the commands of a request that has its response, unless it was abandoned or belongs to another ballot.
-    pub(super) fn on_response(&mut self, number: u64) -> Option<Requested<W>> {
-        self.requested.take_if(|requested| requested.number == number)
+    /// Takes a response, and appends the commands whose turn it is. The response is ignored if its request was
+    /// abandoned, belongs to another ballot, or has one already.
+    pub(super) fn on_response<R>(
+        &mut self,
+        group: GroupId,
+        number: u64,
+        share: Share,
+        actions: &mut Vec<Action<W, R>>,
+    ) {
+        let Ok(index) = self.requested.binary_search_by_key(&number, |requested| requested.number) else { return };
+        self.requested[index].share.get_or_insert(share);
+        while let Some(&Requested { share: Some(share), floor, .. }) = self.requested.front() {
+            // The revisions of a request are consecutive, so their starts order them.
+            if Some(share.start) <= floor && !planted(Defect::DescendingResponseUsed) {
+                return self.abandon_requests();
+            }
+            let oldest = self.requested.pop_front().expect("the loop has found it");
+            actions.extend(oldest.appends(group, share));
+            if let Some(next) = self.requested.front_mut() {
+                next.floor = Some(share.start);
+            }
+        }
     }
 
-    /// Abandons the request in flight. Its commands go into the next one.
-    pub(super) fn abandon_request(&mut self) {
-        let Some(requested) = self.requested.take() else { return };
-        requested.commands.into_iter().rev().for_each(|command| self.waiting.push_front(command));
-        self.blocks.extend(requested.blocks.into_iter().map(|(placed, command)| (placed.block, command)));
+    /// Abandons the requests in flight. Their commands go into the next one, in the same order.
+    pub(super) fn abandon_requests(&mut self) {
+        while let Some(requested) = self.requested.pop_back() {
+            for command in requested.commands.into_iter().rev() {
+                self.waiting.push_front(command);
+            }
+            self.blocks.extend(requested.blocks.into_iter().map(|(placed, command)| (placed.block, command)));
+        }
     }
 
     /// Removes and returns the commands that match, wherever they wait.
@@ -179,7 +216,7 @@ impl<W> Partition<W> {
         for command in std::mem::take(&mut self.waiting) {
             if matches(&command) { taken.push(command) } else { self.waiting.push_back(command) }
         }
-        if let Some(requested) = &mut self.requested {
+        for requested in &mut self.requested {
             taken.extend(requested.commands.extract_if(.., |command| matches(command)));
             taken.extend(requested.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         }
@@ -187,13 +224,14 @@ impl<W> Partition<W> {
         taken
     }
 
-    pub(super) const fn is_requesting(&self) -> bool {
-        self.requested.is_some()
+    /// The numbers of the oldest and the newest request in flight.
+    pub(super) fn requests_in_flight(&self) -> Option<RangeInclusive<u64>> {
+        Some(self.requested.front()?.number..=self.requested.back()?.number)
     }
 
     /// Whether no command is in here.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.blocks.is_empty() && self.requested.is_none()
+        self.waiting.is_empty() && self.blocks.is_empty() && self.requested.is_empty()
     }
 
     /// Whether neither a command nor a request is pending.
@@ -210,8 +248,10 @@ impl<W> Partition<W> {
         if self.leads.is_none() {
             return;
         }
-        let requested = self.requested.as_ref().map(|requested| requested.number);
-        let after = requested.filter(|_| !planted(Defect::SettleIgnoresRequests));
+        let awaited =
+            if planted(Defect::SettleAfterOldestRequest) { self.requested.front() } else { self.requested.back() };
+        let after =
+            if planted(Defect::SettleIgnoresRequests) { None } else { awaited.map(|requested| requested.number) };
         let request = Settle { from, number, after };
         if confirms || planted(Defect::SettleWithoutProof) {
             self.confirmed.push(request);
@@ -237,8 +277,8 @@ impl<W> Partition<W> {
         if !self.is_active() {
             return Vec::new();
         }
-        let requested = self.requested.as_ref().map(|requested| requested.number);
-        self.confirmed.extract_if(.., |request| request.after.is_none() || request.after != requested).collect()
+        let oldest = self.requested.front().map(|requested| requested.number);
+        self.confirmed.extract_if(.., |request| oldest.is_none() || request.after < oldest).collect()
     }
 
     /// The state machine moved on; `origin` is the highest up to `index`.
@@ -274,14 +314,36 @@ impl<W> Partition<W> {
 mod tests {
     use super::*;
 
-    #[test]
-    #[should_panic(expected = "two requests for revisions are in flight")]
-    fn a_prepare_cannot_join_a_second_request() {
-        let (mut partition, block) = (Partition::new(), Block { id: txn::TxnId::default(), size: 2 });
+    const GROUP: GroupId = GroupId(1);
+
+    /// Sends requests 1 to 3 with one command each, and responds to them with these starts. Returns the appended
+    /// commands with their revisions, and the commands that wait for another request.
+    fn check(responses: [(u64, i64); 3]) -> (Vec<(u64, i64)>, Vec<u64>) {
+        let mut partition = Partition::new();
         partition.lead(Some(Leadership { ballot: Ballot::ZERO, is_active: true }));
-        partition.write("put");
-        partition.write_block(block, "prepare");
-        assert_eq!(partition.request_revisions(7, 10), 1);
-        partition.request_block(8, Placed { block, offset: 0, is_padded: false });
+        for number in 1..=3 {
+            partition.write(number);
+            assert_eq!(partition.request_revisions(number, 10), 1);
+        }
+        let mut actions: Vec<Action<u64, ()>> = Vec::new();
+        for (number, start) in responses {
+            let share = Share { start: Revision(start), before: Revision(start) };
+            partition.on_response(GROUP, number, share, &mut actions);
+        }
+        let appended = actions.into_iter().map(|action| match action {
+            Action::Append(GROUP, revision, command) => (command, revision.0),
+            other => panic!("{other:?}"),
+        });
+        (appended.collect(), partition.waiting.into())
+    }
+
+    #[test]
+    fn responses_are_used_in_the_order_of_their_requests() {
+        assert_eq!(check([(3, 30), (1, 10), (2, 20)]), (vec![(1, 11), (2, 21), (3, 31)], vec![]));
+    }
+
+    #[test]
+    fn a_descending_response_abandons_its_request_and_all_later_ones() {
+        assert_eq!(check([(2, 10), (1, 20), (3, 30)]), (vec![(1, 21)], vec![2, 3]));
     }
 }

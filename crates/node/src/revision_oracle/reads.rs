@@ -7,13 +7,16 @@
 //! That request is omitted for a replica that has applied the last revision that the oracle has granted to its
 //! partition. Grants describe only the current *epoch*, which starts with each leader of the oracle and each switch of
 //! a split, so every replica needs the end of the log once per epoch.
+//!
+//! A holder that reads for another member gets the revision and the grants from that member, instead of the oracle.
 
 use std::collections::BTreeMap;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Index, Revision};
 
-use super::End;
 use super::partition::Partition;
+use super::{Action, End, Message, To};
 use crate::protocol::Grants;
 
 /// A read, and the partitions that it is about.
@@ -32,6 +35,8 @@ pub(super) struct Round<R> {
     pub(super) revision: Option<Revision>,
     /// The epoch of that response, if it had grants.
     pub(super) epoch: Option<Index>,
+    /// The grants of that response, if it went to another node.
+    grants: Option<Grants>,
     /// Partitions that are not settled here, with the end of their logs if that is known.
     pub(super) unsettled: BTreeMap<GroupId, Option<End>>,
     pub(super) reads: Vec<Read<R>>,
@@ -44,12 +49,29 @@ impl<R> Round<R> {
         // Ranges over all partitions have equal lists.
         let distinct = reads.chunk_by(|read, next| read.groups == next.groups);
         let unsettled = distinct.flat_map(|equal| &equal[0].groups).map(|group| (*group, None)).collect();
-        Self { revision: None, epoch: None, unsettled, reads, skipped }
+        Self { revision: None, epoch: None, grants: None, unsettled, reads, skipped }
     }
 
-    /// The partitions whose leaders have not responded.
-    pub(super) fn pending(&self) -> impl Iterator<Item = GroupId> {
-        self.unsettled.iter().filter(|(_, end)| end.is_none()).map(|(group, _)| *group)
+    /// A read at a revision that the oracle has reported to another node.
+    pub(super) fn at(read: Read<R>, revision: Revision, (epoch, grants): (Index, Grants)) -> Self {
+        Self { revision: Some(revision), epoch: Some(epoch), grants: Some(grants), ..Self::new(vec![read], 0) }
+    }
+
+    /// Whether this round already waits for all that another one needs.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.revision == other.revision
+            && self.epoch == other.epoch
+            && !other.unsettled.is_empty()
+            && other.unsettled.keys().all(|group| self.unsettled.contains_key(group))
+    }
+
+    /// Requests the end of the log from the leaders that have not reported it.
+    pub(super) fn settle<W>(&self, number: u64, actions: &mut Vec<Action<W, R>>) {
+        for (&group, end) in &self.unsettled {
+            if end.is_none() {
+                actions.push(Action::Send(To::Leader(group), Message::Settle { number, group }));
+            }
+        }
     }
 
     /// Takes a leader's response. Only the first one counts.
@@ -60,8 +82,9 @@ impl<R> Round<R> {
     }
 
     /// Stops waiting for the partitions whose replicas have applied every command up to the revision.
-    pub(super) fn follow<W>(&mut self, partitions: &mut BTreeMap<GroupId, Partition<W>>, grants: &Grants) {
+    pub(super) fn follow<W>(&mut self, partitions: &mut BTreeMap<GroupId, Partition<W>>, known: &Grants) {
         let Some(revision) = self.revision else { return };
+        let grants = if planted(Defect::HolderUsesOwnGrants) { known } else { self.grants.as_ref().unwrap_or(known) };
         self.unsettled.retain(|group, end| {
             let Some(partition) = partitions.get_mut(group) else { return true };
             let has_reached = end.is_some_and(|end| partition.has_reached(end));

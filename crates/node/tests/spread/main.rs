@@ -11,6 +11,7 @@ mod finishes;
 mod harness;
 mod links;
 mod moves;
+mod oracle;
 mod replicas;
 mod splits;
 mod stalls;

@@ -294,8 +294,10 @@ fn a_learner_of_group_0_serves_clients_but_does_not_confirm_its_leader() {
         (Response::ReadReady, Response::ReadReadyAt(_), Response::Lease(Some(_)))
     ));
 
-    cluster.cut(NodeId(2), NodeId(1));
-    cluster.cut(NodeId(3), NodeId(1));
+    for voter in [NodeId(2), NodeId(3)] {
+        cluster.cut(voter, NodeId(1));
+        cluster.cut(voter, learner);
+    }
     let unconfirmed = requests(&mut cluster);
     cluster.run_for(seconds(1) / 2);
     assert_eq!(unconfirmed.map(|ticket| cluster.completion(ticket)), [None; 4]);

@@ -151,7 +151,7 @@ fn reads_succeed_on_slow_links(defect: Option<Defect>) -> bool {
 #[test]
 fn late_responses_of_the_revision_oracle_do_not_starve_reads() {
     assert!(reads_succeed_on_slow_links(None));
-    assert!(!reads_succeed_on_slow_links(Some(Defect::LateResponseResetsBackoff)));
+    assert!(!reads_succeed_on_slow_links(Some(Defect::OverdueRequestAbandoned)));
 }
 
 /// The log entries that one transaction over two partitions adds to a run.

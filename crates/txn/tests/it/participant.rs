@@ -29,9 +29,10 @@ impl Leader {
         Self { participant, store: Memory::default() }
     }
 
-    fn advance(&mut self, is_requesting: bool) -> Vec<Effect<&'static str>> {
+    fn advance(&mut self, requests: Option<std::ops::RangeInclusive<u64>>) -> Vec<Effect<&'static str>> {
         let mut effects = Vec::new();
-        self.participant.advance(is_requesting, &mut effects);
+        self.participant.append_ends(requests, &mut effects);
+        self.participant.advance(&mut effects);
         effects
     }
 
@@ -49,7 +50,7 @@ impl Leader {
 
     /// What was admitted: the keys of writes, the numbers of transactions.
     fn admitted(&mut self) -> Vec<String> {
-        let names = self.advance(false).into_iter().map(|effect| match effect {
+        let names = self.advance(None).into_iter().map(|effect| match effect {
             Effect::Stamp(Work::Write(_, key)) => key.to_owned(),
             Effect::Stamp(Work::Prepare(Prepare { txn, .. })) => txn.id.number.to_string(),
             other => panic!("{other:?}"),
@@ -88,7 +89,7 @@ fn requests_wait_for_locks_and_the_oldest_is_next() {
     assert_eq!(leader.admitted(), ["b"]);
     assert_eq!(leader.participant.waiting(), 2);
     leader.propose(commit(&holder, 7));
-    let appended = leader.advance(false);
+    let appended = leader.advance(None);
     assert_eq!(appended, [Effect::Append(commit(&holder, 7))], "an end that is only appended frees nothing");
     let reported = leader.apply(&commit(&holder, 7), 0);
     assert!(
@@ -123,18 +124,19 @@ fn a_full_queue_still_takes_the_ends_of_transactions() {
     assert_eq!(leader.admitted(), [""; 0]);
     assert_eq!(leader.participant.waiting(), many, "the transaction has to ask again");
     leader.propose(commit(&holder, 7));
-    assert_eq!(leader.advance(false), [Effect::Append(commit(&holder, 7))]);
+    assert_eq!(leader.advance(None), [Effect::Append(commit(&holder, 7))]);
     leader.apply(&commit(&holder, 7), 0);
     assert_eq!(leader.admitted().len(), many);
 }
 
 #[test]
-fn no_end_is_appended_while_a_revision_request_is_in_flight() {
+fn an_end_waits_only_for_the_revision_requests_that_were_in_flight() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     assert_eq!(leader.propose(commit(&holder, 9)), []);
-    assert_eq!(leader.advance(true), []);
-    assert_eq!(leader.advance(false), [Effect::Append(commit(&holder, 9))]);
+    assert_eq!(leader.advance(Some(1..=2)), []);
+    assert_eq!(leader.advance(Some(2..=3)), []);
+    assert_eq!(leader.advance(Some(3..=4)), [Effect::Append(commit(&holder, 9))]);
 }
 
 #[test]
@@ -157,8 +159,8 @@ fn waiters_and_their_blockers_are_reported() {
     leader.write(9, "a");
     leader.write(10, "b");
     let mut effects = Vec::new();
-    assert_eq!(leader.participant.advance(false, &mut effects), 2, "have begun to wait");
-    assert_eq!(leader.participant.advance(false, &mut effects), 0, "still wait");
+    assert_eq!(leader.participant.advance(&mut effects), 2, "have begun to wait");
+    assert_eq!(leader.participant.advance(&mut effects), 0, "still wait");
     assert_eq!(leader.participant.in_the_way_of(other.id), BTreeSet::from([holder.id]));
     let waiting = leader.participant.waiting_for(holder.id).map(|txn| txn.map(|txn| txn.id));
     assert_eq!(waiting.collect::<Vec<_>>(), [Some(other.id), None]);

@@ -23,7 +23,7 @@ pub(super) enum Finishes {
     None,
     /// They wait for the next prepares, until this time at most.
     Delayed(Instant),
-    /// Each is appended as soon as its partition has no request for revisions in flight.
+    /// Each is appended after the revisions that its partition has already requested.
     Due,
 }
 

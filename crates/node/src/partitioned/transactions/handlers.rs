@@ -217,6 +217,12 @@ impl Transactions {
         taken
     }
 
+    /// Whether a transaction holds locks in a partition that this node leads.
+    pub(crate) fn holds_locks(&self, txn: &Txn) -> bool {
+        let mut sites = txn.participants().iter().filter_map(|group| self.sites.get(group));
+        sites.any(|site| site.participant.holds_locks(txn.id))
+    }
+
     /// Releases the locks of a prepare that cannot be appended.
     pub(crate) fn withdraw(&mut self, group: GroupId, part: &Prepare) {
         if let Some(site) = self.sites.get_mut(&group) {
@@ -289,8 +295,10 @@ impl Transactions {
             self.active.retain(|group| {
                 let Some(site) = self.sites.get_mut(group) else { return false };
                 let mut effects = Vec::new();
-                let holds_ends = is_delayed && !site.participant.is_contended() || oracle.is_requesting_for(*group);
-                self.waits += site.participant.advance(holds_ends, &mut effects) as u64;
+                if !is_delayed || site.participant.is_contended() {
+                    site.participant.append_ends(oracle.requests_in_flight(*group), &mut effects);
+                }
+                self.waits += site.participant.advance(&mut effects) as u64;
                 self.participant_effects.extend(effects.into_iter().map(|effect| (*group, effect)));
                 if site.leads() { !site.participant.is_at_rest() } else { site.participant.waiting() > 0 }
             });

@@ -5,9 +5,9 @@
 //! waits until the entries that were in the leader's log are applied.
 
 use base::planted::{Defect, planted};
-use base::{Index, NodeId, Revision};
+use base::{Index, Revision};
 
-use super::{Message, Request};
+use super::Request;
 
 /// The state of the allocator while the cluster is a standby.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
@@ -23,13 +23,12 @@ pub(super) struct Standby {
 }
 
 impl Standby {
-    /// Takes newly confirmed requests, and returns the responses that can be sent now. A request for revisions is
-    /// dropped; its sender resends it.
-    pub(super) fn take_responses(&mut self, confirmed: impl Iterator<Item = Request>) -> Vec<(NodeId, Message)> {
+    /// Takes newly confirmed requests, and returns those that get the cursor now. A request for revisions is dropped;
+    /// its sender resends it.
+    pub(super) fn take_due(&mut self, confirmed: impl Iterator<Item = Request>) -> Vec<Request> {
         self.waiting.extend(confirmed.map(|request| (self.appended, request)));
         let due = self.waiting.extract_if(.., |(end, _)| *end <= self.applied || planted(Defect::StaleImportCursor));
-        due.filter(|(_, request)| request.count() == 0 || planted(Defect::RevisionsWhileImporting))
-            .map(|(_, Request { from, number, .. })| (from, Message::Time { number, before: self.cursor }))
-            .collect()
+        let due = due.map(|(_, request)| request);
+        due.filter(|request| request.count() == 0 || planted(Defect::RevisionsWhileImporting)).collect()
     }
 }
