@@ -13,6 +13,8 @@ use base::limits::{DELETE_BYTES_MAX, RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX};
 const OTHER_BYTES: u64 = 192 << 20;
 /// A response of this size is allowed under any limit. It is the largest that gRPC clients accept by default.
 const RESPONSE_BYTES_MIN: usize = 4 << 20;
+/// The memory for large pages without a limit.
+const LARGE_PAGES_BYTES_MAX: usize = 64 << 20;
 
 static LIMIT: OnceLock<u64> = OnceLock::new();
 
@@ -29,6 +31,11 @@ pub fn response_bytes_max() -> usize {
 /// Bytes of pairs in all large responses that are not sent yet.
 pub fn responses_bytes_max() -> usize {
     budgets(LIMIT.get().copied()).1
+}
+
+/// Bytes of the large pages that lists and snapshots have requested from holders, and not consumed yet.
+pub(crate) fn large_pages_bytes_max() -> usize {
+    LARGE_PAGES_BYTES_MAX.min(responses_bytes_max() / 4)
 }
 
 /// Bytes of pairs that one request may delete, if that is less than the state machine allows.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use base::{Ack, GroupId, Instant, NodeId, Revision};
 use mvcc::View;
 use node::consistency::Freshness;
-use node::member::Member;
+use node::member::{Member, PageMemory};
 use node::remote::{Call, CallFailure, Caller, Locator, Reply, Service};
 use node::routing::Routing;
 use parking_lot::Mutex;
@@ -126,6 +126,10 @@ impl Member for ServerHost<'_> {
 
     async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         self.member.blocking.run(read).await
+    }
+
+    fn reserve_page(&self, bytes: usize) -> Option<PageMemory> {
+        Some(Arc::new(self.member.blocking.try_page_permit(bytes)?))
     }
 
     async fn wait_for_routing(&self, epoch: u32, timeout: Duration) {

@@ -16,7 +16,7 @@ use node::read::ReadView;
 
 use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
-use crate::memory::{response_bytes_max, responses_bytes_max};
+use crate::memory::{large_pages_bytes_max, response_bytes_max, responses_bytes_max};
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::fair_queue::{FairQueue, Permit};
 use crate::shared::requester::Requester;
@@ -112,6 +112,8 @@ pub struct ReadPermits {
     streams: FairQueue,
     /// Likewise, for responses to writes and for chunks, which occupy memory while they wait for a permit.
     waiting_responses: FairQueue,
+    /// Likewise, for the large pages of remote lists and snapshots.
+    large_pages: FairQueue,
     /// The bytes of all rows that these reads have scanned.
     scanned_bytes: Arc<AtomicU64>,
 }
@@ -167,6 +169,7 @@ impl ReadPermits {
             large_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
             streams: FairQueue::new(units(response_bytes_max()), units(response_bytes_max() / 4 * 3)),
             waiting_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
+            large_pages: FairQueue::new(units(large_pages_bytes_max()), units(large_pages_bytes_max() / 2)),
             scanned_bytes: Arc::default(),
         }
     }
@@ -217,6 +220,13 @@ impl ReadPermits {
     /// A permit to request the first pages of remote ranges.
     pub(super) async fn remote_permit(&self) -> Result<Permit, Error> {
         acquire(&self.remote_reads, 1).await
+    }
+
+    /// A permit for a large page from a holder, if that needs no wait.
+    pub(super) fn try_page_permit(&self, bytes: usize) -> Option<Permit> {
+        let units = bytes.div_ceil(UNIT_BYTES);
+        // The queue reduces a request to the share of a client.
+        self.large_pages.try_acquire(&Requester::current(), units).filter(|permit| permit.units() == units)
     }
 
     /// Reads a page of history for a watch on a blocking thread. It waits for its permit without a timeout.
@@ -331,6 +341,16 @@ mod tests {
         assert_eq!(attempts(&permits, 300, || {}).await, None);
         let unsent = Cell::new(permits.response_permit(200 << 20).await.unwrap());
         assert_eq!(attempts(&permits, 200, move || drop(unsent.take())).await, Some(2));
+    }
+
+    #[test]
+    fn a_client_gets_half_of_the_memory_for_large_pages() {
+        let permits = ReadPermits::new();
+        assert!(permits.try_page_permit(33 << 20).is_none());
+        let held = permits.try_page_permit(32 << 20).unwrap();
+        assert!(permits.try_page_permit(1).is_none());
+        drop(held);
+        assert!(permits.try_page_permit(1).is_some());
     }
 
     #[tokio::test]

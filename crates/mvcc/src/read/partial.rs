@@ -18,13 +18,17 @@ use crate::model::outcome::{KeyValue, RangeResult};
 use crate::model::reject::ReadError;
 use crate::model::span::Span;
 use crate::model::validate::Limits;
-use crate::read::range::{Collector, Tally, selected, sort, stored_bytes};
+use crate::read::range::{Collector, PAIR_OVERHEAD_BYTES, Tally, selected, sort, stored_bytes};
 use crate::read::{compare, scan};
 use crate::store::engine::View;
 use crate::store::state::{resolve, state};
 
-/// The [stored bytes](stored_bytes) of a page, unless it has a single larger pair.
+/// The [stored bytes](stored_bytes) of a usual page, unless it has a single larger pair.
 pub const PAGE_BYTES_MAX: usize = 256 * 1024;
+/// The same for a page for which the caller has reserved memory.
+pub const LARGE_PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The pairs of a page of any size. Small pairs take several times their stored bytes in memory.
+pub const PAGE_PAIRS_MAX: usize = PAGE_BYTES_MAX / PAIR_OVERHEAD_BYTES;
 
 /// What is read in one view.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +39,7 @@ pub enum Query {
         range: RangeRequest,
         /// Whether to count all keys of the range.
         counts: bool,
-        /// The size of the page. It is reduced to [`PAGE_BYTES_MAX`].
+        /// The size of the page. It is reduced to [`LARGE_PAGE_BYTES_MAX`].
         bytes_max: usize,
     },
     /// The compares of a transaction.
@@ -97,7 +101,7 @@ impl Query {
     pub fn run(&self, view: &dyn View) -> Result<Found, ReadError> {
         match self {
             Self::Page { range, counts, bytes_max } => {
-                page(view, range, *counts, PAGE_BYTES_MAX.min(*bytes_max)).map(Found::Page)
+                page(view, range, *counts, LARGE_PAGE_BYTES_MAX.min(*bytes_max)).map(Found::Page)
             }
             Self::Compares(compares) => {
                 Txn { compares: compares.clone(), ..Txn::default() }.validate(&Limits::SHARED)?;
@@ -199,8 +203,13 @@ impl<'a> PageBuilder<'a> {
         self.request.count_only || self.next.is_some() || (self.first_wins && self.kvs.len() >= self.pairs_max)
     }
 
+    /// What a pair takes of the page: so much that at most [`PAGE_PAIRS_MAX`] fit.
+    fn size_of(&self, kv: &KeyValue) -> usize {
+        stored_bytes(kv).max(self.bytes_max.div_ceil(PAGE_PAIRS_MAX))
+    }
+
     fn offer(&mut self, kv: KeyValue) {
-        let size = stored_bytes(&kv);
+        let size = self.size_of(&kv);
         if !self.kvs.is_empty() && self.bytes + size > self.bytes_max {
             self.keep_best();
             // Continuing with less than half of the page free would sort again after a few pairs.
@@ -218,12 +227,30 @@ impl<'a> PageBuilder<'a> {
             sort(self.request, &mut self.kvs);
             self.kvs.truncate(self.pairs_max);
             self.kvs.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-            self.bytes = self.kvs.iter().map(stored_bytes).sum();
+            self.bytes = self.kvs.iter().map(|kv| self.size_of(kv)).sum();
         }
     }
 
     fn finish(mut self, count: u64) -> Page {
         self.keep_best();
         Page { kvs: self.kvs, count, next: self.next }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::codec::{decode, encode};
+
+    use super::*;
+
+    #[test]
+    fn a_large_page_of_small_pairs_can_be_decoded() {
+        let request = RangeRequest::default();
+        let mut builder = PageBuilder::new(&request, LARGE_PAGE_BYTES_MAX);
+        while !builder.is_full() {
+            builder.offer(KeyValue { key: "k".into(), ..KeyValue::default() });
+        }
+        let page: Page = decode(encode(&builder.finish(0)), "end of page").unwrap();
+        assert_eq!(page.kvs.len(), PAGE_PAIRS_MAX);
     }
 }

@@ -7,10 +7,8 @@ use base::codec::{list_up_to, put_bytes};
 use base::{Code, DecodeError, Reader, codec, put};
 
 use crate::model::validate::TXN_OPS_TOTAL_MAX;
-use crate::read::partial::{Compared, Found, PAGE_BYTES_MAX, Page, Query};
-use crate::read::range::{PAIR_OVERHEAD_BYTES, stored_bytes};
-
-const PAGE_PAIRS_MAX: usize = PAGE_BYTES_MAX / PAIR_OVERHEAD_BYTES;
+use crate::read::partial::{Compared, Found, PAGE_PAIRS_MAX, Page, Query};
+use crate::read::range::stored_bytes;
 
 codec!(enum Query {
     1 => Page { counts, bytes_max, range },

@@ -25,6 +25,9 @@ pub use error::{Failure, HostError};
 pub(crate) use wait::within;
 pub use wait::{if_leader_responds, retry_moved, wait_for_move};
 
+/// The memory of a large page, which is released with the last clone.
+pub type PageMemory = Arc<dyn std::fmt::Debug + Send + Sync>;
+
 /// The member that runs one request, or serves one call. Any of the futures may be dropped before it completes.
 pub trait Member: Caller {
     /// Why a request failed. A rejection by the state machine is not an error but an [`mvcc::Outcome`].
@@ -90,6 +93,11 @@ pub trait Member: Caller {
     /// Records that a client receives this revision of these partitions, so that no later read returns an older one.
     fn acknowledge(&self, partitions: &[GroupId], revision: Revision) {
         self.freshness(|freshness| freshness.acknowledge(partitions, revision));
+    }
+
+    /// Reserves memory for a large page of a list or a snapshot, if that much is free.
+    fn reserve_page(&self, _bytes: usize) -> Option<PageMemory> {
+        None
     }
 
     /// Waits for `timeout`, unless the routing has left `epoch`. A member should also return as soon as it does.

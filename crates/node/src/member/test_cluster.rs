@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use base::{GroupId, Instant, NodeId, Prng, Revision};
@@ -17,7 +17,7 @@ use mvcc::{AddedRules, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Re
 use placement::{PartitionCount, PartitionMap};
 use txn::Span;
 
-use super::{Failure, HostError};
+use super::{Failure, HostError, PageMemory};
 use crate::call::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
 use crate::consistency::Freshness;
 use crate::routing::Routing;
@@ -66,6 +66,9 @@ pub(crate) struct Base {
     pub(crate) revision: Cell<Revision>,
     pub(crate) now: Cell<Instant>,
     pub(crate) has_leader: Cell<bool>,
+    /// The memory for large pages, and the size of each reservation.
+    pub(crate) page_memory_bytes: Cell<usize>,
+    reservations: RefCell<Vec<Weak<usize>>>,
 }
 
 impl Base {
@@ -73,7 +76,23 @@ impl Base {
         let map = PartitionMap::new(PartitionCount::new(partitions).unwrap(), Vec::new()).unwrap();
         let (engine, machines, freshness, now) = Default::default();
         let (random, revision) = (RefCell::new(Prng::new(seed)), Cell::new(Revision(1)));
-        Self { map, engine, machines, freshness, random, revision, now, has_leader: Cell::new(true) }
+        Self {
+            map,
+            engine,
+            machines,
+            freshness,
+            random,
+            revision,
+            now,
+            has_leader: Cell::new(true),
+            page_memory_bytes: Cell::new(0),
+            reservations: RefCell::default(),
+        }
+    }
+
+    /// The memory that large pages hold now.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.reservations.borrow().iter().filter_map(Weak::upgrade).map(|bytes| *bytes).sum()
     }
 
     pub(crate) fn below(&self, bound: u64) -> u64 {
@@ -247,5 +266,15 @@ impl<S: Scenario> super::Member for Member<'_, S> {
 
     async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         Ok(read())
+    }
+
+    fn reserve_page(&self, bytes: usize) -> Option<PageMemory> {
+        self.cluster.reservations.borrow_mut().retain(|reservation| reservation.strong_count() > 0);
+        if self.cluster.reserved_bytes() + bytes > self.cluster.page_memory_bytes.get() {
+            return None;
+        }
+        let memory = Arc::new(bytes);
+        self.cluster.reservations.borrow_mut().push(Arc::downgrade(&memory));
+        Some(memory)
     }
 }

@@ -18,6 +18,7 @@
 
 pub mod feed;
 pub mod inspect;
+mod page_size;
 pub mod read;
 pub mod snapshot;
 

@@ -18,8 +18,8 @@ use super::handover::{Accepted, Detached};
 use super::holder_stream::{self, Handler};
 use super::method_stream::{self, Methods};
 use super::stream::{
-    self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, SMALL_FRAME_BUDGET_BYTES,
-    STREAM_WINDOW_BYTES, STREAMS_MAX,
+    self, CALL_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, SMALL_FRAME_BUDGET_BYTES, STREAMS_MAX,
+    WINDOWS_PER_CONNECTION,
 };
 use crate::peer::call::Incoming;
 use crate::shared::member_list::MemberList;
@@ -73,8 +73,8 @@ impl Listener {
         mut stop: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let handshake = h2::server::Builder::new()
-            .initial_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_window_size(CALL_WINDOW_BYTES)
+            .initial_connection_window_size(WINDOWS_PER_CONNECTION * CALL_WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES_MAX)
             .max_header_list_size(HEADER_BYTES_MAX)
             .data_frame_budget(SMALL_FRAME_BUDGET_BYTES)

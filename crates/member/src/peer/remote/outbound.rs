@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use h2::client::{Connection, SendRequest};
+use node::remote::read::requests_large_page;
 use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
 use parking_lot::Mutex;
 use tls::{Coalesced, Socket};
@@ -27,7 +28,7 @@ use tracing::debug;
 use super::caller_stream::{CallerStream, Queue, Queued};
 use super::handover::Dial;
 use super::stream::{
-    self, CONNECTION_WINDOW_BYTES, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX,
+    self, DRAIN_TIMEOUT, FRAME_BYTES_MAX, HEADER_BYTES_MAX, REPLY_WINDOW_BYTES, STREAMS_MAX, WINDOWS_PER_CONNECTION,
 };
 use super::{method_stream, record};
 use crate::errors::Error;
@@ -272,10 +273,12 @@ impl Link {
     }
 }
 
-/// Calls that run for a long time have their own streams, so that each can be cancelled.
+/// Calls that run for a long time have their own streams, so that each can be cancelled. So does one for a large
+/// page, which would delay the later replies of a shared stream.
 fn may_share_stream(call: &Call) -> bool {
     match call.service {
-        Service::Write | Service::Read | Service::Procedure => call.body.len() <= SHARED_BODY_BYTES_MAX,
+        Service::Write | Service::Procedure => call.body.len() <= SHARED_BODY_BYTES_MAX,
+        Service::Read => call.body.len() <= SHARED_BODY_BYTES_MAX && !requests_large_page(&call.body),
         Service::Feed | Service::Inspect | Service::Snapshot | Service::Split => false,
     }
 }
@@ -315,8 +318,8 @@ async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(Handle, Conn
     let socket = dialled.await.map_err(|_| "this member is stopping")??;
     let socket = socket.attach().map_err(|error| error.to_string())?;
     let handshake = h2::client::Builder::new()
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_window_size(REPLY_WINDOW_BYTES)
+        .initial_connection_window_size(WINDOWS_PER_CONNECTION * REPLY_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_header_list_size(HEADER_BYTES_MAX)
         // `h2` never refunds a small frame of a cancelled stream, so any limit would close the connection in the end.
@@ -328,4 +331,19 @@ async fn connect(to: NodeId, dials: &mpsc::Sender<Dial>) -> Result<(Handle, Conn
         .handshake(socket);
     let (sender, connection) = handshake.await.map_err(|error| error.to_string())?;
     Ok((Arc::new(sender), connection))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_page_has_its_own_stream() {
+        let shares = |size: &[u8]| {
+            let body = [b"\x01\x0a\x02\x01\x01", size, b"\0\x01a\x01b\x04\0\0\0\0\0\0\0"].concat().into();
+            may_share_stream(&Call { service: Service::Read, partitions: Vec::new(), body })
+        };
+        assert!(shares(b"\x80\x80\x10"), "256 KiB");
+        assert!(!shares(b"\x80\x80\x20"), "512 KiB");
+    }
 }

@@ -2,15 +2,21 @@
 
 use std::time::Duration;
 
-use base::limits::REQUESTS_IN_FLIGHT_MAX;
+use base::limits::{GRPC_OVERHEAD_BYTES, REQUEST_BYTES_MAX, REQUESTS_IN_FLIGHT_MAX};
 use bytes::Bytes;
 use h2::{Ping, PingPong, RecvStream};
+use mvcc::partial::LARGE_PAGE_BYTES_MAX;
 
 /// The maximum number of calls to a holder that are in flight on one connection.
 pub(super) const STREAMS_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
-/// The flow control window of a stream. A large body takes turns with the others in frames of [`FRAME_BYTES_MAX`].
-pub(super) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
-pub(super) const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// The flow control window for the calls of a stream. A write of the default size limit fits, and so does a page of a
+/// split. A larger body needs a further round trip for each window.
+pub(super) const CALL_WINDOW_BYTES: u32 = (REQUEST_BYTES_MAX + GRPC_OVERHEAD_BYTES) as u32;
+/// The same for its replies. A large page fits, with the row that ends it.
+pub(super) const REPLY_WINDOW_BYTES: u32 = LARGE_PAGE_BYTES_MAX as u32 + CALL_WINDOW_BYTES;
+/// The window of a connection has this many windows of a stream.
+pub(super) const WINDOWS_PER_CONNECTION: u32 = 4;
+/// A large body takes turns with the others in frames of this size.
 pub(super) const FRAME_BYTES_MAX: u32 = 64 * 1024;
 /// Calls and replies have no header fields of their own.
 pub(super) const HEADER_BYTES_MAX: u32 = 1024;

@@ -9,16 +9,25 @@ use std::collections::VecDeque;
 use base::GroupId;
 use bytes::Bytes;
 use futures_util::future::try_join;
-use mvcc::partial::{Assembler, Found, Page, Query};
+use mvcc::partial::{Assembler, Found, PAGE_BYTES_MAX, Page, Query};
 use mvcc::{KeyValue, PAIR_MEMORY_BYTES, RangeRequest, RangeResult, RangeStream, stored_bytes};
 use placement::PartitionId;
 
 use super::host::{Error, Host};
 use super::message::{At, Body, Request};
 use super::scatter::{Header, scatter};
+use crate::member::PageMemory;
+use crate::remote::page_size::PageSize;
 
 /// [`Host::may_hold`] is called whenever a read has received this many further bytes.
 const RESERVATION_STEP_BYTES: usize = 64 * 1024;
+
+/// Whether the body of a read call requests a page above the usual size.
+#[must_use]
+pub fn requests_large_page(body: &Bytes) -> bool {
+    let query = Request::decode(body.clone()).map(|request| request.query);
+    matches!(query, Ok(Some(Query::Page { bytes_max, .. })) if bytes_max > PAGE_BYTES_MAX)
+}
 
 /// A range whose first pages have arrived.
 #[derive(Debug)]
@@ -32,12 +41,16 @@ pub(super) struct Merge {
 }
 
 /// The rest of the range in the partitions that one response covered.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Source {
     partitions: Vec<GroupId>,
     kvs: VecDeque<KeyValue>,
     /// Where the next page starts.
     next: Option<Bytes>,
+    /// The size of that page, if there is memory for it.
+    wanted_bytes: usize,
+    /// That of `kvs`.
+    memory: Option<PageMemory>,
 }
 
 /// The size limit of one response, which may have several ranges.
@@ -72,6 +85,7 @@ impl Merge {
     ) -> Result<Self, Error<H::Error>> {
         assert!(matches!(at, At::Exactly(_)) || partitions.len() == 1, "{partitions:?} are read {at:?}");
         let (first, sources) = defer(host, partitions, range);
+        let size = PageSize::usual(host, page_bytes);
         let page = |range| Query::Page { range, counts: known_count.is_none(), bytes_max: page_bytes };
         let request = Request { at, query: Some(page(range.clone())) };
         let count_deferred = async {
@@ -94,7 +108,7 @@ impl Merge {
             merge.sources.retain(|source| count > 0 || !partitions.contains(&source.partitions[0]));
         }
         for response in covered.into_responses() {
-            let count = merge.add(&range.key, response.partitions, response.body)?;
+            let count = merge.add(host, &size, &range.key, response.partitions, response.body)?;
             merge.count = merge.count.saturating_add(count);
         }
         merge.count = known_count.unwrap_or(merge.count);
@@ -104,17 +118,24 @@ impl Merge {
     /// The next pair. `limit` is that of any page that must be requested for it.
     pub(super) async fn next<H: Host>(&mut self, host: &H, limit: i64) -> Result<Option<KeyValue>, Error<H::Error>> {
         while let Some(first) = self.first_source() {
-            if let Some(kv) = self.sources[first].kvs.pop_front() {
+            let source = &mut self.sources[first];
+            if let Some(kv) = source.kvs.pop_front() {
+                if source.kvs.is_empty() {
+                    source.kvs.shrink_to_fit();
+                    source.memory = None;
+                }
                 return Ok(Some(kv));
             }
-            let Source { partitions, next, .. } = self.sources.swap_remove(first);
+            let Source { partitions, next, wanted_bytes, .. } = self.sources.swap_remove(first);
             let key = next.expect("the first source has a pair or another page");
             let range = RangeRequest { key: key.clone(), limit, ..self.range.clone() };
-            let query = Query::Page { range, counts: false, bytes_max: host.page_bytes() };
+            let other_pages = self.sources.iter().filter(|source| !source.kvs.is_empty()).count();
+            let size = PageSize::reserve(host, host.page_bytes(), wanted_bytes, other_pages);
+            let query = Query::Page { range, counts: false, bytes_max: size.bytes };
             let request = Request { at: At::Exactly(self.header.revision), query: Some(query) };
             // The partitions may have different holders by now, so one source may become several.
             for response in scatter(host, &partitions, &request).await?.into_responses() {
-                self.add(&key, response.partitions, response.body)?;
+                self.add(host, &size, &key, response.partitions, response.body)?;
             }
         }
         Ok(None)
@@ -151,13 +172,26 @@ impl Merge {
     }
 
     /// Adds the page that was requested from key `from` on, and returns its count.
-    fn add<E>(&mut self, from: &Bytes, partitions: Vec<GroupId>, body: Body) -> Result<u64, Error<E>> {
+    fn add<H: Host>(
+        &mut self,
+        host: &H,
+        size: &PageSize,
+        from: &Bytes,
+        partitions: Vec<GroupId>,
+        body: Body,
+    ) -> Result<u64, Error<H::Error>> {
         let page = page_of(body)?;
         // A page that does not advance would be requested for ever.
         if page.next.as_ref().is_some_and(|next| next <= from) {
             return Err(Error::Mismatched("next key"));
         }
-        self.sources.push(Source { partitions, kvs: page.kvs.into(), next: page.next });
+        let mut wanted_bytes = size.next_bytes_max(host);
+        if self.range.limit > 0 {
+            // The pairs of other holders may fill the limit. Doubling wastes at most as much as has been used.
+            wanted_bytes = wanted_bytes.min(size.bytes.saturating_mul(2));
+        }
+        let memory = size.memory.clone();
+        self.sources.push(Source { partitions, kvs: page.kvs.into(), next: page.next, wanted_bytes, memory });
         Ok(page.count)
     }
 }
@@ -171,7 +205,7 @@ fn defer(host: &impl Host, mut partitions: Vec<GroupId>, range: &RangeRequest) -
             let partition = u16::try_from(group.0).ok().map(PartitionId);
             let next = partition.and_then(|it| routing.map().later_start(it, &range.key, &range.range_end)).cloned();
             let is_first = next.is_none();
-            deferred.extend((!is_first).then(|| Source { partitions: vec![*group], kvs: VecDeque::new(), next }));
+            deferred.extend((!is_first).then(|| Source { partitions: vec![*group], next, ..Source::default() }));
             is_first
         });
     }

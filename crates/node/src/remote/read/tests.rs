@@ -9,7 +9,7 @@ use base::threshold::Thresholds;
 use base::{Consistency, NodeId, Prng, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use mvcc::partial::PAGE_BYTES_MAX;
+use mvcc::partial::{LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX};
 use mvcc::{
     AddedRule, Command, Compare, CompareResult, CompareTarget, DeleteRange, Op, OutcomeResult, Put, RangeRequest,
     RangeResponse, RangeStream, ReadError, Reject, RuleFate, SortOrder, SortTarget, Txn,
@@ -207,6 +207,7 @@ fn check_seed(seed: u64) -> Result<(), String> {
     let cluster = &if seed % 4 < 2 { Cluster::new(seed) } else { Cluster::new(seed).ordered() };
     let generator = Generator(cluster);
     cluster.page_bytes.set(generator.pick(&[0, 60, 200, 600, PAGE_BYTES_MAX]));
+    cluster.page_memory_bytes.set([0, 400, usize::MAX][seed as usize % 3]);
     cluster.failure_percent.set(generator.pick(&[0, 20]));
     for _ in 0..30 {
         (0..4).for_each(|_| generator.write());
@@ -285,16 +286,71 @@ fn a_read_fails_if_no_holder_responds() {
 
 #[test]
 fn pages_are_bounded_and_a_limit_fetches_no_more_than_it_needs() {
-    let cluster = filled(50_000);
+    let cluster = filled(500_000);
     cluster.page_bytes.set(usize::MAX);
     let by_value = RangeRequest { sort_order: SortOrder::Descend, sort_target: SortTarget::Value, ..everything() };
     for request in [everything(), by_value] {
         assert_eq!(read(&cluster.member(1), &request, STRONG).unwrap().result.kvs.len(), 40);
     }
-    assert!(cluster.replies.take().iter().all(|bytes| *bytes <= PAGE_BYTES_MAX));
+    assert!(cluster.replies.take().iter().all(|bytes| *bytes <= LARGE_PAGE_BYTES_MAX));
     read(&cluster.member(1), &RangeRequest { limit: 1, ..everything() }, STRONG).unwrap();
     let replies = cluster.replies.take();
-    assert!(replies.len() <= 3 && replies.iter().all(|bytes| *bytes < 101_000), "{replies:?}");
+    assert!(replies.len() <= 3 && replies.iter().all(|bytes| *bytes < 1_001_000), "{replies:?}");
+}
+
+/// 30 MB on three holders, with the page size of the server.
+fn large(cluster: Cluster) -> Cluster {
+    for number in 0..600 {
+        put(&cluster, format!("{}{:02}/key", number / 100, number % 100), vec![b'v'; 50_000]);
+    }
+    cluster.page_bytes.set(PAGE_BYTES_MAX);
+    cluster.page_memory_bytes.set(usize::MAX);
+    cluster
+}
+
+/// The size of each reply for a list of a [`large`] cluster.
+fn replies_of_list(cluster: &Cluster, limit: i64) -> Vec<usize> {
+    let result = read(&cluster.member(1), &RangeRequest { limit, ..span("0", "6") }, STRONG).unwrap().result;
+    assert_eq!(result.kvs.len(), if limit == 0 { 600 } else { limit as usize });
+    assert_eq!(cluster.reserved_bytes(), 0);
+    cluster.replies.take()
+}
+
+#[test]
+fn a_large_list_takes_few_calls_if_there_is_memory() {
+    for cluster in [Cluster::new(1), Cluster::new(1).ordered()].map(large) {
+        let replies = replies_of_list(&cluster, 0);
+        assert!(replies.len() <= 13, "{replies:?}");
+        let replies = replies_of_list(&cluster, 100);
+        assert!(replies.len() <= 12, "{replies:?}");
+        assert!(replies.iter().sum::<usize>() <= 2 * 100 * 50_000, "{replies:?}");
+        cluster.page_memory_bytes.set(0);
+        assert!(replies_of_list(&cluster, 0).len() >= 120);
+    }
+}
+
+#[test]
+fn pages_stay_small_on_a_slow_link() {
+    let cluster = large(Cluster::new(1));
+    let delay = |cluster: &Cluster| cluster.now.set(cluster.now.get() + Duration::from_secs(3));
+    cluster.before_call.replace(Some(Box::new(delay)));
+    assert!(replies_of_list(&cluster, 0).iter().all(|bytes| *bytes <= PAGE_BYTES_MAX));
+}
+
+#[test]
+fn a_stream_keeps_the_memory_of_its_large_pages_between_chunks() {
+    let cluster = large(Cluster::new(1));
+    cluster.page_memory_bytes.set(3 << 20);
+    let member = &cluster.member(1);
+    let mut stream = stream(member, &everything()).unwrap();
+    let mut returned = 0;
+    while let Some(chunk) = ready(stream.chunk(member, 1, usize::MAX)).unwrap() {
+        returned += chunk.kvs.iter().map(mvcc::stored_bytes).sum::<usize>();
+        let held = cluster.replies.borrow().iter().sum::<usize>().saturating_sub(returned);
+        assert!(held <= cluster.reserved_bytes() + 3 * PAGE_BYTES_MAX, "{held} bytes after {returned}");
+    }
+    assert!(cluster.replies.take().iter().any(|bytes| *bytes > 1 << 20));
+    assert_eq!(cluster.reserved_bytes(), 0);
 }
 
 #[test]

@@ -20,6 +20,8 @@ use super::host::Host;
 use super::message::{Page, Request, Rows};
 use super::pins::RENEWAL_INTERVAL;
 use crate::backup;
+use crate::member::PageMemory;
+use crate::remote::page_size::PageSize;
 use crate::remote::read::Error;
 use crate::remote::{self, Call, Retry, Service, Target};
 use crate::routing::{MoveWait, Routing};
@@ -115,6 +117,10 @@ struct Merge {
     cursors: Vec<Cursor>,
     /// The rows that were received and not yet yielded.
     received: BTreeMap<Bytes, Bytes>,
+    /// The last row key of each large page among them, and its memory.
+    reserved: Vec<(Bytes, PageMemory)>,
+    /// The size that each holder's next page should have.
+    wanted_bytes: BTreeMap<Target, usize>,
     summary: KeySummary,
     /// Whether a cursor has moved to other partitions, so that two may receive the same row.
     may_overlap: bool,
@@ -131,9 +137,21 @@ impl Merge {
         let alarms = cluster.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(&[CURRENT_ROWS])));
         let received = alarms.collect::<Result<_, _>>().map_err(Error::Fault)?;
         let routing = Arc::new(backup::routing(&*cluster, founded).map_err(Error::Fault)?);
-        let (founded, (cursors, summary, may_overlap)) = (founded.clone(), Default::default());
-        let mut merge = Self { id, revision, founded, window, cluster, cursors, received, summary, may_overlap };
-        merge.fetch(host, None, (routing.partitions(), routing), Bytes::new(), host.page_bytes()).await?;
+        let mut merge = Self {
+            id,
+            revision,
+            founded: founded.clone(),
+            window,
+            cluster,
+            cursors: Vec::new(),
+            received,
+            reserved: Vec::new(),
+            wanted_bytes: BTreeMap::new(),
+            summary: KeySummary::default(),
+            may_overlap: false,
+        };
+        let size = PageSize::usual(host, host.page_bytes());
+        merge.fetch(host, None, (routing.partitions(), routing), Bytes::new(), size).await?;
         Ok(merge)
     }
 
@@ -141,24 +159,33 @@ impl Merge {
         self.cursors.is_empty() && self.received.is_empty()
     }
 
-    /// Advances the cursor that holds the merge back, and returns the rows that all cursors have reached.
+    /// Returns rows that all cursors have reached, and after the last of them advances the cursor that holds the merge
+    /// back. They fill at most a usual page, because no pin is renewed while a slow client receives them.
     async fn next<H: Host>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
         let now = host.now();
         let due: Vec<_> = self.cursors.extract_if(.., |cursor| cursor.renew_at <= now).collect();
         for Cursor { holder, partitions, routing, after, .. } in due {
-            self.fetch(host, Some(holder), (partitions, routing), after, 0).await?;
+            self.fetch(host, Some(holder), (partitions, routing), after, PageSize::usual(host, 0)).await?;
         }
         let mut rows = Rows::new();
         let slowest = (0..self.cursors.len()).min_by_key(|index| &self.cursors[*index].after);
-        let slowest = slowest.map(|index| self.cursors.swap_remove(index));
+        let mut bytes = 0;
         while let Some(row) = self.received.first_entry()
-            && slowest.as_ref().is_none_or(|cursor| *row.key() <= cursor.after)
+            && slowest.is_none_or(|index| *row.key() <= self.cursors[index].after)
         {
+            if bytes >= host.page_bytes() {
+                return Ok(rows);
+            }
+            bytes += row.key().len() + row.get().len();
             self.summary.take(row.key(), row.get()).map_err(Error::Fault)?;
             rows.push(row.remove_entry());
         }
-        if let Some(Cursor { holder, partitions, routing, after, .. }) = slowest {
-            self.fetch(host, Some(holder), (partitions, routing), after, host.page_bytes()).await?;
+        self.reserved.retain(|(last, _)| self.received.contains_key(last));
+        if let Some(index) = slowest {
+            let Cursor { holder, partitions, routing, after, .. } = self.cursors.swap_remove(index);
+            let wanted_bytes = self.wanted_bytes.get(&holder).copied().unwrap_or(0);
+            let size = PageSize::reserve(host, host.page_bytes(), wanted_bytes, self.cursors.len());
+            self.fetch(host, Some(holder), (partitions, routing), after, size).await?;
         }
         Ok(rows)
     }
@@ -177,12 +204,12 @@ impl Merge {
         mut pinned: Option<Target>,
         (mut missing, mut routing): (Vec<GroupId>, Arc<Routing>),
         after: Bytes,
-        page_bytes: usize,
+        size: PageSize,
     ) -> Result<(), Error<H::Error>> {
-        let request = Request { download: self.id, revision: self.revision, after, page_bytes };
+        let request = Request { download: self.id, revision: self.revision, after, page_bytes: size.bytes };
         let mut wait = MoveWait::default();
         loop {
-            match self.fetch_from_holders(host, pinned.take(), (&mut missing, &routing), &request).await {
+            match self.fetch_from_holders(host, pinned.take(), (&mut missing, &routing), &request, &size).await {
                 Err(Error::Rejected(Reject::Moved)) => {}
                 result => return result,
             }
@@ -201,6 +228,7 @@ impl Merge {
         mut pinned: Option<Target>,
         (missing, routing): (&mut Vec<GroupId>, &Arc<Routing>),
         request: &Request,
+        size: &PageSize,
     ) -> Result<(), Error<H::Error>> {
         let mut retry = Retry::new(host, Service::Snapshot);
         while !missing.is_empty() {
@@ -217,6 +245,10 @@ impl Merge {
                 match result {
                     Ok(page) => {
                         missing.retain(|partition| !partitions.contains(partition));
+                        if let Some((last, _)) = page.rows.last() {
+                            self.reserved.extend(size.memory.clone().map(|memory| (last.clone(), memory)));
+                            self.wanted_bytes.insert(holder, size.next_bytes_max(host));
+                        }
                         let (routing, after) = (Arc::clone(routing), request.after.clone());
                         let cursor = Cursor { holder, partitions, routing, after, renew_at };
                         self.receive(cursor, page, request.page_bytes)?;

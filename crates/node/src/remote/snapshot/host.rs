@@ -5,7 +5,7 @@ use crate::member::Member;
 
 /// The member that saves one snapshot, or serves one call.
 pub trait Host: Member {
-    /// The size of the pages to request.
+    /// The usual size of a page.
     fn page_bytes(&self) -> usize;
 
     /// The pins that all calls to this member share. While there are any, the host calls [`Pins::expire`] regularly.

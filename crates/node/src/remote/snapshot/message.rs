@@ -4,10 +4,10 @@
 
 use std::ops::Bound;
 
-use base::limits::SNAPSHOT_CHUNK_BYTES;
 use base::{DecodeError, Fault, Reader, Revision, codec, put};
 use bytes::Bytes;
 use mvcc::View;
+use mvcc::partial::{LARGE_PAGE_BYTES_MAX, PAGE_PAIRS_MAX};
 
 /// Rows of a snapshot in ascending order: the key and the value of each.
 pub type Rows = Vec<(Bytes, Bytes)>;
@@ -48,12 +48,12 @@ impl Request {
 }
 
 impl Page {
-    /// Reads the rows that follow the row key `after`, as [`Request`] describes. Limits the size to that of a chunk.
+    /// Reads the rows that follow the row key `after`, as [`Request`] describes, within the limits of a page.
     pub(super) fn read(view: &dyn View, after: Bytes, page_bytes: usize) -> Result<Self, Fault> {
-        let (mut rows, mut bytes_left) = (Rows::new(), page_bytes.min(SNAPSHOT_CHUNK_BYTES));
+        let (mut rows, mut bytes_left) = (Rows::new(), page_bytes.min(LARGE_PAGE_BYTES_MAX));
         for row in view.scan(Bound::Excluded(after), Bound::Unbounded) {
             let (key, value) = row?;
-            if bytes_left == 0 {
+            if bytes_left == 0 || rows.len() == PAGE_PAIRS_MAX {
                 return Ok(Self { rows, is_last: false });
             }
             bytes_left = bytes_left.saturating_sub(key.len() + value.len());

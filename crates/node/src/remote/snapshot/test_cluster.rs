@@ -42,8 +42,8 @@ pub(super) struct Cluster {
     pub(super) failure_percent: Cell<u64>,
     pub(super) page_bytes: Cell<usize>,
     pub(super) tampering: Cell<Tampering>,
-    /// The size of all replies so far.
-    pub(super) reply_bytes: Cell<usize>,
+    /// The size of each reply so far.
+    pub(super) replies: RefCell<Vec<usize>>,
 }
 
 deref_to_base!(Cluster);
@@ -53,7 +53,7 @@ impl Cluster {
     pub(super) fn new(seed: u64) -> Self {
         let founded: Partitioning = "8 1 =keys".parse().unwrap();
         let table = Table::fixed((2..=MEMBERS).map(NodeId), founded.map.partitions().map(PartitionId::group), 2);
-        let (stale_revision, open, pins, down, failure_percent, reply_bytes) = Default::default();
+        let (stale_revision, open, pins, down, failure_percent, replies) = Default::default();
         let cluster = Self {
             base: Base::new(8, seed),
             founded,
@@ -65,7 +65,7 @@ impl Cluster {
             failure_percent,
             page_bytes: Cell::new(64),
             tampering: Cell::new(|body| body),
-            reply_bytes,
+            replies,
         };
         for group in cluster.table.partitions().chain([GroupId::META]) {
             cluster.apply(group, &Command::ClusterVersion(ClusterVersion::LATEST).encode());
@@ -247,7 +247,7 @@ impl Scenario for Cluster {
             Err(Error::Rejected(reject)) => Err(HolderError::Rejected(reject)),
             Err(error) => panic!("a holder fails with {error:?}"),
         };
-        self.reply_bytes.set(self.reply_bytes.get() + result.as_ref().map_or(0, Bytes::len));
+        self.replies.borrow_mut().extend(result.iter().map(Bytes::len));
         if fails() { Err(CallFailure::Lost) } else { Ok(Reply { leaders: Vec::new(), result }) }
     }
 

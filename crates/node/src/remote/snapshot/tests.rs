@@ -1,5 +1,6 @@
 //! A download has the rows that a member with all partitions would save, or it fails.
 
+use base::limits::SNAPSHOT_CHUNK_BYTES;
 use base::threshold::Thresholds;
 use base::{GroupId, LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
@@ -67,6 +68,7 @@ fn a_download_equals_the_snapshot_of_a_member_with_all_partitions() {
             write(30);
             cluster.stale_revision.set(Some(revision));
             cluster.page_bytes.set([1, 100, 100_000][cluster.below(3) as usize]);
+            cluster.page_memory_bytes.set([0, 400, usize::MAX][seed as usize % 3]);
             cluster.failure_percent.set([0, 30][cluster.below(2) as usize]);
             let expected = cluster.saved(revision);
             in_transaction += usize::from(cluster.is_ahead());
@@ -163,16 +165,43 @@ fn a_download_fails_whenever_a_partition_with_unread_rows_loses_its_holders() {
 }
 
 #[test]
-fn the_merge_holds_one_page_per_holder() {
-    let (cluster, _) = filled();
-    // Pages have a header, and exceed their size by at most one row.
-    let held_max = (MEMBERS as usize - 1) * (cluster.page_bytes.get() + 80);
-    let saved = save(&cluster, &cluster.member(1), |saved| {
-        cluster.wait(RENEWAL_INTERVAL / 20);
-        let yielded: usize = saved.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
-        assert!(cluster.reply_bytes.get() <= yielded + held_max, "{} for {yielded}", cluster.reply_bytes.get());
-    });
-    assert!(saved.is_ok() && cluster.reply_bytes.get() > 10 * held_max);
+fn the_merge_holds_one_usual_page_per_holder_and_what_it_has_reserved() {
+    for memory_bytes in [0, 2000] {
+        let (cluster, _) = filled();
+        cluster.page_memory_bytes.set(memory_bytes);
+        // Pages have a header, and exceed their size by at most one row.
+        let held_max = (MEMBERS as usize - 1) * (cluster.page_bytes.get() + 80);
+        let received = || cluster.replies.borrow().iter().sum::<usize>();
+        let saved = save(&cluster, &cluster.member(1), |saved| {
+            cluster.wait(RENEWAL_INTERVAL / 20);
+            let yielded: usize = saved.iter().map(|(key, value)| key.len() + value.len() + 4).sum();
+            assert!(received() <= yielded + held_max + cluster.reserved_bytes(), "{} for {yielded}", received());
+        });
+        assert!(saved.is_ok() && received() > 10 * held_max);
+    }
+}
+
+#[test]
+fn a_large_snapshot_takes_few_calls_and_is_yielded_in_small_parts() {
+    let cluster = Cluster::new(1);
+    for number in 0..600 {
+        let put = Put { key: format!("{number:03}").into(), value: vec![b'v'; 50_000].into(), ..Put::default() };
+        cluster.stamp(GroupId(1 + number % 8), &Command::Put(put));
+    }
+    cluster.page_bytes.set(SNAPSHOT_CHUNK_BYTES);
+    let expected = cluster.saved(cluster.complete_to());
+    for (memory_bytes, calls) in [(0, 55..=60), (usize::MAX, 8..=14)] {
+        cluster.page_memory_bytes.set(memory_bytes);
+        let mut values_before = 0;
+        let saved = save(&cluster, &cluster.member(1), |saved| {
+            let values = saved.iter().filter(|(_, value)| value.len() >= 50_000).count();
+            assert!(values - values_before <= SNAPSHOT_CHUNK_BYTES.div_ceil(50_000), "{values_before} to {values}");
+            values_before = values;
+        });
+        assert!(saved.is_ok_and(|saved| saved == expected));
+        let replies = cluster.replies.take();
+        assert!(calls.contains(&replies.len()), "{replies:?}");
+    }
 }
 
 #[test]
