@@ -38,6 +38,11 @@ pub(crate) fn large_pages_bytes_max() -> usize {
     LARGE_PAGES_BYTES_MAX.min(responses_bytes_max() / 4)
 }
 
+/// Bytes of history that watches may fetch ahead, as far as the limit is concerned.
+pub(crate) fn read_ahead_bytes_max() -> usize {
+    responses_bytes_max() / 4
+}
+
 /// Bytes of pairs that one request may delete, if that is less than the state machine allows.
 pub fn delete_bytes_max() -> Option<usize> {
     Some(response_bytes_max()).filter(|bytes| *bytes < DELETE_BYTES_MAX)

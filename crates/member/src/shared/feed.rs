@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce};
 use watch_hub::Source;
 
+use crate::memory::read_ahead_bytes_max;
 use crate::store::Stores;
 
 /// The feed of a member. Once it is enabled, it supplies the changes of all partitions, local or not.
@@ -43,7 +44,7 @@ impl SharedFeed {
     /// An idle feed for the current partitions.
     pub fn new(stores: &Arc<Stores>) -> Arc<Self> {
         let initial = stores.routing.partitions();
-        let feed = Mutex::new(Feed::new(initial.clone()));
+        let feed = Mutex::new(Feed::new(initial.clone()).with_read_ahead_max(read_ahead_bytes_max()));
         let (started, changed, advanced) = Default::default();
         Arc::new(Self { feed, stores: Arc::clone(stores), initial, started, changed, advanced })
     }

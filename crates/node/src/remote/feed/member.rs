@@ -119,6 +119,12 @@ impl Feed {
         }
     }
 
+    /// Lowers the memory for the history that watches fetch ahead.
+    #[must_use]
+    pub fn with_read_ahead_max(self, bytes: usize) -> Self {
+        Self { read_ahead: ReadAhead::within(bytes), ..self }
+    }
+
     /// Subscribes to the keys of a waiting request. Every change that a later linearizable read does not show will be
     /// in a step, or in a gap.
     pub fn subscribe(&mut self, source: Source, span: Span) -> SubscriptionId {

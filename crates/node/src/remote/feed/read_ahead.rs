@@ -3,8 +3,8 @@
 //! A watch's *window* is what it requests from all holders together. It starts at one page and doubles with each round
 //! of calls, so a short history costs little memory and a long one few round trips.
 //!
-//! Invariant: the reservations never exceed `BYTES_MAX`. A watch without one fetches a page at a
-//! time and keeps nothing, which costs only time and traffic.
+//! Invariant: the reservations never exceed their budget. A watch without one fetches a page at a time and keeps
+//! nothing, which costs only time and traffic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use mvcc::EventBudget;
 use super::backlog::Backlog;
 use super::subscriptions::Subscriber;
 
-/// The memory of all backlogs. Windows grow only within half of it, so that further watches get a reservation too.
+/// The memory of all backlogs, unless the member has little.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 const WINDOW_PAGES_MAX: usize = 32;
 /// The changes of a response share its buffer, which may still be in use when the next one arrives.
@@ -31,26 +31,41 @@ struct Reservation {
     kept: Option<(Backlog, Instant)>,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct ReadAhead(BTreeMap<Subscriber, Reservation>);
+#[derive(Debug)]
+pub(super) struct ReadAhead {
+    /// Windows grow only within half of it, so that further watches get a reservation too.
+    bytes_max: usize,
+    reservations: BTreeMap<Subscriber, Reservation>,
+}
+
+impl Default for ReadAhead {
+    fn default() -> Self {
+        Self::within(BYTES_MAX)
+    }
+}
 
 impl ReadAhead {
+    /// Uses no more memory than this.
+    pub(super) fn within(bytes_max: usize) -> Self {
+        Self { bytes_max: bytes_max.min(BYTES_MAX), reservations: BTreeMap::new() }
+    }
+
     /// Takes out the backlog of a watch. Its memory stays reserved.
     pub(super) fn take(&mut self, watch: Subscriber) -> Option<Backlog> {
-        self.0.get_mut(&watch)?.kept.take().map(|(backlog, _)| backlog)
+        self.reservations.get_mut(&watch)?.kept.take().map(|(backlog, _)| backlog)
     }
 
     /// The window for a watch's next round of calls.
     pub(super) fn next_window(&mut self, watch: Subscriber, page: EventBudget) -> EventBudget {
-        let (window_pages, reserved, limit) = match self.0.get(&watch) {
-            Some(before) => (WINDOW_PAGES_MAX.min(2 * before.window_pages), before.bytes, BYTES_MAX / 2),
-            None => (1, 0, BYTES_MAX),
+        let (window_pages, reserved, limit) = match self.reservations.get(&watch) {
+            Some(before) => (WINDOW_PAGES_MAX.min(2 * before.window_pages), before.bytes, self.bytes_max / 2),
+            None => (1, 0, self.bytes_max),
         };
         let bytes = page.bytes_max.saturating_mul(window_pages * RESERVED_WINDOWS).max(reserved);
         if bytes.saturating_add(self.bytes() - reserved) <= limit {
-            self.0.insert(watch, Reservation { bytes, window_pages, kept: None });
+            self.reservations.insert(watch, Reservation { bytes, window_pages, kept: None });
         }
-        let pages = self.0.get(&watch).map_or(1, |reservation| reservation.window_pages);
+        let pages = self.reservations.get(&watch).map_or(1, |reservation| reservation.window_pages);
         EventBudget {
             events_max: page.events_max.saturating_mul(pages),
             bytes_max: page.bytes_max.saturating_mul(pages),
@@ -59,28 +74,28 @@ impl ReadAhead {
 
     /// Keeps a backlog for the watch's next page, if there is memory for it.
     pub(super) fn keep(&mut self, watch: Subscriber, backlog: Backlog, now: Instant) {
-        let Some(Reservation { bytes, window_pages, .. }) = self.0.remove(&watch) else { return };
+        let Some(Reservation { bytes, window_pages, .. }) = self.reservations.remove(&watch) else { return };
         // A response has at least one revision, however large that is.
         let bytes = bytes.max(backlog.memory_bytes());
-        if self.bytes() + bytes <= BYTES_MAX {
-            self.0.insert(watch, Reservation { bytes, window_pages, kept: Some((backlog, now)) });
+        if self.bytes() + bytes <= self.bytes_max {
+            self.reservations.insert(watch, Reservation { bytes, window_pages, kept: Some((backlog, now)) });
         }
     }
 
     pub(super) fn release(&mut self, watch: Subscriber) {
-        self.0.remove(&watch);
+        self.reservations.remove(&watch);
     }
 
     /// Releases the memory of watches that request no more pages, or that have ended while they read one.
     pub(super) fn expire(&mut self, now: Instant, exists: impl Fn(Subscriber) -> bool) {
-        self.0.retain(|watch, reservation| match &reservation.kept {
+        self.reservations.retain(|watch, reservation| match &reservation.kept {
             Some((_, since)) => now.since(*since) < IDLE_TIMEOUT,
             None => exists(*watch),
         });
     }
 
     fn bytes(&self) -> usize {
-        self.0.values().map(|reservation| reservation.bytes).sum()
+        self.reservations.values().map(|reservation| reservation.bytes).sum()
     }
 }
 
@@ -101,7 +116,15 @@ mod tests {
         let window = all.next_window(watch, PAGE);
         let query = EventQuery { span: Span::all(), from: Revision(1), prev_kv: false };
         all.keep(watch, Backlog::new(&[GroupId(1)], &query), now);
-        (window.bytes_max / PAGE.bytes_max, all.0.contains_key(&watch))
+        (window.bytes_max / PAGE.bytes_max, all.reservations.contains_key(&watch))
+    }
+
+    #[test]
+    fn a_member_with_little_memory_keeps_less() {
+        let mut all = ReadAhead::within(1 << 20);
+        let now = Instant::default();
+        assert_eq!([0; 3].map(|number| round(&mut all, number, now).0), [1, 2, 2]);
+        assert_eq!([1, 2, 3].map(|number| round(&mut all, number, now).1), [true, true, false]);
     }
 
     #[test]
