@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base::{ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
@@ -597,7 +596,7 @@ impl Machine {
         NodeConfig {
             id: self.id,
             seed: random.rotate_left(31),
-            request_timeout: Duration::from_secs(5) + 2 * shape.election_timeout,
+            request_timeout: shape.request_timeout(),
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
             version_max: self.understands(shape),

@@ -180,6 +180,11 @@ impl Plan {
 }
 
 impl Shape {
+    /// As in the server.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election_timeout
+    }
+
     /// About the longest time that a commit takes without faults.
     pub(crate) const fn commit_us(&self) -> u64 {
         2 * (self.sync_us.1 + self.fair.delay_us + self.fair.jitter_us)

@@ -10,6 +10,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use base::time::micros;
 use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
 use node::member::Failure;
@@ -26,7 +27,7 @@ use crate::fault::Link;
 use crate::random::{between, percent, stream};
 use crate::report::FailureKind;
 
-/// A call without a reply is lost after this time.
+/// A call without a reply is lost after this time. A timed run waits as long as the server, four request timeouts.
 const CALL_TIMEOUT_US: u64 = 4_000_000;
 /// How often a call that waits for a clogged link checks it again.
 const CLOG_POLL_US: u64 = 50_000;
@@ -138,7 +139,9 @@ impl World<'_> {
             return self.fail_call(origin, CallFailure::NotSent);
         }
         let timeout = CallEvent::Fails(origin, CallFailure::Lost);
-        self.schedule.after(CALL_TIMEOUT_US, SimEvent::Call(timeout));
+        let timeout_us =
+            if self.config.is_timed { micros(4 * self.plan.shape.request_timeout()) } else { CALL_TIMEOUT_US };
+        self.schedule.after(timeout_us, SimEvent::Call(timeout));
         let (holder, mut encoded) = (self.index_of(to), Vec::new());
         call.encode(&mut encoded);
         let arrives = CallEvent::Arrives { origin, holder, life: self.machines[holder].life, call: encoded.into() };
