@@ -49,21 +49,33 @@ limits!(locks, Lock, [("a free lock, with a new lease", [5.2, 5.2]), ("from an u
 limits!(key_watches, WatchKey, [("new watch", [1.3, 1.3]), ("from a put to its event: one key", [3.7, 3.7])]);
 limits!(wide_watches, WatchAll, [("from a put to its event: all ranges", [4.7, 5.7])]);
 
-/// The manual recommends a heartbeat interval of one round trip.
 #[test]
 fn at_200_ms_no_request_fails_and_no_leader_changes() {
+    check_distant(Workload::ALL, 1);
+}
+
+/// There are so many that they run in batches.
+#[test]
+fn at_200_ms_no_concurrent_transaction_on_distinct_keys_fails() {
+    check_distant(&[Workload::Transactions], 8);
+}
+
+/// Runs each workload with this many clients at each node, and then compacts. The nodes are 200 ms apart.
+fn check_distant(workloads: &[Workload], clients_per_node: u64) {
     let round_trip = Duration::from_millis(200);
+    // The manual recommends a heartbeat interval of one round trip.
     with_ranges(6, round_trip, &|testbed| {
         testbed.set_round_trips(&|_, _| round_trip);
-        for &workload in Workload::ALL {
-            let client = |node| -> TestbedClient<'_> {
+        for &workload in workloads {
+            let client = |number| -> TestbedClient<'_> {
                 Box::pin(async move {
-                    for range in [node, node + RANGES / 2] {
-                        Sample::new(testbed, node, range).run(workload, round_trip).await;
+                    testbed.sleep(Duration::from_millis(number)).await;
+                    for range in [number, number + RANGES / 2] {
+                        Sample::new(testbed, number % 6, range).run(workload, round_trip).await;
                     }
                 })
             };
-            testbed.run((0..6).map(client).collect());
+            testbed.run((0..6 * clients_per_node).map(client).collect());
         }
         testbed.run(vec![Box::pin(async { Sample::new(testbed, 0, 0).compact().await })]);
     });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::time::micros;
-use base::{LeaseId, NodeId, Prng};
+use base::{Consistency, LeaseId, NodeId, Prng};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, DeleteRange, LeaseGrant, LeaseRevoke, Op, Outcome, OutcomeResult, Put, RangeRequest, Txn,
@@ -31,8 +31,12 @@ pub(super) enum Workload {
     Lock,
     WatchKey,
     WatchAll,
-    /// Writes across all ranges. Like the next one, it times nothing.
+    /// Writes across ranges. Like the following ones, it times nothing.
     Transactions,
+    /// A lease with keys in all ranges.
+    WideLease,
+    /// Reads that need not be linearizable.
+    WeakReads,
     /// A lease that is renewed, and then expires.
     Expiry,
 }
@@ -47,6 +51,8 @@ impl Workload {
         Self::WatchKey,
         Self::WatchAll,
         Self::Transactions,
+        Self::WideLease,
+        Self::WeakReads,
         Self::Expiry,
     ];
 }
@@ -105,6 +111,14 @@ impl<'a, 'b> Sample<'a, 'b> {
             }
             Workload::Transactions => {
                 self.transact().await;
+                Vec::new()
+            }
+            Workload::WideLease => {
+                self.lease_widely().await;
+                Vec::new()
+            }
+            Workload::WeakReads => {
+                self.read_weakly().await;
                 Vec::new()
             }
             Workload::Expiry => {
@@ -204,12 +218,33 @@ impl<'a, 'b> Sample<'a, 'b> {
     }
 
     async fn transact(&self) {
-        let keys = || (0..RANGES).map(|range| self.key_in(range));
+        let keys = || (self.range..self.range + 3).map(|range| self.key_in(range));
         self.write(put_all(keys().map(|key| put(key, LeaseId(0))))).await;
         let success = keys().map(|key| Op::DeleteRange(DeleteRange { key, ..DeleteRange::default() })).collect();
         self.write(Command::Txn(Txn { success, ..Txn::default() })).await;
+        assert_eq!(self.get().await, 0);
+    }
+
+    async fn read_weakly(&self) {
+        let revision = self.put(LeaseId(0)).await.revision;
+        for range_end in ["", PREFIX_END] {
+            let keys = RangeRequest { key: self.key(), range_end: range_end.into(), ..RangeRequest::default() };
+            for request in [
+                ClientRequest::Read(RangeRequest { serializable: true, ..keys.clone() }),
+                ClientRequest::ReadAt(Consistency::Session(revision), keys.clone()),
+                ClientRequest::ReadAt(Consistency::Bounded(Duration::from_millis(100)), keys.clone()),
+                ClientRequest::ReadAt(Consistency::Eventual, keys),
+            ] {
+                let reply = self.testbed.send(self.next_node, request.clone()).await.response;
+                let is_current = matches!(&reply, ClientReply::Range(response) if response.revision >= revision);
+                assert!(is_current, "after revision {revision}, {request:?} ends with {reply:?}");
+            }
+        }
+    }
+
+    async fn lease_widely(&self) {
         let id = self.grant(0, LONG_TTL_S).await;
-        self.write(put_all(keys().map(|key| put(key, id)))).await;
+        self.write(put_all((0..RANGES).map(|range| put(self.key_in(range), id)))).await;
         assert_eq!(self.get().await, 1);
         self.write(Command::LeaseRevoke(LeaseRevoke { id })).await;
         assert_eq!(self.get().await, 0);
