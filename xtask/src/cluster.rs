@@ -101,15 +101,16 @@ impl Cluster {
         Self::start_from(None, binary, folder, size, arguments, has_tls, None)
     }
 
-    /// Like [`Self::start`] without TLS, but with a relay in front of each peer port.
+    /// Like [`Self::start`], but with a relay in front of each peer port if there are `relays`.
     pub fn start_behind(
-        relays: &Relays,
+        relays: Option<&Relays>,
         binary: &Path,
         folder: &Path,
         size: usize,
-        arguments: &[&str],
+        arguments: &[impl AsRef<OsStr>],
+        has_tls: bool,
     ) -> Result<Self, String> {
-        Self::start_from(None, binary, folder, size, arguments, false, Some(relays.clone()))
+        Self::start_from(None, binary, folder, size, arguments, has_tls, relays.cloned())
     }
 
     /// Starts a standby of Sinew from a snapshot.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, clear};
+use crate::relay::Relays;
 use crate::{output_of, say};
 
 /// The configuration of a cluster.
@@ -55,29 +56,41 @@ pub(crate) struct Deployment {
     /// The Sinew binary that acts as the client.
     client: PathBuf,
     client_flags: Vec<String>,
+    /// The directory of the certificates, if there is TLS.
+    certificates: Option<PathBuf>,
 }
 
 impl Deployment {
     /// Starts the members of `server`, which is Sinew or etcd, with their files below `folder`.
     pub(crate) fn start(server: &Path, client: &Path, setup: Setup, folder: &Path) -> Result<Self, String> {
+        Self::start_behind(None, server, client, setup, folder)
+    }
+
+    /// Like [`Self::start`], but the members reach each other through `relays`, if there are any.
+    pub(crate) fn start_behind(
+        relays: Option<&Relays>,
+        server: &Path,
+        client: &Path,
+        setup: Setup,
+        folder: &Path,
+    ) -> Result<Self, String> {
         clear(folder)?;
         let mut arguments: Vec<OsString> = setup.arguments.split_whitespace().chain([QUOTA]).map(Into::into).collect();
-        let mut client_flags = Vec::new();
-        if setup.is_secured {
-            let certificates = folder.join("certificates");
-            output_of(Command::new(client).arg("cert").arg(&certificates))?;
-            output_of(Command::new(client).arg("cert").arg(&certificates).arg("--client=root"))?;
+        let certificates = setup.is_secured.then(|| folder.join("certificates"));
+        if let Some(certificates) = &certificates {
+            output_of(Command::new(client).arg("cert").arg(certificates))?;
             let flag = |name: &str, file: &str| format!("--{name}={}", certificates.join(file).display());
             for (name, file) in [("cert-file", "server.crt"), ("key-file", "server.key"), ("trusted-ca-file", "ca.crt")]
             {
                 arguments.extend([flag(name, file).into(), flag(&format!("peer-{name}"), file).into()]);
             }
             arguments.push("--client-cert-auth".into());
-            client_flags = vec![flag("cacert", "ca.crt"), flag("cert", "root.crt"), flag("key", "root.key")];
         }
-        let cluster = Cluster::start(server, &folder.join("members"), setup.size, &arguments, setup.is_secured)?;
-        let deployment = Self { cluster, client: client.to_owned(), client_flags };
+        let cluster =
+            Cluster::start_behind(relays, server, &folder.join("members"), setup.size, &arguments, setup.is_secured)?;
+        let mut deployment = Self { certificates, ..Self::of(cluster, client) };
         if setup.is_secured {
+            deployment.switch_user("root")?;
             deployment.run("user add root:benchmark --command-timeout=1m")?;
             deployment.run("auth enable")?;
         }
@@ -99,7 +112,20 @@ impl Deployment {
 
     /// Takes over a cluster without TLS.
     pub(crate) fn of(cluster: Cluster, client: &Path) -> Self {
-        Self { cluster, client: client.to_owned(), client_flags: Vec::new() }
+        Self { cluster, client: client.to_owned(), client_flags: Vec::new(), certificates: None }
+    }
+
+    /// Issues a certificate for a user, with which all later commands authenticate.
+    pub(crate) fn switch_user(&mut self, user: &str) -> Result<(), String> {
+        let certificates = self.certificates.as_ref().ok_or("a cluster without TLS accepts no certificates")?;
+        output_of(Command::new(&self.client).arg("cert").arg(certificates).args(["--client", user]))?;
+        let folder = certificates.display();
+        self.client_flags = vec![
+            format!("--cacert={folder}/ca.crt"),
+            format!("--cert={folder}/{user}.crt"),
+            format!("--key={folder}/{user}.key"),
+        ];
+        Ok(())
     }
 
     /// Writes each of the keys that these flags of `sinew bench` describe.
@@ -148,6 +174,12 @@ impl Deployment {
     /// Runs a subcommand of `sinew` with all endpoints, and returns its output.
     pub(crate) fn run(&self, arguments: &str) -> Result<String, String> {
         output_of(&mut self.command(&self.cluster.endpoints(), arguments))
+    }
+
+    /// Runs a subcommand of `sinew` with these endpoints, and returns its output as JSON.
+    pub(crate) fn json(&self, endpoints: &str, arguments: &str) -> Result<Value, String> {
+        let output = output_of(&mut self.command(endpoints, &format!("{arguments} -w json")))?;
+        serde_json::from_str(&output).map_err(|cause| format!("unexpected output of `{arguments}`: {cause}"))
     }
 
     /// The output of `sinew endpoint status`, with one element for each member.

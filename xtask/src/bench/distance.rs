@@ -1,7 +1,8 @@
 //! The scenario `distance`: requests to clusters whose nodes are 50 ms apart. Clients connect without a delay.
 //!
-//! `requests` has the single requests, whose latency is reported in round trips.
+//! `requests` has the single requests, whose latency is reported in round trips. `operations` has the third table.
 
+mod operations;
 mod requests;
 
 use std::io::{BufRead as _, BufReader};
@@ -12,8 +13,7 @@ use std::time::{Duration, Instant};
 
 use super::figures::number;
 use super::scenario::{Run, report};
-use crate::cluster::Cluster;
-use crate::deployment::{Deployment, bench_key};
+use crate::deployment::{Deployment, Setup, bench_key};
 use crate::output_of;
 use crate::relay::Relays;
 
@@ -27,54 +27,74 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 /// The value of the last write in the history.
 const LAST_VALUE: &str = "end-of-history";
 
-/// Each cluster's name, size and arguments. Those with more than three nodes are split into ranges.
-const STORES: [(&str, usize, &[&str]); 4] = [
-    ("etcd", 3, &[]),
-    ("one-partition", 3, &["serve"]),
-    ("six-nodes", 6, &["serve", "--replication-factor=3"]),
-    ("nine-nodes", 9, &["serve", "--replication-factor=3"]),
+/// The clusters. Those with more than three nodes are split into ranges.
+const STORES: [(&str, Setup); 4] = [
+    ("etcd", Setup::plain("")),
+    ("one-partition", Setup::plain("serve")),
+    ("six-nodes", Setup { size: 6, ..Setup::plain("serve --replication-factor=3") }),
+    ("nine-nodes", Setup { size: 9, ..Setup::plain("serve --replication-factor=3") }),
 ];
+const TABLES: [&str; 3] = ["round-trips", "bulk", "operations"];
 
 /// The results of one cluster, each with the label of its row.
 type Column = Vec<(&'static str, String)>;
 
 pub(super) fn measure(run: &Run) -> Result<(), String> {
     let only = &run.options.only;
-    let known = STORES.map(|(name, ..)| name);
+    let names = STORES.map(|(name, _)| name);
+    let known = [&names[..], &TABLES].concat();
     if let Some(unknown) = only.iter().find(|name| !known.contains(&name.as_str())) {
         return Err(format!("--only {unknown}: choose from {}", known.join(", ")));
     }
-    let keys = KEYS * run.options.data_percent / 100;
-    let mut names = Vec::new();
-    let mut round_trips = Vec::new();
-    let mut bulk = Vec::new();
-    for (name, size, arguments) in STORES {
-        if !only.is_empty() && !only.iter().any(|wanted| wanted == name) {
-            continue;
-        }
-        crate::say(&format!("==> {name}"));
-        let relays = Relays::default();
-        let server = if arguments.is_empty() { &run.options.etcd } else { &run.options.binary };
-        let cluster = Cluster::start_behind(&relays, server, &run.data.join(name), size, arguments)?;
-        let deployment = Deployment::of(cluster, &run.options.binary);
-        if size > 3 {
-            run.wait_settled(&deployment)?;
-            deployment.split_evenly(keys, RANGES)?;
-        }
-        deployment.prefill(&format!("--keys={keys} --value-size={VALUE_BYTES}"))?;
-        deployment.run(&format!("put {} {LAST_VALUE}", bench_key(keys)))?;
-        if size > 3 {
-            run.wait_settled(&deployment)?;
-        }
-        relays.set_round_trip(ROUND_TRIP);
-        let reads = bulk_reads(run, &deployment, &relays)?;
-        round_trips.push(requests::measure(&deployment.cluster.http_ports(), keys, run.rounds(SAMPLES))?);
-        // The leases of the last load would expire during any later measurement.
-        bulk.push([rates(run, &deployment, keys)?, reads].concat());
-        names.push(name);
+    let is_named = |name: &str| only.iter().any(|wanted| wanted == name);
+    let is_chosen = |name: &str, among: &[&str]| is_named(name) || !among.iter().copied().any(is_named);
+    let [has_round_trips, has_bulk, has_operations] = TABLES.map(|table| is_chosen(table, &TABLES));
+    let stores: Vec<_> = STORES.into_iter().filter(|(name, _)| is_chosen(name, &names)).collect();
+    let scaled_out: Vec<_> = stores.iter().copied().filter(|(_, setup)| setup.size > 3).collect();
+    if is_named("operations") && scaled_out.is_empty() {
+        return Err("--only operations: this table needs six-nodes or nine-nodes".to_owned());
     }
-    print_table("round trips: idle, busy", &names, &round_trips)?;
-    print_table(&format!("{keys} keys of {VALUE_BYTES} bytes"), &names, &bulk)
+    let keys = KEYS * run.options.data_percent / 100;
+    if has_round_trips {
+        print_table("round trips: idle, busy", &stores, |setup| {
+            let (deployment, _) = start(run, setup, keys)?;
+            requests::measure(&deployment.cluster.http_ports(), keys, run.rounds(SAMPLES))
+        })?;
+    }
+    if has_bulk {
+        print_table(&format!("{keys} keys of {VALUE_BYTES} bytes"), &stores, |setup| {
+            let (deployment, relays) = start(run, setup, keys)?;
+            let reads = bulk_reads(run, &deployment, &relays)?;
+            // The leases of the last load would expire during any later measurement.
+            Ok([rates(run, &deployment, keys)?, reads].concat())
+        })?;
+    }
+    if has_operations && !scaled_out.is_empty() {
+        print_table("with TLS", &scaled_out, |setup| {
+            let (deployment, relays) = start(run, Setup { is_secured: true, ..setup }, keys)?;
+            operations::measure(run, deployment, &relays, keys)
+        })?;
+    }
+    Ok(())
+}
+
+/// Starts and fills a cluster, and then turns on the delay. It replaces the data of the previous one.
+fn start(run: &Run, setup: Setup, keys: u64) -> Result<(Deployment, Relays), String> {
+    let relays = Relays::default();
+    let client = &run.options.binary;
+    let server = if setup.arguments.is_empty() { &run.options.etcd } else { client };
+    let deployment = Deployment::start_behind(Some(&relays), server, client, setup, &run.data.join("cluster"))?;
+    if setup.size > 3 {
+        run.wait_settled(&deployment)?;
+        deployment.split_evenly(keys, RANGES)?;
+    }
+    deployment.prefill(&format!("--keys={keys} --value-size={VALUE_BYTES}"))?;
+    deployment.run(&format!("put {} {LAST_VALUE}", bench_key(keys)))?;
+    if setup.size > 3 {
+        run.wait_settled(&deployment)?;
+    }
+    relays.set_round_trip(ROUND_TRIP);
+    Ok((deployment, relays))
 }
 
 fn rates(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, String> {
@@ -87,25 +107,27 @@ fn rates(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, String
     Ok(column)
 }
 
-/// The time of each read through the first node, and the traffic between all nodes meanwhile.
+/// Reads through the first node.
 fn bulk_reads(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<Column, String> {
     let endpoints = deployment.cluster.endpoints();
     let endpoint = endpoints.split(',').next().unwrap_or_default();
     let timeout = format!("--command-timeout={}s", BULK_TIMEOUT.as_secs());
     let command = |arguments: &str| deployment.command(endpoint, &format!("{arguments} {timeout}"));
-    let timed = |read: &dyn Fn() -> Result<(), String>| {
-        let start = Instant::now();
-        let before = relays.bytes();
-        read()?;
-        let megabytes = (relays.bytes() - before) as f64 / 1e6;
-        Ok::<_, String>(format!("{:.1} s, {megabytes:.0} MB", start.elapsed().as_secs_f64()))
-    };
     let file = run.data.join(format!("{endpoint}.snap"));
     Ok(vec![
-        ("list of all keys", timed(&|| output_of(command("get --prefix bench/").stdout(Stdio::null())).map(drop))?),
-        ("snapshot", timed(&|| output_of(command("snapshot save").arg(&file)).map(drop))?),
-        ("a watch reads their history", timed(&|| read_history(deployment, endpoint))?),
+        ("list of all keys", timed(relays, || output_of(command("get --prefix bench/").stdout(Stdio::null())))?),
+        ("snapshot", timed(relays, || output_of(command("snapshot save").arg(&file)))?),
+        ("a watch reads their history", timed(relays, || read_history(deployment, endpoint))?),
     ])
+}
+
+/// The time that `work` takes, and the traffic between all nodes meanwhile.
+fn timed<T>(relays: &Relays, work: impl FnOnce() -> Result<T, String>) -> Result<String, String> {
+    let start = Instant::now();
+    let before = relays.bytes();
+    work()?;
+    let megabytes = (relays.bytes() - before) as f64 / 1e6;
+    Ok(format!("{:.1} s, {megabytes:.0} MB", start.elapsed().as_secs_f64()))
 }
 
 fn read_history(deployment: &Deployment, endpoint: &str) -> Result<(), String> {
@@ -125,7 +147,19 @@ fn read_history(deployment: &Deployment, endpoint: &str) -> Result<(), String> {
     }
 }
 
-fn print_table(title: &str, names: &[&str], columns: &[Column]) -> Result<(), String> {
+/// Measures a column for each store, and prints them.
+fn print_table(
+    title: &str,
+    stores: &[(&str, Setup)],
+    measure: impl Fn(Setup) -> Result<Column, String>,
+) -> Result<(), String> {
+    let mut names = Vec::new();
+    let mut columns = Vec::new();
+    for &(name, setup) in stores {
+        crate::say(&format!("==> {name}"));
+        names.push(name);
+        columns.push(measure(setup)?);
+    }
     report(&format!("| {title} | {} |\n|{}", names.join(" | "), "---|".repeat(names.len() + 1)))?;
     for (row, (label, _)) in columns[0].iter().enumerate() {
         let cells: Vec<&str> = columns.iter().map(|column| column[row].1.as_str()).collect();

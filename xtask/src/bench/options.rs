@@ -22,7 +22,8 @@ A scenario takes --binary, --duration and --rounds, whose defaults are its own, 
                        kubernetes: the gigabytes of ConfigMaps (default: 8.7)
   --only NAME,...      size: measure only these operations
                        kubernetes: run only these of the parts calls, nodes, nodes-etcd and configmaps
-                       distance: measure only these of etcd, one-partition, six-nodes and nine-nodes
+                       distance: measure only these of etcd, one-partition, six-nodes and nine-nodes,
+                       and only these of the tables round-trips, bulk and operations
                        scale-out: measure only these of the rows hashed, automatic, one-directory and factor-all
   --against FILE       scale-out: also measure this Sinew binary; the flag may be repeated
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)

@@ -38,7 +38,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("kubernetes", "the store of a Kubernetes API server", kubernetes::measure).with_etcd(),
     Scenario::new("counts", "CPU time of a count over large values", ranges::large_counts).with_etcd(),
     Scenario::new("failover", "the pause of writes after the leader is killed", failover::pauses).with_etcd(),
-    Scenario::new("distance", "round trips and bulk reads with 50 ms between nodes", distance::measure).with_etcd(),
+    Scenario::new("distance", "requests and operations with 50 ms between nodes", distance::measure).with_etcd(),
     Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),
     Scenario::new("many-nodes", "messages and flushes of up to 30 nodes", scale_out::many_nodes),
     Scenario::new("floods", "a small client's latency beside a greedy one", floods::latencies).with_etcd(),
@@ -131,7 +131,7 @@ impl Run<'_> {
     pub(super) fn wait_settled(&self, deployment: &Deployment) -> Result<(), String> {
         for endpoint in deployment.cluster.endpoints().split(',') {
             wait("the placement to settle", TIMEOUT, || {
-                let list = self.json(endpoint, "node list")?;
+                let list = deployment.json(endpoint, "node list")?;
                 let is_joining = items(&list["nodes"]).any(|node| node["state"] == "joining");
                 Ok(list["settled"] == true && !is_joining && items(&list["unavailable_partitions"]).count() == 0)
             })?;

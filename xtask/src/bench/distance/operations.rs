@@ -1,0 +1,152 @@
+//! An operator's tasks, and the requests of a restricted user, in a cluster with TLS and authentication.
+//!
+//! Each measurement prepares what it needs without the delay. Those that add much data come last.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{BULK_TIMEOUT, Column, RANGES, ROUND_TRIP, SAMPLES, VALUE_BYTES, timed};
+use crate::bench::figures::number;
+use crate::bench::scenario::Run;
+use crate::cluster::{Process, clear};
+use crate::deployment::{Deployment, bench_key};
+use crate::output_of;
+use crate::relay::Relays;
+
+/// The user that may access only the keys of `sinew bench`.
+const USER: &str = "restricted";
+const TASKS: u64 = 1000;
+const WORKERS: u64 = 64;
+/// 5 MB/s, from enough clients for a latency of a second.
+const HEAVY_WRITES: &str = "--rate=500 --value-size=10000 --clients=500";
+
+/// The label of each row, and its flags of `sinew bench`.
+const REQUESTS: [(&str, &str); 5] = [
+    ("put, in round trips", "--workload=put --warmup=0"),
+    ("get, in round trips", "--workload=get --warmup=0"),
+    ("ten adjacent keys, in round trips", "--workload=range --range-keys=10 --warmup=0"),
+    ("a grant and a put with its lease, in round trips", "--workload=lease --warmup=0"),
+    ("from a put to its event, watching all ranges, in round trips", "--workload=watch --watchers=1 --warmup=100ms"),
+];
+
+pub(super) fn measure(run: &Run, mut deployment: Deployment, relays: &Relays, keys: u64) -> Result<Column, String> {
+    deployment.run(&format!("role add {USER}"))?;
+    deployment.run(&format!("role grant-permission {USER} readwrite bench/ --prefix"))?;
+    deployment.run(&format!("user add {USER} --no-password"))?;
+    deployment.run(&format!("user grant-role {USER} {USER}"))?;
+    let mut column = vec![("a new backup, until it has a snapshot", backup(run, &deployment, relays)?)];
+    column.extend(job(run, &deployment)?);
+    column.push(("moving all replicas off a node", drain(run, &deployment, relays)?));
+    column.extend(splits(run, &deployment, relays, keys)?);
+
+    deployment.switch_user(USER)?;
+    let restricted = requests(run, &deployment, keys)?;
+    deployment.switch_user("root")?;
+    deployment.run("auth disable")?;
+    let anonymous = requests(run, &deployment, keys)?;
+    for ((label, anonymous), (_, restricted)) in anonymous.into_iter().zip(restricted) {
+        column.push((label, format!("{anonymous}; restricted: {restricted}")));
+    }
+    Ok(column)
+}
+
+fn backup(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<String, String> {
+    let archive = run.data.join("archive");
+    clear(&archive)?;
+    let mut command = deployment.command(&deployment.cluster.endpoints(), "backup run --flush-every=1s");
+    timed(relays, || {
+        let mut process = Process::spawn(command.arg(&archive), &run.data.join("backup.log"))?;
+        let deadline = Instant::now() + BULK_TIMEOUT;
+        loop {
+            // This fails until the archive has been created.
+            let list = deployment.json(&deployment.cluster.endpoints(), &format!("backup list {}", archive.display()));
+            if list.as_ref().is_ok_and(|list| list["snapshots"] == 1) {
+                return Ok(());
+            }
+            if process.has_exited()? || Instant::now() > deadline {
+                return Err(format!("the backup has stored no snapshot: {list:?}"));
+            }
+            thread::sleep(2 * ROUND_TRIP);
+        }
+    })
+}
+
+fn job(run: &Run, deployment: &Deployment) -> Result<Column, String> {
+    let tasks = TASKS * run.options.data_percent / 100;
+    let file = run.data.join("tasks.jsonl");
+    std::fs::write(&file, "\"task\"\n".repeat(tasks as usize))
+        .map_err(|cause| format!("{}: {cause}", file.display()))?;
+    let endpoints = deployment.cluster.endpoints();
+    let start = Instant::now();
+    output_of(deployment.command(&endpoints, "job submit distance").arg("--file").arg(&file))?;
+    let submitted = Instant::now();
+    let work = format!("job work distance --parallel={WORKERS} --lines");
+    output_of(deployment.command(&endpoints, &work).args(["--", "cat"]))?;
+    let rate = tasks as f64 / submitted.elapsed().as_secs_f64();
+    // This fails if a task has failed.
+    deployment.run("job status distance")?;
+    Ok(vec![
+        ("submitting a job", format!("{:.1} s", (submitted - start).as_secs_f64())),
+        ("its tasks per second", format!("{rate:.0}")),
+    ])
+}
+
+fn drain(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<String, String> {
+    let drain = format!("node drain node{}", deployment.cluster.pids().count() - 1);
+    let result = timed(relays, || deployment.run(&drain))?;
+    prepare(run, deployment, relays, || deployment.run(&format!("{drain} --cancel")))?;
+    Ok(result)
+}
+
+/// The first split shows mostly the fixed steps, and the second the rate of the copy.
+fn splits(run: &Run, deployment: &Deployment, relays: &Relays, keys: u64) -> Result<Column, String> {
+    let split = |key: &str| timed(relays, || deployment.run(&format!("partition split --at={key}")));
+    let small = split(&bench_key(keys / RANGES / 2))?;
+    let flags = format!("--prefix=large/ --keys={keys} --value-size={VALUE_BYTES}");
+    prepare(run, deployment, relays, || deployment.prefill(&flags))?;
+    let large = split(&bench_key(keys / 2).replace("bench/", "large/"))?;
+    run.wait_settled(deployment)?;
+    Ok(vec![("splitting one of the ranges", small), ("splitting a range with as many keys as all twelve", large)])
+}
+
+/// Runs `work` without the delay, and waits for the moves that it causes.
+fn prepare<T>(
+    run: &Run,
+    deployment: &Deployment,
+    relays: &Relays,
+    work: impl FnOnce() -> Result<T, String>,
+) -> Result<(), String> {
+    relays.set_round_trip(Duration::ZERO);
+    work()?;
+    run.wait_settled(deployment)?;
+    relays.set_round_trip(ROUND_TRIP);
+    Ok(())
+}
+
+fn requests(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, String> {
+    let endpoints = deployment.cluster.endpoints();
+    let samples = run.rounds(SAMPLES);
+    let mut column = Column::new();
+    for (label, flags) in REQUESTS {
+        let mut total_ms = 0.0;
+        for (seed, endpoint) in (1..=samples).zip(endpoints.split(',').cycle()) {
+            let flags = format!("{flags} --keys={keys} --clients=1 --total=1 --seed={seed}");
+            total_ms += latency_ms(deployment, endpoint, &flags)?.0;
+        }
+        column.push((label, format!("{:.1}", total_ms / (samples * ROUND_TRIP).as_millis() as f64)));
+    }
+    let flags = format!("--workload=watch --watchers=1 --keys={keys} {HEAVY_WRITES} {}", run.duration(10.0));
+    let (median, p99) = latency_ms(deployment, &endpoints, &flags)?;
+    column.push(("the same under 5 MB/s of writes: median, p99", format!("{median:.0}, {p99:.0} ms")));
+    Ok(column)
+}
+
+/// The median and the p99 latency of a run of `sinew bench`. No request may fail.
+fn latency_ms(deployment: &Deployment, endpoints: &str, flags: &str) -> Result<(f64, f64), String> {
+    let report = deployment.json(endpoints, &format!("bench --timeout=1m {flags}"))?;
+    let load = &report["results"][0]["measurements"][0];
+    if load["failed"] != 0 {
+        return Err(format!("requests failed: {load}"));
+    }
+    Ok((number(load, "/latency_us/p50")? / 1e3, number(load, "/latency_us/p99")? / 1e3))
+}
