@@ -33,7 +33,8 @@ impl Store for Queue {
     async fn gone(&self, key: &Bytes, created: Revision) -> Result<(), Error> {
         let wait = self.backend.state.key_waits.register(On::Key(key.clone()))?;
         let mut wakeup = Wakeup::Change;
-        while !self.backend.is_gone(key, created, wakeup).await? {
+        // A reported deletion needs no read of its own: the query for the position follows, and is linearizable.
+        while wait.deleted_at() <= created && !self.backend.is_gone(key, created, wakeup).await? {
             wakeup = wait.changed_or_poll().await;
         }
         Ok(())

@@ -14,11 +14,12 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use base::Revision;
 use bytes::Bytes;
-use mvcc::{Change, Span, end_of_prefix};
+use mvcc::{Change, EventKind, Span, end_of_prefix};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -30,7 +31,14 @@ const WAITS_MAX: usize = 65_536;
 /// The backoff before a waiting request repeats a read that failed for a transient reason.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
-type Waiters = BTreeMap<u64, Arc<Notify>>;
+type Waiters = BTreeMap<u64, Arc<Signal>>;
+
+#[derive(Debug, Default)]
+struct Signal {
+    notify: Notify,
+    /// See [`Wait::deleted_at`].
+    deleted_at: AtomicI64,
+}
 
 #[derive(Debug, Default)]
 struct Waiting {
@@ -84,13 +92,13 @@ pub struct Wait {
     waits: Arc<KeyWaits>,
     on: On,
     number: u64,
-    notify: Arc<Notify>,
+    signal: Arc<Signal>,
 }
 
 impl Wait {
     /// Returns when the request has been woken since the last call, or since the registration.
     pub async fn changed(&self) {
-        self.notify.notified().await;
+        self.signal.notify.notified().await;
     }
 
     /// Like [`Self::changed`], but also returns periodically while a partition is unavailable.
@@ -101,9 +109,14 @@ impl Wait {
         }
     }
 
+    /// For [`On::Key`]: the highest revision at which the key was reported as deleted, or 0. Not every deletion is.
+    pub fn deleted_at(&self) -> Revision {
+        Revision(self.signal.deleted_at.load(Ordering::SeqCst))
+    }
+
     /// Like [`Self::changed`], but returns false instead of waiting.
     pub fn take_changed(&self) -> bool {
-        pin!(self.notify.notified()).enable()
+        pin!(self.signal.notify.notified()).enable()
     }
 }
 
@@ -159,17 +172,17 @@ impl KeyWaits {
             return Err(errors::overloaded());
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let notify = Arc::new(Notify::new());
+        let signal = Arc::<Signal>::default();
         let mut waiting = self.waiting.lock();
         let (map, key) = match &on {
             On::Key(key) => (&mut waiting.keys, key),
             On::Prefix(prefix) => (&mut waiting.prefixes, prefix),
         };
-        map.entry(key.clone()).or_default().insert(number, Arc::clone(&notify));
+        map.entry(key.clone()).or_default().insert(number, Arc::clone(&signal));
         if let Some((subscriptions, feed)) = waiting.subscriptions.as_mut().zip(self.feed.as_ref()) {
             subscriptions.insert(number, feed.subscribe(on.span()));
         }
-        Ok(Wait { waits: Arc::clone(self), on, number, notify })
+        Ok(Wait { waits: Arc::clone(self), on, number, signal })
     }
 
     /// Whether any request waits. The caller must check again after it has written the state: a request that registered
@@ -182,7 +195,13 @@ impl KeyWaits {
     pub(crate) fn changed(&self, changes: &[Change]) {
         let waiting = self.waiting.lock();
         for event in changes.iter().flat_map(|change| &change.events) {
-            wake(waiting.keys.get(&event.kv.key));
+            let waiters = waiting.keys.get(&event.kv.key);
+            if event.kind == EventKind::Delete {
+                for signal in waiters.into_iter().flat_map(BTreeMap::values) {
+                    signal.deleted_at.fetch_max(event.kv.mod_revision.0, Ordering::SeqCst);
+                }
+            }
+            wake(waiters);
             wake_prefixes(&waiting.prefixes, &event.kv.key);
         }
     }
@@ -231,21 +250,20 @@ fn wake_prefixes(prefixes: &BTreeMap<Bytes, Waiters>, key: &[u8]) {
 }
 
 fn wake(waiters: Option<&Waiters>) {
-    for notify in waiters.into_iter().flat_map(BTreeMap::values) {
+    for signal in waiters.into_iter().flat_map(BTreeMap::values) {
         // If the request is not in `changed` now, its next call returns at once.
-        notify.notify_one();
+        signal.notify.notify_one();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use base::Revision;
-    use mvcc::{Event, EventKind, KeyValue};
+    use mvcc::{Event, KeyValue};
 
     use super::*;
 
     fn change(key: &'static str) -> Change {
-        let kv = KeyValue { key: key.into(), ..Default::default() };
+        let kv = KeyValue { key: key.into(), mod_revision: Revision(2), ..Default::default() };
         Change { revision: Revision(2), events: vec![Event { kind: EventKind::Delete, kv, prev_kv: None }] }
     }
 
@@ -262,6 +280,18 @@ mod tests {
             waits.changed(&[change(key)]);
             assert_eq!(registered.each_ref().map(Wait::take_changed), prefixes.map(|it| key.starts_with(it)), "{key}");
         }
+    }
+
+    #[test]
+    fn a_waiter_learns_only_of_the_deletions_of_its_key() {
+        let waits = Arc::<KeyWaits>::default();
+        let wait = waits.register(On::Key("a".into())).unwrap();
+        let mut put = change("a");
+        put.events[0].kind = EventKind::Put;
+        waits.changed(&[put, change("b")]);
+        assert_eq!(wait.deleted_at(), Revision(0));
+        waits.changed(&[change("a")]);
+        assert_eq!(wait.deleted_at(), Revision(2));
     }
 
     #[test]

@@ -2,12 +2,12 @@
 //!
 //! Invariant: a contender is woken by the deletion of that key. It is checked against the local replica, which may lag,
 //! whenever that changes. On a node with a feed it also subscribes to the key, reads it linearizably, and reads it
-//! again only when the feed wakes it. Without a local replica, a change that the feed loses therefore leaves it
-//! waiting, which fails a run without faults.
+//! again only when the feed wakes it without reporting the deletion. Without a local replica, a change that the feed
+//! loses therefore leaves it waiting, which fails a run without faults.
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Change, ReadError, Reject, Span};
+use mvcc::{Change, EventKind, ReadError, Reject, Span};
 use node::recipe;
 
 use super::LockStep;
@@ -104,7 +104,11 @@ impl World<'_> {
             locks.waits().filter(|(_, wait)| has_changed(&wait.key)).map(|(ticket, _)| ticket).collect();
         for ticket in woken {
             let Some(wait) = self.locks(machine).and_then(|locks| locks.wait_mut(ticket)) else { continue };
+            let events = changes.into_iter().flatten().flat_map(|change| &change.events);
+            let mut deletions = events.filter(|event| event.kind == EventKind::Delete && event.kv.key == wait.key);
+            let is_deleted = deletions.any(|event| event.kv.mod_revision > wait.created);
             match wait.check {
+                Check::Idle if is_deleted => self.poll_queue(machine, ticket, true),
                 Check::Idle => self.check_key(machine, ticket),
                 Check::Running | Check::Outdated => wait.check = Check::Outdated,
             }
