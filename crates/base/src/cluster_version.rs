@@ -98,8 +98,8 @@ impl ClusterVersion {
     pub const GRANTS_IN_CALLS: Self = Self(6);
     /// Holders return larger pages of lists and snapshots.
     pub const LARGE_PAGES: Self = Self(6);
-    /// The entry of a write carries the copies of its leases.
-    pub const COPIES_IN_WRITES: Self = Self(6);
+    /// Lease requests can end when a copy is submitted, or when the keys of a closing lease are deleted.
+    pub const OVERLAPPING_LEASE_STEPS: Self = Self(6);
     /// The topology names the zones that are preferred for leaders.
     pub const LEADER_ZONES: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,

@@ -278,6 +278,12 @@ defects! {
     AdoptedEntryDeleted = "K16",
     /// A member tells a worker that its report does not count, while another member may still commit it.
     RefusalBeforeRelease = "K17",
+    /// A leader reports the lease of a put as missing without confirming its leadership.
+    UnconfirmedNotFound = "K18",
+    /// The keys of a closing lease are reported as deleted before its partitions have applied the end.
+    DeletedTooSoon = "K19",
+    /// A replica that has yet to receive the copy of a lease counts as having applied its end.
+    MissingCopyEnded = "K20",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
@@ -294,6 +300,10 @@ defects! {
     PassedRevisionForgotten = "L5",
     /// A read barrier that has passed an open transaction makes the state before that transaction count as recent.
     KeysConfirmAll = "L6",
+    /// A write that is acknowledged after a split of its partition sets no lower bound for reads of the targets.
+    RetiredBoundLost = "L7",
+    /// A member that acknowledges a revocation assumes that its own replicas have applied the end.
+    LocalEndAssumed = "L8",
     /// A partition is missing from a merge: a remote read omits the partitions of a holder that fails.
     PartitionMissing = "V2",
     /// A member that misses its pings keeps its calls and forwarded writes until they time out.

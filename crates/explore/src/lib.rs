@@ -46,6 +46,7 @@ mod groups;
 mod hashing;
 mod history;
 mod host;
+pub mod lease_copies;
 pub mod lease_ends;
 pub mod moves;
 mod promises;

@@ -43,7 +43,7 @@ pub use metadata::auth::{Auth, ROOT, User, is_secret};
 pub use metadata::import::{ImportState, import_state, imported_revision, recorded_changes, without_import};
 pub use metadata::journal::Journal;
 pub use metadata::lease::{
-    Lease, LeaseChange, SealedCopies, attached, attached_leases, lease, lease_end_limit, lease_hash, leases,
+    Lease, LeaseChange, SealedCopies, attached, attached_leases, has_ended, lease, lease_end_limit, lease_hash, leases,
 };
 pub use metadata::limits::LimitSet;
 pub use metadata::member::members;

@@ -180,6 +180,9 @@ impl PeerMessage {
                 parts.iter().map(|(_, part)| part_since(part)).fold(ClusterVersion::TRANSACTION_BATCHES, Ord::max)
             }
             Self::Batch(BatchMessage::Response { .. }) => ClusterVersion::TRANSACTION_BATCHES,
+            Self::LeaseRequest {
+                kind: LeaseRequestKind::SubmitCopy { .. } | LeaseRequestKind::WaitUntilDeleted, ..
+            } => ClusterVersion::OVERLAPPING_LEASE_STEPS,
             Self::SnapshotRequest { .. } => ClusterVersion::REPAIRS,
             Self::Links { .. } => ClusterVersion::REACH_OF_ALL,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,

@@ -32,6 +32,8 @@ pub(crate) struct Leases {
     internal_revisions: BTreeSet<Revision>,
     /// All deletions of leased keys, whether by clients or by the store.
     deletions: BTreeMap<Revision, Deletion>,
+    /// The same deletions, by lease.
+    deleted: BTreeMap<LeaseId, BTreeSet<(Bytes, Revision)>>,
     /// The last revision at which a key was put on a lease, or taken off it.
     touched: BTreeMap<LeaseId, Revision>,
     /// The partitions in which each lease has had keys.
@@ -59,6 +61,7 @@ impl Leases {
                 if event.kind == EventKind::Delete && before.0 != 0 {
                     let deletion = self.deletions.entry(*revision).or_insert(Deletion { at, ..Deletion::default() });
                     deletion.keys.insert(event.kv.key.clone());
+                    self.deleted.entry(before).or_default().insert((event.kv.key.clone(), *revision));
                 }
             }
         }
@@ -67,6 +70,12 @@ impl Leases {
     /// The partitions in which a lease has had keys.
     pub(crate) fn partitions_of(&self, id: LeaseId) -> Vec<GroupId> {
         self.partitions.get(&id).into_iter().flatten().copied().collect()
+    }
+
+    /// The keys that the end of a lease has deleted, each with its revision.
+    pub(crate) fn deleted_with(&self, id: LeaseId) -> Vec<(Bytes, Revision)> {
+        let deleted = self.deleted.get(&id).into_iter().flatten();
+        deleted.filter(|(_, revision)| self.internal_revisions.contains(revision)).cloned().collect()
     }
 
     /// Records that a lease has been removed from all groups.

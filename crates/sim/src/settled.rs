@@ -89,7 +89,11 @@ impl Settled {
     }
 
     /// Records the next applied command. Fails if a read has already settled its revision.
-    pub(crate) fn add(&mut self, at: u64, payload: Bytes, outcome: Outcome) -> Result<(), String> {
+    pub(crate) fn add(&mut self, at: u64, payload: Bytes, mut outcome: Outcome) -> Result<(), String> {
+        // The history has the result that the client gets.
+        if matches!(outcome.result, OutcomeResult::LeaseClosing(_)) {
+            outcome.result = OutcomeResult::LeaseRevoke;
+        }
         let (payload, stamp) = unstamped(payload);
         // A repeated commit has no effect.
         let committed = committed_by(&payload).filter(|(id, _)| self.committed.insert(*id));

@@ -1,6 +1,7 @@
 //! The searches of the model checker. They share one binary, so that all of them can run in parallel.
 
 mod exhausted;
+mod lease_copies;
 mod lease_ends;
 mod moves;
 mod planted;

@@ -348,6 +348,12 @@ pub(crate) fn ended(view: &dyn View) -> Result<u64, Fault> {
     counter(view, keys::LEASES_ENDED)
 }
 
+/// Whether a partition has applied the end of a copy, so that no key of it is left and none will come.
+pub fn has_ended(view: &dyn View, copy: &LeaseInstance) -> Result<bool, Fault> {
+    let may_arrive = ended(view)? < copy.instance && !planted(Defect::MissingCopyEnded);
+    Ok(!may_arrive && lease(view, copy.id)?.is_none_or(|found| found.instance > copy.instance))
+}
+
 pub(crate) fn raise_counter(staged: &mut Staged, row_key: &'static [u8], to: u64) -> Result<(), Fault> {
     if to > counter(staged, row_key)? {
         staged.put(Bytes::from_static(row_key), encode_counter(to));

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an outcome is a function of the log prefix, so every member computes the same one.
 
-use base::{LeaseId, Revision};
+use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 
 use crate::model::import::ImportCursor;
@@ -91,6 +91,9 @@ pub enum OutcomeResult {
     LeaseGrant(LeaseGrantResult),
     /// A lease revocation.
     LeaseRevoke,
+    /// A revocation whose end these [noted partitions](crate::Lease::noted) have yet to apply. Its client gets
+    /// [`Self::LeaseRevoke`] after that.
+    LeaseClosing(Vec<(GroupId, u64)>),
     /// Expiring, ending or removing leases: how many were affected.
     LeaseExpire(u64),
     /// Checkpointing, noting or copying leases: how many were written.

@@ -63,6 +63,7 @@ codec!(enum OutcomeResult {
     23 => Limit(is_changed),
     24 => Replication(is_accepted),
     25 => Journal(is_appended),
+    26 => LeaseClosing(noted),
 });
 codec!(struct KeyValue { key, create_revision, mod_revision, version, lease, value });
 codec!(struct PutResult { prev_kv });

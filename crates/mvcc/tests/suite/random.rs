@@ -88,6 +88,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::Merge(..)
                 | OutcomeResult::Import(_)
                 | OutcomeResult::Split(_)
+                | OutcomeResult::LeaseClosing(_)
                 | OutcomeResult::LeaseSeal(_)
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule

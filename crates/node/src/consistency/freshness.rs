@@ -100,6 +100,8 @@ pub struct Freshness {
     partitions: BTreeMap<GroupId, Partition>,
     /// The number of partitions in the cluster.
     partition_count: usize,
+    /// The partitions that the last split has left, in ascending order. It is empty until [`Freshness::follow`].
+    live: Vec<GroupId>,
     /// The last state of each replica, from which the frontier starts again.
     states: BTreeMap<GroupId, State>,
     /// It needs every revision, so it stays at 0 unless all partitions are readable.
@@ -170,6 +172,7 @@ impl Freshness {
             self.remove(partition);
         }
         self.partition_count = live.len();
+        self.live = live.to_vec();
         self.holders.retain(live);
         let returned = self
             .acknowledged_elsewhere
@@ -309,23 +312,39 @@ impl Freshness {
         self.raise(groups, |partition| &mut partition.confirmed_to, revision);
     }
 
-    /// A write to these groups at this revision was acknowledged to a client.
+    /// A write to these groups at this revision was acknowledged to a client. They may have been retired since.
     pub fn acknowledge(&mut self, groups: &[GroupId], revision: Revision) {
         let revision = self.capped(revision);
-        self.raise(groups, |partition| &mut partition.acknowledged, revision);
         self.newest = self.newest.max(revision);
         if groups.len() > 1 {
             self.acknowledged_across = self.acknowledged_across.max(revision);
         }
-        self.acknowledge_absent(groups, revision);
+        for &group in groups {
+            self.raise_acknowledged(group, revision);
+            for successor in self.possible_successors(group) {
+                self.raise_acknowledged(successor, revision);
+            }
+        }
     }
 
-    /// Like [`Self::acknowledge`], for those of the groups that have no replica here.
-    pub(crate) fn acknowledge_absent(&mut self, groups: &[GroupId], revision: Revision) {
-        for group in groups.iter().filter(|group| !self.partitions.contains_key(group)) {
-            let acknowledged = self.acknowledged_elsewhere.entry(*group).or_default();
-            *acknowledged = revision.max(*acknowledged);
+    /// The partitions that may have taken over the keys of a retired one: those that were created after it.
+    fn possible_successors(&self, group: GroupId) -> Vec<GroupId> {
+        // Group 0 is local, so `follow` has passed on all of its keys' revisions that this node can acknowledge.
+        if group == GroupId::META || planted(Defect::RetiredBoundLost) {
+            return Vec::new();
         }
+        match self.live.binary_search(&group) {
+            Ok(_) => Vec::new(),
+            Err(first) => self.live[first..].to_vec(),
+        }
+    }
+
+    fn raise_acknowledged(&mut self, group: GroupId, revision: Revision) {
+        let acknowledged = match self.partitions.get_mut(&group) {
+            Some(partition) => &mut partition.acknowledged,
+            None => self.acknowledged_elsewhere.entry(group).or_default(),
+        };
+        *acknowledged = revision.max(*acknowledged);
     }
 
     /// The highest revision passed to [`Self::acknowledge`] for each of these partitions, tracked or not. If they are

@@ -10,7 +10,8 @@ mod planted;
 mod rounds;
 mod timers;
 
-use base::{Instant, LeaseId};
+use base::planted::{Defect, planted};
+use base::{ClusterVersion, GroupId, Instant, LeaseId};
 use kernel::Refusal;
 
 use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response};
@@ -33,7 +34,7 @@ pub(crate) struct LeaseRequest {
 impl LeaseRequest {
     /// Whether it asks for a copy in a partition that a split has replaced. The host must route its write again.
     pub(crate) fn is_for_retired(&self, turn: &Turn) -> bool {
-        matches!(self.kind, LeaseRequestKind::EnsureCopy { partition, .. } if turn.is_retired(partition))
+        self.kind.wanted_copy().is_some_and(|(partition, _)| turn.is_retired(partition))
     }
 
     /// Sends the response to the client, or to the node that forwarded the request.
@@ -46,9 +47,40 @@ impl LeaseRequest {
             LeaseReply::Times(times) => Response::Lease(Some(times)),
             LeaseReply::NotFound => Response::Lease(None),
             LeaseReply::Refused(refusal) => Response::Refused(refusal),
-            // A correct leader sends this only for `EnsureCopy`, and `lease_copies` handles that case.
+            // A correct leader sends this only for a copy, and `lease_copies` handles that case.
             LeaseReply::Noted(_) => Response::Refused(Refusal::NotLeader(None)),
         };
         turn.reply(ticket, response);
+    }
+}
+
+impl LeaseRequestKind {
+    /// Whether the leader of group 0 must confirm its leadership first. `is_open`: it has the lease, which is not
+    /// closing.
+    ///
+    /// The number of a copy comes from a committed note, and an outdated one is as harmless as a delayed copy. But a
+    /// deposed leader may lack a grant, so it must not report that a lease does not exist.
+    #[must_use]
+    pub fn needs_confirmation(self, is_open: impl FnOnce() -> bool) -> bool {
+        self.wanted_copy().is_none() || !(is_open() || planted(Defect::UnconfirmedNotFound))
+    }
+
+    /// For a request for a copy: its partition, and the number that it must exceed.
+    pub(crate) const fn wanted_copy(self) -> Option<(GroupId, u64)> {
+        match self {
+            Self::EnsureCopy { partition, newer_than } => Some((partition, newer_than)),
+            Self::SubmitCopy { partition } => Some((partition, 0)),
+            Self::KeepAlive | Self::TimeToLive | Self::WaitUntilEnded | Self::WaitUntilDeleted => None,
+        }
+    }
+
+    /// The request that stands for this one when it is forwarded in a cluster that supports `version`.
+    pub(crate) fn for_version(self, version: ClusterVersion) -> Self {
+        match self {
+            _ if version >= ClusterVersion::OVERLAPPING_LEASE_STEPS => self,
+            Self::SubmitCopy { partition } => Self::EnsureCopy { partition, newer_than: 0 },
+            Self::WaitUntilDeleted => Self::WaitUntilEnded,
+            Self::KeepAlive | Self::TimeToLive | Self::EnsureCopy { .. } | Self::WaitUntilEnded => self,
+        }
     }
 }

@@ -142,6 +142,11 @@ impl Leases {
         self.parked.push(request);
     }
 
+    /// Keeps a request until this leader has applied more entries.
+    pub(crate) fn hold(&mut self, request: LeaseRequest) {
+        self.held.push(request);
+    }
+
     /// Retries all parked requests.
     pub(crate) fn unpark(&mut self) {
         self.arrived.append(&mut self.parked);
@@ -155,6 +160,12 @@ impl Leases {
     /// Takes the requests that wait for a leader.
     pub(crate) fn take_arrived(&mut self) -> Vec<LeaseRequest> {
         std::mem::take(&mut self.arrived)
+    }
+
+    /// Takes the requests that need no round. They must be served before the table changes.
+    pub(crate) fn take_immediate(&mut self) -> Vec<LeaseRequest> {
+        let is_open = |lease| self.timers.instance(lease).is_some();
+        self.arrived.extract_if(.., |request| !request.kind.needs_confirmation(|| is_open(request.lease))).collect()
     }
 
     pub(crate) fn has_arrived(&self) -> bool {
@@ -222,9 +233,10 @@ impl Leases {
                     Renewal::NotFound => finished.replies.push((request, LeaseReply::NotFound)),
                     Renewal::Wait => self.held.push(request),
                 },
-                LeaseRequestKind::EnsureCopy { .. } | LeaseRequestKind::WaitUntilEnded => {
-                    finished.about_copies.push(request)
-                }
+                LeaseRequestKind::EnsureCopy { .. }
+                | LeaseRequestKind::SubmitCopy { .. }
+                | LeaseRequestKind::WaitUntilEnded
+                | LeaseRequestKind::WaitUntilDeleted => finished.about_copies.push(request),
             }
         }
         let until = if planted(Defect::OldConfirmation) { now } else { round.started };

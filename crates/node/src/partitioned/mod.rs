@@ -158,7 +158,8 @@ impl Partitioned {
 
     pub(crate) fn next_deadline(&self, turn: &Turn) -> Option<Instant> {
         let contact = self.quiescence.next_deadline(&turn.peers);
-        let deadlines = [self.oracle.next_deadline(), contact, turn.hints.next_deadline()];
+        let deadlines =
+            [self.oracle.next_deadline(), contact, turn.hints.next_deadline(), self.lease_copies.next_deadline()];
         deadlines.into_iter().flatten().chain(self.transactions.next_deadline()).min()
     }
 }

@@ -2,11 +2,15 @@
 //! attaches a key.
 //!
 //! Invariant: a copy is checked and made by a member that holds its partition.
+//!
+//! The first attempt at a write follows its copies into the log without waiting for them. If one is lost, overtaken or
+//! refused, the partition rejects the write, and the next attempt waits until the copies are applied.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::{GroupId, LeaseId};
+use futures_util::future::join_all;
 use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
 
 use super::host::Host;
@@ -43,7 +47,7 @@ impl LeaseCopies {
         Self(self.0.iter().filter(|(_, partition)| partitions.contains(partition)).copied().collect())
     }
 
-    /// Runs `attempt`, again after `renew` if a partition has ended or sealed a copy in the meantime. `renew` must run
+    /// Runs `attempt`, again after `renew` if a copy is missing or sealed in its partition. `renew` must run
     /// [`Self::renew`] for all copies.
     ///
     /// The write is attempted even if a lease does not exist, because the branch that runs may not use it.
@@ -68,12 +72,16 @@ impl LeaseCopies {
         }
     }
 
-    /// Makes the copies that the local replicas lack.
+    /// Submits the copies that the local replicas lack.
     pub(super) async fn make<H: Host>(&self, host: &H) -> Result<(), H::Error> {
+        let mut requests = Vec::new();
         for &(lease, partition) in &self.0 {
             if local_copy(host, lease, partition)?.is_none() {
-                ensure_copy(host, lease, partition, 0).await?;
+                requests.push(request_copy(host, lease, partition, LeaseRequestKind::SubmitCopy { partition }));
             }
+        }
+        for result in join_all(requests).await {
+            result?;
         }
         Ok(())
     }
@@ -81,7 +89,8 @@ impl LeaseCopies {
     /// Makes all copies again through the local replicas, replacing the sealed ones. Returns how many of them belong to
     /// a lease that exists.
     pub(super) async fn renew<H: Host>(&self, host: &H) -> Result<usize, H::Error> {
-        host.read_barrier(self.partitions()).await?;
+        // No key is read, so the barrier need not wait for open transactions.
+        host.barrier(self.partitions(), Some(Vec::new())).await?;
         let mut sealed = Vec::new();
         for &(lease, partition) in &self.0 {
             sealed.push(local_copy(host, lease, partition)?.filter(|copy| copy.is_sealed).map(|copy| copy.instance));
@@ -91,20 +100,26 @@ impl LeaseCopies {
         }
         let mut existing = 0;
         for (&(lease, partition), sealed) in self.0.iter().zip(sealed) {
-            existing += usize::from(ensure_copy(host, lease, partition, sealed.unwrap_or(0)).await?);
+            let kind = LeaseRequestKind::EnsureCopy { partition, newer_than: sealed.unwrap_or(0) };
+            existing += usize::from(request_copy(host, lease, partition, kind).await?);
         }
         Ok(existing)
     }
 }
 
 /// Returns whether the lease exists. If a split has replaced the partition meanwhile, the write is routed again.
-async fn ensure_copy<H: Host>(host: &H, lease: LeaseId, partition: GroupId, newer_than: u64) -> Result<bool, H::Error> {
-    let ensured = host.lease(lease, LeaseRequestKind::EnsureCopy { partition, newer_than }).await;
+async fn request_copy<H: Host>(
+    host: &H,
+    lease: LeaseId,
+    partition: GroupId,
+    kind: LeaseRequestKind,
+) -> Result<bool, H::Error> {
+    let exists = host.lease(lease, kind).await;
     // The leader of group 0 may have applied the switch before this member.
-    if ensured.is_err() && if_leader_responds(host, Box::pin(host.catch_up())).await.is_some() {
+    if exists.is_err() && if_leader_responds(host, Box::pin(host.catch_up())).await.is_some() {
         host.partitions().contains(&partition).then_some(()).ok_or(Failure::Rejected(Reject::Moved))?;
     }
-    ensured
+    exists
 }
 
 fn local_copy<H: Host>(host: &H, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, H::Error> {

@@ -8,15 +8,12 @@ use std::collections::BTreeSet;
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use mvcc::{
-    Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right, Span,
-};
+use mvcc::{Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need, OutcomeResult, Right, Span};
 
 use super::host::Host;
 use super::partition_write::propose_step;
 use super::query::{LeaseNeed, Query, Response};
 use super::scatter::{by_holder, current_revision, execute, scatter};
-use crate::LeaseRequestKind;
 use crate::member::Failure;
 
 /// The keys of a lease.
@@ -47,8 +44,8 @@ pub fn may_access_all_keys(auth: &Auth, identity: &Identity, right: Right) -> bo
 /// holders make the check, so no key crosses the network. The caller checks the other needs.
 ///
 /// # Errors
-/// [`Reject::PermissionDenied`]; [`Reject::OldAuthRevision`] if users or roles have changed since `identity` was
-/// determined; or the first error of the host.
+/// [`mvcc::Reject::PermissionDenied`]; [`mvcc::Reject::OldAuthRevision`] if users or roles have changed since
+/// `identity` was determined; or the first error of the host.
 pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[Need]) -> Result<(), H::Error> {
     let auth = host.auth();
     let mut needs: Vec<_> = needs.iter().filter_map(LeaseNeed::of).collect();
@@ -115,21 +112,12 @@ pub async fn attached_keys<H: Host>(
     Ok((revision, if is_open { AttachedKeys::Found(all) } else { AttachedKeys::NoLease }))
 }
 
-/// Revokes a lease, and waits until its keys are deleted. "Not found" implies that too, so it waits as well.
-pub(super) async fn revoke<H: Host>(host: &H, lease: LeaseId, payload: Bytes) -> Result<Outcome, H::Error> {
-    let outcome = host.propose(GroupId::META, payload).await?;
-    if matches!(outcome.result, OutcomeResult::LeaseRevoke | OutcomeResult::Rejected(Reject::LeaseNotFound)) {
-        host.lease(lease, LeaseRequestKind::WaitUntilEnded).await.map_err(|_| Failure::Incomplete)?;
-    }
-    Ok(outcome)
-}
-
 pub(super) fn stored_lease<H: Host>(host: &H, id: LeaseId) -> Result<Option<Lease>, H::Error> {
     Ok(mvcc::lease(&*host.view(GroupId::META)?, id).map_err(Failure::Fault)?)
 }
 
 /// A lease, and the partitions that may have its keys. An import notes them only when it is finished.
-pub(super) fn with_partitions<H: Host>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
+fn with_partitions<H: Host>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
     let (is_importing, lease) = (host.is_importing(), stored_lease(host, id)?);
     let noted = lease.iter().flat_map(|lease| &lease.noted).map(|(partition, _)| *partition);
     let partitions = if is_importing { host.partitions() } else { noted.collect() };

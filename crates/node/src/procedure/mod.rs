@@ -11,15 +11,16 @@
 //! | `reroute` | waits for the end of a split or the decision on a rule |
 //! | `partition_write` | writes to one partition, through the local replica or a holder |
 //! | `lease_copies` | copies leases to the partitions of a write |
-//! | `leases` | checks permissions for the keys of a lease, lists them, and waits for their deletion |
+//! | `leases` | checks permissions for the keys of a lease, and lists them |
+//! | `revocation` | revokes a lease, and waits for the deletion of its keys |
 //! | `compaction` | compacts every partition |
 //! | `rules` | adds a partition rule |
 //! | `import` | imports changes into every partition, and finishes the import |
 //! | `query`, `scatter`, `holder` | repeatable steps: their messages, the calls to holders, and their execution there |
 //!
 //! Invariant: a write is proposed again only after it has been rejected. Any other error from the host always
-//! ends the procedure, because the write may have been applied. Only `holder`, `lease_copies` and `partition_write` use
-//! the local replica of a partition; every other step goes through them.
+//! ends the procedure, because the write may have been applied. Only `holder`, `lease_copies` and `partition_write`
+//! need the local replica of a partition; every other step goes through them.
 
 mod authorized_write;
 mod compaction;
@@ -31,6 +32,7 @@ mod leases;
 mod partition_write;
 mod query;
 mod reroute;
+mod revocation;
 mod rules;
 mod scatter;
 mod write;

@@ -1,22 +1,25 @@
 //! The procedures on members that lack replicas, against real state machines.
 
+use base::planted::{Defect, plant};
 use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use mvcc::{
-    AuthChange, Command, Compact, Identity, LeaseGrant, LeaseRevoke, Need, Op, Outcome, OutcomeResult, Permission, Put,
-    Reject, Right, Txn,
+    AuthChange, Command, Compact, Identity, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, Need, Op, Outcome,
+    OutcomeResult, Permission, Put, Reject, Right, Txn,
 };
 
 use super::leases::seal;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
 use super::{AttachedKeys, Host, RuleRefusal, add_rule, attached_keys, authorize_leases};
+use crate::consistency::Freshness;
 use crate::member::test_cluster::Error;
 use crate::member::{Failure, Member as _};
 use crate::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
+const REVOKE: Command = Command::LeaseRevoke(LeaseRevoke { id: LEASE });
 /// The holders of the second partition.
 const SECOND_HOLDERS: [u64; 2] = [3, 4];
 
@@ -87,6 +90,71 @@ fn a_revocation_is_acknowledged_for_the_absent_partitions_of_its_lease() {
     let outcome = now(write(&member, &revoke, None, &Authorization::at(Index(0)))).unwrap();
     assert!(outcome.revision > before, "the member has not seen the last write");
     assert_eq!(acknowledged(), outcome.revision);
+}
+
+/// The lowest revision that an eventual read of a partition may return on a member.
+fn eventual_bound(cluster: &Cluster, member: u64, partition: GroupId) -> Revision {
+    cluster.member(member).freshness(|known| known.acknowledged(&[partition]))
+}
+
+#[test]
+fn a_revocation_bounds_the_reads_of_a_local_replica_that_lacks_its_end() {
+    for defect in [None, Some(Defect::LocalEndAssumed)] {
+        let cluster = with_leased_keys();
+        cluster.member(3).freshness(|known| *known = Freshness::new(PARTITIONS));
+        plant(defect);
+        let revision = run(&cluster, 3, &REVOKE).unwrap();
+        plant(None);
+        assert_eq!(eventual_bound(&cluster, 3, PARTITIONS[0]) == revision, defect.is_none());
+    }
+}
+
+#[test]
+fn a_local_replica_that_has_applied_the_end_needs_no_later_revision() {
+    let cluster = with_leased_keys();
+    let ended_at = cluster.lease(GroupId::META, LEASE).unwrap().noted.into_iter().map(|(partition, instance)| {
+        let end = LeaseStep::End(vec![LeaseInstance { id: LEASE, instance }]);
+        cluster.apply(partition, Command::LeaseStep(end).encode()).revision
+    });
+    let ended_at: Vec<_> = ended_at.collect();
+    run(&cluster, 3, &REVOKE).unwrap();
+    assert_eq!(ended_at, PARTITIONS.map(|partition| eventual_bound(&cluster, 3, partition)));
+}
+
+#[test]
+fn a_write_that_a_split_overtakes_bounds_the_reads_of_the_targets() {
+    let [key, _] = keys(&Cluster::new(), "b");
+    for command in [REVOKE, Command::Put(leased(&key))] {
+        for defect in [None, Some(Defect::RetiredBoundLost)] {
+            let cluster = with_leased_keys();
+            cluster.member(4).freshness(|known| known.follow(&[2, 3, 4].map(GroupId)));
+            plant(defect);
+            let revision = run(&cluster, 4, &command).unwrap();
+            plant(None);
+            let bounds = [3, 4].map(|target| eventual_bound(&cluster, 4, GroupId(target)));
+            assert_eq!(bounds == [revision; 2], defect.is_none(), "{command:?}");
+        }
+    }
+}
+
+#[test]
+fn a_write_whose_copy_is_lost_is_applied_once() {
+    let cluster = Cluster::new();
+    cluster.loses_copies.set(true);
+    run(&cluster, 1, &Command::LeaseGrant(LeaseGrant { id: LEASE, ttl_s: 60 })).unwrap();
+    let [key, _] = keys(&cluster, "a");
+    run(&cluster, 1, &Command::Put(leased(&key))).unwrap();
+    let found = mvcc::range(&*cluster.view(PARTITIONS[0]), &crate::recipe::get(&key)).unwrap();
+    assert_eq!(found.result.kvs[0].version, 1);
+    run(&cluster, 1, &transaction(&cluster)).unwrap();
+    assert_eq!(cluster.committed.get(), 1);
+}
+
+#[test]
+fn a_revocation_is_not_acknowledged_without_a_revision_that_covers_its_keys() {
+    let cluster = with_leased_keys();
+    cluster.has_leader.set(false);
+    assert_eq!(run(&cluster, 1, &REVOKE), Err(Failure::Incomplete.into()));
 }
 
 #[test]

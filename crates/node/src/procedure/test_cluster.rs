@@ -29,6 +29,8 @@ pub(super) struct Cluster {
     pub(super) mute: RefCell<BTreeSet<u64>>,
     /// Whether the replies to writes are lost.
     pub(super) loses_writes: Cell<bool>,
+    /// Whether the copies for which no request waits are lost.
+    pub(super) loses_copies: Cell<bool>,
     /// The member whose quota is exhausted.
     pub(super) full: Cell<Option<u64>>,
     /// The member whose replicas leave it when it next uses one, and the error that it gets.
@@ -45,9 +47,9 @@ type Member<'a> = test_cluster::Member<'a, Cluster>;
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        let (mute, loses_writes, full, leaving, committed) = Default::default();
+        let (mute, loses_writes, loses_copies, full, leaving, committed) = Default::default();
         let (base, proposals_left) = (Base::new(2, 0), Cell::new(usize::MAX));
-        Self { base, mute, loses_writes, full, leaving, committed, proposals_left }
+        Self { base, mute, loses_writes, loses_copies, full, leaving, committed, proposals_left }
     }
 
     /// A cluster that imports from its first revision on.
@@ -122,6 +124,9 @@ impl Scenario for Cluster {
 
     fn barrier(member: &Member<'_>, partitions: &[GroupId], _: Option<&[txn::Span]>) -> Result<Revision, Error> {
         member.use_replicas(partitions)?;
+        if !member.cluster.has_leader.get() {
+            return Err(Error::NotApplied);
+        }
         Ok(member.cluster.revision.get())
     }
 }
@@ -175,11 +180,14 @@ impl Host for Member<'_> {
 
     async fn lease(&self, id: LeaseId, request: LeaseRequestKind) -> Result<bool, Error> {
         let cluster = self.cluster;
-        let LeaseRequestKind::EnsureCopy { partition, .. } = request else { return Ok(false) };
+        let Some((partition, _)) = request.wanted_copy() else { return Ok(false) };
         self.assert_holds(&[partition]);
         let Some(Lease { instance, .. }) = cluster.lease(GroupId::META, id) else { return Ok(false) };
         let note = LeaseStep::Note(vec![(LeaseInstance { id, instance }, partition)]);
         cluster.apply(GroupId::META, Command::LeaseStep(note).encode());
+        if cluster.loses_copies.get() && matches!(request, LeaseRequestKind::SubmitCopy { .. }) {
+            return Ok(true);
+        }
         let instance = cluster.lease(GroupId::META, id).unwrap().highest_number();
         cluster.apply(partition, Command::LeaseStep(LeaseStep::Copy(vec![LeaseInstance { id, instance }])).encode());
         Ok(true)

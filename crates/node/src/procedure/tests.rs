@@ -157,8 +157,10 @@ fn a_compaction_that_reached_only_some_partitions_is_not_reported_as_not_applied
 #[test]
 fn a_revocation_is_complete_only_when_the_keys_are_deleted() {
     let revoke = Command::LeaseRevoke(LeaseRevoke { id: LeaseId(7) });
-    assert_eq!(run(&revoke, Some(false), [Ok(OutcomeResult::LeaseRevoke)]), Ok(OutcomeResult::LeaseRevoke));
-    assert_eq!(run(&revoke, None, [Ok(OutcomeResult::LeaseRevoke)]), Err(Failure::Incomplete.into()));
+    let closing = || Ok(OutcomeResult::LeaseClosing(vec![(GroupId(1), 2)]));
+    assert_eq!(run(&revoke, Some(false), [closing()]), Ok(OutcomeResult::LeaseRevoke));
+    assert_eq!(run(&revoke, None, [closing()]), Err(Failure::Incomplete.into()));
+    assert_eq!(run(&revoke, None, [Ok(OutcomeResult::LeaseRevoke)]), Ok(OutcomeResult::LeaseRevoke));
     assert_eq!(run(&revoke, None, [rejected(Reject::LeaseNotFound)]), Err(Failure::Incomplete.into()));
 }
 

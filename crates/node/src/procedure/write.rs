@@ -14,10 +14,10 @@ use super::compaction::compact;
 use super::host::Host;
 use super::import::{finish_import, import_changes, is_standby};
 use super::lease_copies::LeaseCopies;
-use super::leases::{revoke, with_partitions};
 use super::partition_write::write_partition;
 use super::query::{Query, Response};
 use super::reroute::Reroute;
+use super::revocation::revoke;
 use super::scatter::{current_revision, execute, scatter};
 use crate::TxnPart;
 use crate::member::{Failure, HostError};
@@ -122,36 +122,16 @@ async fn write_metadata<H: Host>(
             }
         }
     }
+    if let Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) =
+        command
+    {
+        return revoke(host, *id, payload).await;
+    }
     // With a table, the loss of one partition must not delay leases or the changes of the topology that repair it.
     let has_table = host.has_remote_calls() && host.locator(|locator| locator.has_table());
     let any_partition = if has_table { Vec::new() } else { routing.groups(&routing.map().partitions_of(b"", b"")) };
-    let (revision, outcome) = match command {
-        Command::LeaseRevoke(LeaseRevoke { id }) | Command::LeaseStep(LeaseStep::Revoke(LeaseInstance { id, .. })) => {
-            // The partitions are forgotten with the lease, so they are read first. A learner gets them only on request.
-            if has_table {
-                host.catch_up().await?;
-            }
-            let (_, partitions) = with_partitions(host, *id)?;
-            let outcome = revoke(host, *id, payload).await?;
-            if outcome.result != OutcomeResult::LeaseRevoke {
-                return Ok(outcome);
-            }
-            // Read the revision afterwards, so that it covers the deletion of the lease's keys.
-            match current_revision(host, any_partition).await {
-                Err(_) if host.needs_exact_revision() => return Err(Failure::Incomplete.into()),
-                revision => {
-                    // The local replicas have applied the end, but a holder that serves an eventual read may lag.
-                    host.freshness(|known| revision.iter().for_each(|at| known.acknowledge_absent(&partitions, *at)));
-                    (revision, outcome)
-                }
-            }
-        }
-        _ => {
-            let (revision, outcome) =
-                join(current_revision(host, any_partition), host.propose(GroupId::META, payload)).await;
-            (revision, outcome?)
-        }
-    };
+    let (revision, outcome) = join(current_revision(host, any_partition), host.propose(GroupId::META, payload)).await;
+    let outcome = outcome?;
     if matches!(outcome.result, OutcomeResult::Rejected(_)) {
         return Ok(outcome);
     }

@@ -116,8 +116,7 @@ pub enum LeaseRequestKind {
     /// Copy the lease to a partition before a key there is attached to it. The response is [`crate::Response::Done`]
     /// once this node has applied the copy, or no lease if the id does not exist.
     ///
-    /// The host requests this for each lease that a write names and the partition lacks, and then proposes the write.
-    /// If the write is rejected for an unknown lease, the host repeats both steps.
+    /// The host requests this before it repeats a write that was rejected for an unknown lease.
     EnsureCopy {
         /// The partition, which the client's node must hold.
         partition: GroupId,
@@ -127,6 +126,14 @@ pub enum LeaseRequestKind {
     /// Wait until the lease's keys are deleted in every partition. The host does this before it responds to a
     /// revocation, even a failed one. If the response has times, they belong to a newer lease with the same id.
     WaitUntilEnded,
+    /// Like [`Self::EnsureCopy`], but the response may come once the copy is sent to the partition's leader. The host
+    /// requests this for each lease that a write names and the partition lacks, and then proposes the write.
+    SubmitCopy {
+        /// The partition, which the client's node must hold.
+        partition: GroupId,
+    },
+    /// Like [`Self::WaitUntilEnded`], but the response may come before the lease's id is free.
+    WaitUntilDeleted,
 }
 
 /// What the host knows about its ability to lead partitions.

@@ -282,6 +282,8 @@ codec!(enum LeaseRequestKind {
     2 => TimeToLive,
     3 => EnsureCopy { partition, newer_than },
     4 => WaitUntilEnded,
+    5 => SubmitCopy { partition },
+    6 => WaitUntilDeleted,
 });
 codec!(enum ForwardResult {
     1 => Accepted { index, origin },
@@ -448,9 +450,14 @@ mod tests {
         check(PeerMessage::Links { unreached: vec![NodeId(4), NodeId(5)], excluded: vec![] }, &[22, 2, 4, 5, 0]);
         check(PeerMessage::Pong { reach: 3 }, &[PONG, 3]);
         check(PeerMessage::SnapshotRequest { group: GroupId(2), replica: ReplicaId(7) }, &[21, 2, 7]);
-        for (kind, code) in [(LeaseRequestKind::KeepAlive, 1), (LeaseRequestKind::TimeToLive, 2)] {
+        for (kind, code) in [
+            (LeaseRequestKind::KeepAlive, &[1][..]),
+            (LeaseRequestKind::TimeToLive, &[2]),
+            (LeaseRequestKind::SubmitCopy { partition: GroupId(9) }, &[5, 9]),
+            (LeaseRequestKind::WaitUntilDeleted, &[6]),
+        ] {
             let message = PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind };
-            check(message, &[LEASE_REQUEST, 0xac, 0x02, 0, 3, code]);
+            check(message, &[&[LEASE_REQUEST, 0xac, 0x02, 0, 3], code].concat());
         }
         let responses = [
             (LeaseReply::Times(LeaseTimes { ttl_s: 60, remaining_s: 5 }), &[LEASE_REPLY, 7, 1, 120, 10][..]),

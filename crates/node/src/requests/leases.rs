@@ -90,14 +90,11 @@ impl LeaseRequests {
         group: GroupId,
         request: LeaseRequest,
     ) {
-        let has_partition = match request.kind {
-            // The client's node makes the copy and must hold the partition. The leader of group 0 only notes it.
-            LeaseRequestKind::EnsureCopy { partition, .. } => {
-                partitioned.is_some_and(|all| all.lease_copies.has(partition))
-                    || matches!(request.reply, ReplyTo::Remote(..)) && turn.is_absent(partition)
-            }
-            LeaseRequestKind::KeepAlive | LeaseRequestKind::TimeToLive | LeaseRequestKind::WaitUntilEnded => true,
-        };
+        // The client's node makes the copy and must hold the partition. The leader of group 0 only notes it.
+        let has_partition = request.kind.wanted_copy().is_none_or(|(partition, _)| {
+            partitioned.is_some_and(|all| all.lease_copies.has(partition))
+                || matches!(request.reply, ReplyTo::Remote(..)) && turn.is_absent(partition)
+        });
         if group != GroupId::META || turn.groups.get(group).is_none() || !has_partition {
             request.respond(turn, NOT_HERE);
         } else if !self.leases.arrive(request) {
@@ -142,7 +139,8 @@ impl LeaseRequests {
         for request in forwarded.chain(self.leases.expire(now)).chain(about_copies) {
             let ReplyTo::Local(ticket) = request.reply else { continue };
             // A host waits for the end of a lease only after proposing its revocation, which may have been applied.
-            let has_started = request.kind == LeaseRequestKind::WaitUntilEnded;
+            let has_started =
+                matches!(request.kind, LeaseRequestKind::WaitUntilEnded | LeaseRequestKind::WaitUntilDeleted);
             turn.reply(ticket, if has_started { Response::Unknown(Uncertainty::Timeout) } else { Response::TimedOut });
         }
         self.leases.unpark();
@@ -157,7 +155,12 @@ impl LeaseRequests {
         self.leases.lead(turn.now, meta.leading());
         let mut about_copies = Vec::new();
         match meta.replica.role() {
-            Role::Leader => about_copies = self.lead(turn),
+            Role::Leader => {
+                if partitioned.is_some() {
+                    about_copies = self.leases.take_immediate();
+                }
+                about_copies.extend(self.lead(turn));
+            }
             // Until its epoch start is applied, it can neither serve nor refuse a request.
             Role::LeaderElect => {}
             Role::Follower | Role::PreCandidate | Role::Candidate => self.forward(turn, meta.replica.leader()),
@@ -218,7 +221,8 @@ impl LeaseRequests {
                 (ReplyTo::Local(_), Some(node)) => {
                     let id =
                         self.forwards.add(Forwarded { group, node, deadline: request.deadline, bytes: 0, request });
-                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease: request.lease, kind: request.kind });
+                    let kind = request.kind.for_version(turn.groups.supported());
+                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease: request.lease, kind });
                 }
                 (ReplyTo::Local(_), None) => self.leases.park(request),
             }

@@ -9,6 +9,7 @@ mod costs;
 mod finishes;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod lease_steps;
 mod links;
 mod moves;
 mod oracle;

@@ -78,7 +78,7 @@ impl Cluster {
         let result = self.done(ticket);
         let ticket = self.request_lease(on, id, LeaseRequestKind::WaitUntilEnded);
         assert!(matches!(self.wait_for(ticket), Completion::Node(Response::Lease(_))));
-        result
+        if matches!(result, OutcomeResult::LeaseClosing(_)) { OutcomeResult::LeaseRevoke } else { result }
     }
 
     /// The keys of a partition, on the node that has applied most.

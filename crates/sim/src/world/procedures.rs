@@ -10,10 +10,11 @@ use std::task::{Context, Poll, Waker};
 
 use base::{GroupId, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
-use node::member::{Failure, HostError};
+use node::member::{Failure, HostError, Member as _};
 use node::procedure;
 use node::remote::Reply;
 use node::revision_oracle::split_authorized;
+use node::routing::Routing;
 use node::{Event, LeaseRequestKind, Request, Response, Ticket, Transact};
 use txn::CommitProtocol;
 
@@ -29,7 +30,7 @@ use crate::restrictions::is_forbidden;
 
 /// The result of a procedure.
 pub(super) enum Finished {
-    Write(Outcome),
+    Write(Box<Command>, Outcome),
     /// A write that lacks a permission or has met the fence.
     Forbidden {
         arrived_at: u64,
@@ -93,7 +94,7 @@ impl World<'_> {
                     {
                         Ok(forbidden)
                     }
-                    result => result.map(Finished::Write),
+                    result => result.map(|outcome| Finished::Write(Box::new(command), outcome)),
                 }
             });
         }
@@ -165,7 +166,10 @@ impl World<'_> {
                 return self.administrator.on_revision(ticket, revision);
             }
             Ok(Finished::Background) => return drop(self.clients.calls.remove(&ticket)),
-            Ok(Finished::Write(outcome)) => ClientReply::Outcome(outcome),
+            Ok(Finished::Write(command, outcome)) => {
+                self.check_acknowledged(machine, &host.routing(), &command, &outcome);
+                ClientReply::Outcome(outcome)
+            }
             Ok(Finished::Forbidden { arrived_at }) => {
                 self.counters.count(Counter::WritesForbidden);
                 self.monitor.withdraw(self.machines[machine].id, arrived_at);
@@ -195,6 +199,28 @@ impl World<'_> {
             Err(_) => ClientReply::NotApplied,
         };
         self.respond(machine, Ticket(ticket), reply);
+    }
+
+    /// Checks that neither a session nor an eventual read on this machine can miss a write that it acknowledges now.
+    /// The reads of clients would rarely meet a replica that lags at the right moment.
+    fn check_acknowledged(&mut self, machine: usize, routing: &Routing, command: &Command, outcome: &Outcome) {
+        let written = match (command, &outcome.result) {
+            (Command::Put(put), OutcomeResult::Put(_)) => vec![(put.key.clone(), outcome.revision)],
+            (Command::LeaseRevoke(revoke), OutcomeResult::LeaseRevoke) => self.leases.deleted_with(revoke.id),
+            _ => return,
+        };
+        let state = &self.machines[machine];
+        let Some(process) = &state.process else { return };
+        for (key, revision) in written {
+            let groups = routing.groups(&routing.map().partitions_of(&key, b""));
+            let eventual = process.freshness.acknowledged(&groups).max(process.freshness.complete_to(&groups));
+            let lowest = eventual.min(outcome.revision);
+            if lowest < revision {
+                let detail =
+                    format!("{} acknowledges {command:?} at {revision}, but may read {key:?} at {lowest}", state.id);
+                return self.fail(FailureKind::Agreement, detail);
+            }
+        }
     }
 
     /// Records a step in the ledgers, and sends its request to the node.
@@ -275,7 +301,10 @@ impl World<'_> {
                 self.check_read(machine, &groups, *revision);
             }
             (
-                Some(Request::Lease { kind: LeaseRequestKind::EnsureCopy { .. }, .. }),
+                Some(Request::Lease {
+                    kind: LeaseRequestKind::EnsureCopy { .. } | LeaseRequestKind::SubmitCopy { .. },
+                    ..
+                }),
                 Completion::Response(Response::Done),
             ) => {
                 self.counters.count(Counter::LeasesCopied);

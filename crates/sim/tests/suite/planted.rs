@@ -57,6 +57,13 @@ fn a_full_batch_with_the_position_of_later_commands_is_found() {
 }
 
 #[test]
+fn a_revocation_whose_revision_precedes_the_deletion_is_found() {
+    let defect = Defect::DeletedTooSoon;
+    let short = |seed| Config { duration: Duration::from_secs(6), ..config(seed, Profile::Calm, Some(defect)) };
+    first(defect, (0..20).map(|seed| short(seed).with_partitions(2)), &[FailureKind::Agreement]);
+}
+
+#[test]
 fn a_write_that_passes_the_fence_is_found() {
     hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
 }

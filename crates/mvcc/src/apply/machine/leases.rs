@@ -44,8 +44,9 @@ impl Leases {
     pub(super) fn revoke(&mut self, store: &mut StagedStore, id: LeaseId) -> Result<OutcomeResult, ReadError> {
         let found = lease(&store.rows, id)?.filter(|lease| !lease.is_closing).ok_or(Reject::LeaseNotFound)?;
         if !found.noted.is_empty() {
+            let noted = found.noted.clone();
             self.close(&mut store.rows, found);
-            return Ok(OutcomeResult::LeaseRevoke);
+            return Ok(OutcomeResult::LeaseClosing(noted));
         }
         let mut bytes_left = lease_end_limit(&store.rows)?;
         if !lease::is_deletable(&store.rows, id, bytes_left)? {

@@ -137,7 +137,7 @@ fn a_key_attached_after_the_seal_stops_the_revocation() {
 
     groups.at_next(seal(3));
     assert_eq!(attach(&mut groups), not_found);
-    assert_eq!(groups.first.apply(&checked(3)).result, OutcomeResult::LeaseRevoke);
+    assert_eq!(groups.first.apply(&checked(3)).result, OutcomeResult::LeaseClosing(vec![(PARTITION, 3)]));
     groups.end(&[instance(7, 3)]);
     groups.at_next(seal(3));
     assert_eq!((groups.keys(), groups.copied(7)), (0, None), "a sealed copy ends, and a late seal creates none");
@@ -162,7 +162,7 @@ fn a_partition_keeps_the_copy_of_a_lease_until_its_end_is_applied() {
     assert_eq!((groups.with_key(7), groups.copied(7), groups.keys()), (2, Some(2), 1));
     assert_eq!(groups.lease(7).unwrap().noted, [(PARTITION, 2)]);
 
-    assert_eq!(groups.first.apply(&revoke(7)).result, OutcomeResult::LeaseRevoke);
+    assert_eq!(groups.first.apply(&revoke(7)).result, OutcomeResult::LeaseClosing(vec![(PARTITION, 2)]));
     assert!(groups.lease(7).unwrap().is_closing);
     // From now on nothing is done under its id in group 0.
     assert_eq!(groups.first.apply(&revoke(7)).result, OutcomeResult::Rejected(Reject::LeaseNotFound));

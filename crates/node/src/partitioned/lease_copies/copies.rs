@@ -11,12 +11,20 @@ use mvcc::{Lease, LeaseChange, LeaseInstance};
 
 use super::ResendTimer;
 use crate::lease::LeaseRequest;
+use crate::protocol::LeaseRequestKind;
 
 /// Clients that wait for the same copy.
 #[derive(Debug, Default)]
 struct Waiters {
     requests: Vec<LeaseRequest>,
     timer: ResendTimer,
+}
+
+impl Waiters {
+    /// A copy in flight is remembered even without requests, so that further writes do not submit it again.
+    fn is_needed(&self, now: Instant) -> bool {
+        !self.requests.is_empty() || !self.timer.is_due(now)
+    }
 }
 
 /// The copies in one partition.
@@ -82,13 +90,13 @@ impl Copies {
         self.wanted.entry(copy).or_default().requests.push(request);
     }
 
-    /// Whether no request waits.
+    /// Whether no request waits, and no copy is in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.wanted.is_empty()
     }
 
     /// Removes and returns those who need not wait any more.
-    pub(super) fn settle(&mut self) -> Settled {
+    pub(super) fn settle(&mut self, now: Instant) -> Settled {
         let (numbers, ended) = (&self.numbers, self.ended);
         let mut settled = Settled::default();
         self.wanted.retain(|copy, wanted| {
@@ -97,8 +105,10 @@ impl Copies {
                 settled.ready.append(&mut wanted.requests);
             } else if ended >= copy.instance {
                 settled.late.extend(wanted.requests.drain(..).map(|request| (request, copy.instance)));
+            } else {
+                return wanted.is_needed(now);
             }
-            !wanted.requests.is_empty()
+            false
         });
         settled
     }
@@ -113,6 +123,13 @@ impl Copies {
         .collect()
     }
 
+    /// Removes and returns the requests that wait only until their copies are in flight.
+    pub(super) fn take_submitted(&mut self, now: Instant) -> Vec<LeaseRequest> {
+        let in_flight = self.wanted.values_mut().filter(|wanted| !wanted.timer.is_due(now));
+        let is_done = |request: &mut LeaseRequest| matches!(request.kind, LeaseRequestKind::SubmitCopy { .. });
+        in_flight.flat_map(|wanted| wanted.requests.extract_if(.., is_done)).collect()
+    }
+
     pub(super) fn resend(&mut self) {
         self.wanted.values_mut().for_each(|wanted| wanted.timer = ResendTimer::default());
     }
@@ -123,7 +140,7 @@ impl Copies {
         let expired = requests
             .flat_map(|wanted| wanted.requests.extract_if(.., |request| request.deadline <= now).collect::<Vec<_>>());
         let expired = expired.collect();
-        self.wanted.retain(|_, wanted| !wanted.requests.is_empty());
+        self.wanted.retain(|_, wanted| wanted.is_needed(now));
         expired
     }
 }

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, NodeId};
+use base::{GroupId, Index, Instant, NodeId};
 use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseStep};
 
 use super::LeaseCopies;
 use super::copies::Copies;
 use super::propagation::Propagation;
-use super::registry::Notes;
 use super::remote_ends::RemoteEnds;
 use crate::lease::{LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
@@ -81,9 +80,10 @@ impl LeaseCopies {
         self.partitions.contains_key(&partition)
     }
 
-    /// Responds to a request, unless it is a local client's that must now wait for its copy to be applied.
+    /// Responds to a request, unless it is a local client's that must now wait for its copy.
     pub(crate) fn respond(&mut self, turn: &mut Turn, request: LeaseRequest, reply: LeaseReply) {
-        if let (ReplyTo::Local(_), LeaseRequestKind::EnsureCopy { partition, .. }) = (request.reply, request.kind)
+        if let ReplyTo::Local(_) = request.reply
+            && let Some((partition, _)) = request.kind.wanted_copy()
             && let LeaseReply::Noted(number) = reply
             && let Some(copies) = self.partitions.get_mut(&partition)
         {
@@ -97,27 +97,31 @@ impl LeaseCopies {
     /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
         let mut expired = self.registry.expire(now);
+        expired.extend(self.notes.expire(now));
         for partition in &self.awaited {
             expired.extend(self.partitions.get_mut(partition).into_iter().flat_map(|copies| copies.expire(now)));
         }
         expired
     }
 
-    /// Does the work that is due; it is cheap if no request waits. `confirmed` are new requests for which this node's
-    /// leadership of group 0 has been confirmed.
+    /// Does the work that is due; it is cheap if no request waits. `requests` are new, and this node's leadership of
+    /// group 0 has been confirmed for those that need it.
     pub(crate) fn advance(
         &mut self,
         turn: &mut Turn,
         leases: &mut Leases,
         transactions: &mut Transactions,
         oracle: &mut OracleDriver,
-        confirmed: Vec<LeaseRequest>,
+        requests: Vec<LeaseRequest>,
     ) {
-        confirmed.into_iter().for_each(|request| self.registry.arrive(request));
         self.follow_leadership(turn, leases);
+        for request in requests {
+            self.registry.arrive(request);
+        }
         self.propagation.on_stalled(&transactions.take_stalled());
         if self.is_busy() {
             self.serve_requests(turn, leases);
+            self.propose_notes(turn, leases);
             self.propagate_ends(turn, transactions, oracle);
             self.remove_ended(turn);
             self.queries.respond(turn, &self.partitions);
@@ -131,6 +135,7 @@ impl LeaseCopies {
         if self.ballot != ballot {
             (self.ballot, self.propagation, self.remote_ends) = (ballot, Propagation::default(), RemoteEnds::default());
             leases.resume(self.registry.take_all());
+            leases.resume(self.notes.take_all());
             if ballot.is_some() {
                 self.registry.closing().for_each(|lease| self.propagation.begin(lease));
             }
@@ -140,39 +145,40 @@ impl LeaseCopies {
     /// On the leader of group 0: responds with the numbers of copies, and notes the partitions that have none.
     fn serve_requests(&mut self, turn: &mut Turn, leases: &mut Leases) {
         let Some(applied) = turn.groups.get(GroupId::META).map(|meta| meta.applied) else { return };
-        let mut notes = Notes::default();
-        let mut replies = Vec::new();
-        for request in self.registry.take_arrived(applied) {
+        for request in self.notes.take_applied(turn.now, applied).into_iter().chain(self.registry.take_arrived()) {
             let id = request.lease;
-            match (request.kind, leases.instance(id)) {
+            match (request.kind.wanted_copy(), leases.instance(id)) {
                 // Group 0 would ignore the note.
-                _ if request.is_for_retired(turn) => replies.push((request, NOT_HERE)),
-                (LeaseRequestKind::EnsureCopy { partition, newer_than }, Some(instance)) => {
+                _ if request.is_for_retired(turn) => request.respond(turn, NOT_HERE),
+                (Some((partition, newer_than)), Some(instance)) => {
                     let number = self.registry.number(id, partition).filter(|number| *number > newer_than);
                     let number = if planted(Defect::CopyWithoutNote) { Some(instance) } else { number };
-                    if let Some(number) = number {
-                        replies.push((request, LeaseReply::Noted(number)));
-                    } else if let Some(overflow) = notes.add(LeaseInstance { id, instance }, partition, request) {
-                        self.registry.arrive(overflow);
+                    let note = (LeaseInstance { id, instance }, partition);
+                    match number {
+                        Some(number) => self.respond(turn, request, LeaseReply::Noted(number)),
+                        None if self.notes.is_in_flight(&note) => leases.hold(request),
+                        None => self.notes.add(turn.now, note, request),
                     }
                 }
-                (LeaseRequestKind::WaitUntilEnded, None) if self.registry.is_closing(id) => {
-                    self.registry.wait_for_end(request)
-                }
-                _ => replies.push((request, leases.time_to_live(turn.now, id))),
+                (None, None) if self.must_wait_for_end(&request) => self.registry.wait_for_end(request),
+                _ => request.respond(turn, leases.time_to_live(turn.now, id)),
             }
         }
-        if !notes.requests.is_empty() {
-            let note = Command::LeaseStep(LeaseStep::Note(notes.to_vec())).encode();
-            match turn.groups.get_mut(GroupId::META).and_then(|meta| meta.propose(turn.now, note)) {
-                Some(index) => {
-                    self.registry.noting(index, notes.requests);
-                    turn.groups.mark_dirty(GroupId::META);
-                }
-                None => notes.requests.into_iter().for_each(|request| leases.park(request)),
-            }
+    }
+
+    fn must_wait_for_end(&self, request: &LeaseRequest) -> bool {
+        self.registry.is_closing(request.lease)
+            && !(request.kind == LeaseRequestKind::WaitUntilDeleted && self.propagation.is_deleted(request.lease))
+    }
+
+    fn propose_notes(&mut self, turn: &mut Turn, leases: &mut Leases) {
+        let Some(batch) = self.notes.take_due(turn.now) else { return };
+        if let Some(index) = propose(turn, LeaseStep::Note(batch.keys().copied().collect())) {
+            return self.notes.on_proposed(index, batch);
         }
-        replies.into_iter().for_each(|(request, reply)| self.respond(turn, request, reply));
+        for request in batch.into_values().flatten() {
+            leases.park(request);
+        }
     }
 
     /// On the leader of group 0: ends closing leases in their partitions.
@@ -207,19 +213,17 @@ impl LeaseCopies {
 
     /// On the leader of group 0: removes the leases whose end all their partitions have applied.
     fn remove_ended(&mut self, turn: &mut Turn) {
-        let Some(meta) = turn.groups.get_mut(GroupId::META) else { return };
-        let complete = self.propagation.take_complete(meta.applied);
-        if !complete.is_empty() {
-            let index = meta.propose(turn.now, Command::LeaseStep(LeaseStep::Remove(complete.clone())).encode());
-            self.propagation.removing(complete, index);
-            // A refused proposal is retried in a later turn. Marking the group dirty would keep this one from ending.
-            if index.is_some() {
-                turn.groups.mark_dirty(GroupId::META);
+        while let Some(complete) = self.propagation.take_complete() {
+            for request in self.registry.take_deleted(|id| self.propagation.is_deleted(id)) {
+                request.respond(turn, LeaseReply::NotFound);
+            }
+            if propose(turn, LeaseStep::Remove(complete.clone())).is_none() {
+                return self.propagation.on_removal_refused(complete);
             }
         }
     }
 
-    /// On the client's node: copies noted leases to their partitions, and responds once the copies are applied here.
+    /// On the client's node: copies noted leases to their partitions, and responds to the requests for them.
     fn make_copies(
         &mut self,
         turn: &mut Turn,
@@ -233,8 +237,15 @@ impl LeaseCopies {
                 copies.expire(Instant(u64::MAX)).into_iter().for_each(|request| request.respond(turn, NOT_HERE));
                 return false;
             }
-            let settled = copies.settle();
+            let mut settled = copies.settle(turn.now);
             let due = copies.due(turn.now);
+            if !due.is_empty() {
+                submit(turn, transactions, oracle, partition, LeaseStep::Copy(due));
+            }
+            // Without a leader the copy is lost, and a write that followed it would be rejected.
+            if turn.groups.leader(partition).is_some() {
+                settled.ready.extend(copies.take_submitted(turn.now));
+            }
             for request in settled.ready {
                 if let ReplyTo::Local(ticket) = request.reply {
                     turn.reply(ticket, Response::Done);
@@ -247,9 +258,6 @@ impl LeaseCopies {
                 };
                 leases.resume(settled.late.into_iter().map(retry).collect());
                 turn.groups.mark_dirty(GroupId::META);
-            }
-            if !due.is_empty() {
-                submit(turn, transactions, oracle, partition, LeaseStep::Copy(due));
             }
             !copies.is_idle()
         });
@@ -277,6 +285,13 @@ fn search_absent(turn: &mut Turn) -> Vec<GroupId> {
         turn.hints.search(turn.now);
     }
     absent
+}
+
+/// Proposes a step in group 0. A refused one must be retried in a later turn, or this one would never end.
+fn propose(turn: &mut Turn, step: LeaseStep) -> Option<Index> {
+    let index = turn.groups.get_mut(GroupId::META)?.propose(turn.now, Command::LeaseStep(step).encode())?;
+    turn.groups.mark_dirty(GroupId::META);
+    Some(index)
 }
 
 /// Submits a step to a partition, if its leader is reachable. There is no response: the state machine shows the result.

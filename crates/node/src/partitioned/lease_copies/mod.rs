@@ -5,11 +5,12 @@
 //! may be lost, delayed or repeated, and any node may send it. The state of a replica shows whether it was applied.
 //!
 //! ```text
-//!  client's node ──EnsureCopy──► leader of group 0 ── note ──► number ──► client's node ── copy ──► partition
+//!  client's node ──SubmitCopy──► leader of group 0 ── note ──► number ──► client's node ── copy ──► partition
 //!  leader of group 0: the lease is closing ── end ──► each noted partition ── all have applied it ── remove
 //! ```
 //!
 //! - `registry`: the partitions noted for each lease in group 0, and the requests that wait on its leader.
+//! - `notes`: the notes that its leader has yet to apply.
 //! - `propagation`: delivers the end of a lease to its partitions.
 //! - `joint_end`: the transactions that end a lease in several partitions at one revision.
 //! - `remote_ends`: learns of applied ends from the holders of partitions that the leader of group 0 lacks.
@@ -19,6 +20,7 @@
 mod copies;
 mod handlers;
 mod joint_end;
+mod notes;
 mod propagation;
 mod registry;
 mod remote_ends;
@@ -28,6 +30,7 @@ use std::time::Duration;
 
 use base::{Ballot, GroupId, Instant};
 use copies::Copies;
+use notes::Notes;
 use propagation::Propagation;
 use registry::Registry;
 use remote_ends::{Queries, RemoteEnds};
@@ -65,8 +68,9 @@ impl ResendTimer {
 #[derive(Debug, Default)]
 pub(crate) struct LeaseCopies {
     registry: Registry,
+    notes: Notes,
     propagation: Propagation,
-    /// The ballot in which this node leads group 0. The registry's requests and the propagation belong to it.
+    /// The ballot in which this node leads group 0. The requests, the notes and the propagation belong to it.
     ballot: Option<Ballot>,
     remote_ends: RemoteEnds,
     queries: Queries,
@@ -84,7 +88,12 @@ impl LeaseCopies {
 
     /// Whether anything here waits for a timer or for more entries to be applied.
     pub(super) fn is_busy(&self) -> bool {
-        !(self.awaited.is_empty() && self.registry.is_idle() && self.propagation.is_idle() && self.queries.is_empty())
+        let is_leader_idle = self.registry.is_idle() && self.notes.is_empty() && self.propagation.is_idle();
+        !(is_leader_idle && self.awaited.is_empty() && self.queries.is_empty())
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.notes.next_deadline()
     }
 
     /// A leader or a connection changed, so steps in flight may be lost. Makes them all due.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, planted};
-use base::{GroupId, Index, Instant, LeaseId};
+use base::{GroupId, Instant, LeaseId};
 use mvcc::{Lease, LeaseInstance};
 
 use super::joint_end::{JointEnd, JointEnds};
@@ -43,8 +43,6 @@ pub(super) struct Propagation {
     queues: BTreeMap<GroupId, EndQueue>,
     closing: BTreeMap<LeaseId, Closing>,
     complete: BTreeSet<LeaseInstance>,
-    /// The last entry that removes leases, if it is not applied.
-    removing: Option<Index>,
 }
 
 impl Propagation {
@@ -159,24 +157,20 @@ impl Propagation {
         }
     }
 
-    /// The leases to be removed in group 0 now, if nothing else is unapplied there.
-    pub(super) fn take_complete(&mut self, applied: Index) -> Vec<LeaseInstance> {
-        self.removing = self.removing.filter(|index| *index > applied);
-        if self.removing.is_some() {
-            return Vec::new();
-        }
-        let rest = self.complete.iter().nth(LEASE_BATCH_MAX).copied();
-        let rest = rest.map_or_else(BTreeSet::new, |first| self.complete.split_off(&first));
-        std::mem::replace(&mut self.complete, rest).into_iter().collect()
+    /// Whether all partitions of a closing lease have applied its end.
+    pub(super) fn is_deleted(&self, id: LeaseId) -> bool {
+        !self.closing.contains_key(&id) || planted(Defect::DeletedTooSoon)
     }
 
-    /// The entry that removes these leases is in the log, or could not be proposed.
-    pub(super) fn removing(&mut self, leases: Vec<LeaseInstance>, index: Option<Index>) {
-        assert!(self.removing.is_none(), "leases are removed while the removal at {:?} is unapplied", self.removing);
-        self.removing = index;
-        if index.is_none() {
-            self.complete.extend(leases);
-        }
+    /// The leases of the next entry that removes them in group 0, if there are any.
+    pub(super) fn take_complete(&mut self) -> Option<Vec<LeaseInstance>> {
+        let leases: Vec<_> = std::iter::from_fn(|| self.complete.pop_first()).take(LEASE_BATCH_MAX).collect();
+        (!leases.is_empty()).then_some(leases)
+    }
+
+    /// The entry that removes these leases could not be proposed.
+    pub(super) fn on_removal_refused(&mut self, leases: Vec<LeaseInstance>) {
+        self.complete.extend(leases);
     }
 
     pub(super) fn resend(&mut self) {

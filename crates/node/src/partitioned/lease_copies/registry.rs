@@ -1,13 +1,12 @@
 //! Group 0's record of the partitions noted for each lease, and the requests that wait on its leader.
 //!
 //! Invariant: the number of a copy is returned only after the entry that notes it is applied here. Every node keeps the
-//! table, but requests wait only on a leader that was confirmed after they arrived.
+//! table, but requests wait only on the leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use base::limits::LEASE_BATCH_MAX;
-use base::{GroupId, Index, Instant, LeaseId};
-use mvcc::{Lease, LeaseChange, LeaseInstance};
+use base::{GroupId, Instant, LeaseId};
+use mvcc::{Lease, LeaseChange};
 
 use crate::lease::LeaseRequest;
 use crate::protocol::LeaseRequestKind;
@@ -19,8 +18,6 @@ pub(super) struct Registry {
     noted: BTreeMap<LeaseId, Lease>,
     /// Requests to serve next.
     arrived: Vec<LeaseRequest>,
-    /// The entry that notes partitions, with the requests that wait for it.
-    noting: Option<(Index, Vec<LeaseRequest>)>,
     /// Requests that wait for the end of a closing lease.
     waiting: Vec<LeaseRequest>,
 }
@@ -68,82 +65,39 @@ impl Registry {
 
     /// Whether no request waits.
     pub(super) fn is_idle(&self) -> bool {
-        self.arrived.is_empty() && self.noting.is_none() && self.waiting.is_empty()
+        self.arrived.is_empty() && self.waiting.is_empty()
     }
 
     pub(super) fn arrive(&mut self, request: LeaseRequest) {
         self.arrived.push(request);
     }
 
-    /// Keeps a request until the lease is removed.
+    /// Keeps a request until the lease is removed, or until [`Self::take_deleted`] returns it.
     pub(super) fn wait_for_end(&mut self, request: LeaseRequest) {
         self.waiting.push(request);
     }
 
-    /// The requests to serve now; none while an entry with notes is unapplied.
-    pub(super) fn take_arrived(&mut self, applied: Index) -> Vec<LeaseRequest> {
-        if let Some((_, requests)) = self.noting.take_if(|(index, _)| *index <= applied) {
-            // The number is new, so it is above every one that they can have meant.
-            self.arrived.extend(requests.into_iter().map(|request| match request.kind {
-                LeaseRequestKind::EnsureCopy { partition, .. } => {
-                    LeaseRequest { kind: LeaseRequestKind::EnsureCopy { partition, newer_than: 0 }, ..request }
-                }
-                LeaseRequestKind::KeepAlive | LeaseRequestKind::TimeToLive | LeaseRequestKind::WaitUntilEnded => {
-                    request
-                }
-            }));
-        }
-        if self.noting.is_some() { Vec::new() } else { std::mem::take(&mut self.arrived) }
+    /// Removes and returns the requests that wait only for the deletion of keys that are deleted now.
+    pub(super) fn take_deleted(&mut self, is_deleted: impl Fn(LeaseId) -> bool) -> Vec<LeaseRequest> {
+        let is_done = |it: &mut LeaseRequest| it.kind == LeaseRequestKind::WaitUntilDeleted && is_deleted(it.lease);
+        self.waiting.extract_if(.., is_done).collect()
     }
 
-    /// The entry that notes partitions for these requests is in the log.
-    pub(super) fn noting(&mut self, index: Index, requests: Vec<LeaseRequest>) {
-        assert!(self.noting.is_none(), "two entries with notes are unapplied");
-        self.noting = Some((index, requests));
+    /// The requests to serve now.
+    pub(super) fn take_arrived(&mut self) -> Vec<LeaseRequest> {
+        std::mem::take(&mut self.arrived)
     }
 
     /// Removes and returns all requests, for the next leader.
     pub(super) fn take_all(&mut self) -> Vec<LeaseRequest> {
-        let noting = self.noting.take().into_iter().flat_map(|(_, requests)| requests);
-        let mut requests: Vec<LeaseRequest> = noting.chain(std::mem::take(&mut self.arrived)).collect();
+        let mut requests = self.take_arrived();
         requests.append(&mut self.waiting);
         requests
     }
 
     /// Removes and returns the requests whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
-        let noting = self.noting.as_mut().map(|(_, requests)| requests);
-        let all = [&mut self.arrived, &mut self.waiting].into_iter().chain(noting);
-        all.flat_map(|requests| requests.extract_if(.., |request| request.deadline <= now).collect::<Vec<_>>())
-            .collect()
-    }
-}
-
-/// Requests that need notes, and those notes, each once.
-#[derive(Debug, Default)]
-pub(super) struct Notes {
-    notes: BTreeSet<(LeaseInstance, GroupId)>,
-    pub(super) requests: Vec<LeaseRequest>,
-}
-
-impl Notes {
-    /// Adds a request, or returns it if the entry is full.
-    pub(super) fn add(
-        &mut self,
-        lease: LeaseInstance,
-        partition: GroupId,
-        request: LeaseRequest,
-    ) -> Option<LeaseRequest> {
-        let note = (lease, partition);
-        if self.notes.len() >= LEASE_BATCH_MAX && !self.notes.contains(&note) {
-            return Some(request);
-        }
-        self.notes.insert(note);
-        self.requests.push(request);
-        None
-    }
-
-    pub(super) fn to_vec(&self) -> Vec<(LeaseInstance, GroupId)> {
-        self.notes.iter().copied().collect()
+        let all = [&mut self.arrived, &mut self.waiting].into_iter();
+        all.flat_map(|requests| requests.extract_if(.., move |request| request.deadline <= now)).collect()
     }
 }
