@@ -71,6 +71,17 @@ impl Judge {
         history.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
     }
 
+    /// The number of transfers between accounts that have been acknowledged.
+    pub(crate) fn transfers(&self) -> usize {
+        let is_transfer = |operation: &&Operation| match (&operation.request, operation.response()) {
+            (Request::Txn(txn), Some(Response::Txn { succeeded: true, .. })) => {
+                matches!(&txn.compares[..], [from, _] if String::from_utf8_lossy(&from.key).contains("bank"))
+            }
+            _ => false,
+        };
+        self.operations().iter().filter(is_transfer).count()
+    }
+
     /// Whether the history so far has enough writes, and something to judge for every property.
     fn has_enough(&self) -> Result<(), String> {
         let (mut writes, mut locks, mut events) = (0, 0, 0);

@@ -2,7 +2,8 @@
 //!
 //! The proxy parses frames (docs/formats/peer.md), so it can drop, delay, duplicate or corrupt individual messages. It
 //! also parses greetings to identify the sender, so it can cut a link in one direction. A connection for remote
-//! calls carries HTTP/2 instead of frames: it is subject only to cuts, which hold its bytes back as TCP would.
+//! calls carries HTTP/2 instead of frames: it is subject only to the distance, and to cuts, which hold its bytes back
+//! as TCP would.
 //!
 //! Invariant: while no fault is configured and no link is cut, bytes are forwarded unchanged.
 
@@ -16,6 +17,7 @@ use base::{Prng, Reader};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use crate::support::cluster::Cluster;
@@ -25,6 +27,8 @@ use crate::support::peers::CONNECT;
 const HEADER_BYTES: usize = 8;
 /// Where a hello holds the varints of cluster and speaker.
 const MAGIC_BYTES: usize = 6;
+/// The most reads of a connection for calls that are in transit.
+const CHUNKS_MAX: usize = 64;
 
 /// What happens to messages, each per thousand.
 #[derive(Clone, Copy, Default)]
@@ -61,6 +65,7 @@ pub(crate) struct Network(Arc<Shared>);
 
 struct Shared {
     weather: Mutex<Weather>,
+    round_trip: Mutex<Duration>,
     cuts: Mutex<BTreeSet<(usize, usize)>>,
     /// A link whose next frame says that it is longer than it is.
     stretched: Mutex<Option<(usize, usize)>>,
@@ -81,6 +86,7 @@ impl Network {
     pub(crate) async fn between(cluster: &mut Cluster, prng: &mut Prng) -> Self {
         let shared = Shared {
             weather: Mutex::default(),
+            round_trip: Mutex::default(),
             cuts: Mutex::default(),
             stretched: Mutex::default(),
             prng: Mutex::new(Prng::new(prng.next_u64())),
@@ -116,6 +122,11 @@ impl Network {
         *lock(&self.0.weather) = weather;
     }
 
+    /// Delays everything after the handshakes by half of this time.
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        *lock(&self.0.round_trip) = round_trip;
+    }
+
     /// Loses everything that goes from one node to another from now on; the connection stands.
     pub(crate) fn cut(&self, from: usize, to: usize) {
         lock(&self.0.cuts).insert((from, to));
@@ -135,6 +146,11 @@ impl Network {
     /// Mends all links.
     pub(crate) fn heal(&self) {
         lock(&self.0.cuts).clear();
+    }
+
+    /// When something that is sent now arrives, unless a fault delays it.
+    fn arrival(&self) -> Instant {
+        Instant::now() + *lock(&self.0.round_trip) / 2
     }
 
     fn is_cut(&self, from: usize, to: usize) -> bool {
@@ -193,16 +209,30 @@ async fn relay(
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
 ) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(64 * 1024);
-    while reader.read_buf(&mut bytes).await? > 0 {
-        while network.is_cut(from, to) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
+    let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+    let read = async move {
+        let mut bytes = Vec::with_capacity(64 * 1024);
+        while reader.read_buf(&mut bytes).await? > 0 {
+            sender.send((network.arrival(), bytes.clone())).await.map_err(io::Error::other)?;
+            bytes.clear();
         }
-        network.counts().call_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-        writer.write_all(&bytes).await?;
-        bytes.clear();
-    }
-    Ok(())
+        io::Result::Ok(())
+    };
+    let write = async {
+        while let Some((arrival, bytes)) = receiver.recv().await {
+            // Even a timer that is due would wait for the next millisecond.
+            if arrival > Instant::now() {
+                sleep_until(arrival).await;
+            }
+            while network.is_cut(from, to) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            network.counts().call_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            writer.write_all(&bytes).await?;
+        }
+        io::Result::Ok(())
+    };
+    tokio::try_join!(read, write).map(drop)
 }
 
 /// Takes one whole frame off the front, with its header.
@@ -302,8 +332,8 @@ impl Sky {
             let bit = prng.below(8 * frame.len() as u64);
             frame[bit as usize / 8] ^= 1 << (bit % 8);
         }
-        let now = Instant::now();
-        let mut delay = || now + Duration::from_millis(prng.below(weather.delay_ms_max + 1));
+        let arrival = network.arrival();
+        let mut delay = || arrival + Duration::from_millis(prng.below(weather.delay_ms_max + 1));
         self.last = self.last.max(delay());
         if repeated {
             count(&counts.repeated);
