@@ -96,8 +96,6 @@ impl ClusterVersion {
     pub const REQUESTER_CONFIRMS: Self = Self(6);
     /// A call carries the grants of its revision, so the holder sends no request to the revision oracle.
     pub const GRANTS_IN_CALLS: Self = Self(6);
-    /// Holders return larger pages of lists and snapshots.
-    pub const LARGE_PAGES: Self = Self(6);
     /// Lease requests can end when a copy is submitted, or when the keys of a closing lease are deleted.
     pub const OVERLAPPING_LEASE_STEPS: Self = Self(6);
     /// The topology names the zones that are preferred for leaders.
