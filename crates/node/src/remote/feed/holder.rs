@@ -9,8 +9,9 @@ use mvcc::{EventBudget, EventCache, ReadError, State, View};
 
 use crate::remote::HolderError;
 
-/// The events to examine in one read of a partition, and the bytes to return in one response.
-pub(super) const BUDGET: EventBudget = EventBudget { events_max: 4096, bytes_max: 1024 * 1024 };
+/// The events to examine in one read of a partition, and the bytes to return in one response. Writes of 5 MB/s
+/// yield twice that with their previous values, and under authentication a fetch may take three round trips of 50 ms.
+pub(super) const BUDGET: EventBudget = EventBudget { events_max: 4096, bytes_max: 2 * 1024 * 1024 };
 
 /// The member that serves a feed call.
 pub trait Replicas {
