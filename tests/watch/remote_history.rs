@@ -1,4 +1,4 @@
-//! The traffic of a watch that reads its history from other nodes.
+//! The traffic and the memory of watches that read their history from other nodes.
 
 mod slow {
     use std::sync::atomic::Ordering;
@@ -62,5 +62,53 @@ mod slow {
     #[ignore = "slow"]
     fn the_history_of_128_hashed_partitions_is_fetched_once() {
         run(check(&["--partitions=128", "--partition-rule==keys"], 1));
+    }
+}
+
+mod soak {
+    use futures_util::future::join_all;
+
+    use crate::support::client::put;
+    use crate::support::cluster::Cluster;
+    use crate::support::scenario::{run, say};
+    use crate::support::watch::{Stream, from, prefix, revisions};
+
+    const WATCHES: usize = 1000;
+    const WATCHES_PER_CONNECTION: usize = 100;
+    /// Each watch reads 1.5 MB, so that all of them would fetch twice the limit ahead if they could.
+    const KEYS: usize = 100;
+    const VALUE_BYTES: usize = 15_000;
+    const LIMIT_MIB: usize = 256;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_thousand_watches_catch_up_within_the_memory_limit() {
+        run(async {
+            let limit = format!("--memory-limit={LIMIT_MIB}MiB");
+            let flags = [&limit, "--replication-factor=1", "--partitions=12", "--partition-rule==keys"];
+            let cluster = Cluster::start_with(4, &flags).await;
+            cluster.settled().await;
+            let clients: Vec<_> = (0..WATCHES / WATCHES_PER_CONNECTION).map(|_| cluster.client(0)).collect();
+            let mut written = Vec::new();
+            for number in 0..KEYS {
+                written.push(put(&clients[0], &format!("k{number:03}"), vec![7; VALUE_BYTES]).await);
+            }
+            // The watches of one stream would take turns.
+            let streams = join_all(clients.iter().cycle().take(WATCHES).map(Stream::open)).await;
+            let catch_up = async |mut stream: Stream| {
+                stream.created(from(written[0], prefix("k"))).await;
+                let mut received = Vec::new();
+                while received.len() < KEYS {
+                    let response = stream.next().await;
+                    assert!(!response.canceled, "{response:?}");
+                    received.extend(revisions(&response.events));
+                }
+                assert_eq!(received, written);
+            };
+            join_all(streams.into_iter().map(catch_up)).await;
+            let peaks_mib = [0, 1, 2, 3].map(|at| cluster.peak_resident_bytes(at) >> 20);
+            say(&format!("the nodes have used {peaks_mib:?} MiB"));
+            assert!(peaks_mib.iter().all(|peak| *peak < LIMIT_MIB), "{peaks_mib:?} MiB");
+        });
     }
 }

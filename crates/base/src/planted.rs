@@ -224,6 +224,14 @@ defects! {
     FeedIdleCompacted = "F7",
     /// A holder reports a partition as drained although its response ends before the last change.
     FeedDrainedEarly = "F8",
+    /// A page of history ends at the revision that its fastest partition has reached.
+    HistoryPassesSlowest = "F10",
+    /// A holder's page of history covers revisions that it has not read in every partition.
+    HistoryClaimsUnread = "F11",
+    /// A full page of history ends between two partitions' changes of one revision.
+    HistoryRevisionSplit = "F12",
+    /// The history that was fetched ahead is used for a page that begins elsewhere.
+    BacklogOfOtherPage = "F13",
     /// A leader carries out an order whatever membership it was based on.
     OrderWithoutBase = "E1",
     /// An order is withdrawn by deleting it from its row.

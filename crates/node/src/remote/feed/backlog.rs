@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Change, Event, EventBudget, EventPage, EventQuery};
@@ -40,7 +41,7 @@ impl Backlog {
 
     /// Whether its next page is the one of this query.
     pub(super) fn continues_with(&self, partitions: &[GroupId], query: &EventQuery) -> bool {
-        self.query == *query && self.cursors.keys().eq(partitions)
+        (self.query == *query || planted(Defect::BacklogOfOtherPage)) && self.cursors.keys().eq(partitions)
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -99,7 +100,8 @@ impl Backlog {
         while let Some(first) = self.changes.first_entry().filter(|first| first.key().0 < next) {
             let (revision, partition) = *first.key();
             let begun = page.changes.last_mut().filter(|last| last.revision == revision);
-            if begun.is_none() && (count >= budget.events_max.max(1) || bytes >= budget.bytes_max.max(1)) {
+            let may_end = begun.is_none() || planted(Defect::HistoryRevisionSplit);
+            if may_end && (count >= budget.events_max.max(1) || bytes >= budget.bytes_max.max(1)) {
                 page.next = revision;
                 break;
             }
@@ -118,7 +120,8 @@ impl Backlog {
     }
 
     fn complete_to(&self, until: Revision) -> Revision {
-        self.cursors.values().map(|cursor| cursor.through).fold(until, Revision::min)
+        let choose = if planted(Defect::HistoryPassesSlowest) { Ord::max } else { Ord::min };
+        self.cursors.values().map(|cursor| cursor.through).reduce(choose).map_or(until, |through| until.min(through))
     }
 }
 

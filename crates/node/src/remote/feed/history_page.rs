@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Revision, limits};
 use mvcc::{Change, EventBudget, EventQuery, Joined};
 
@@ -50,7 +51,8 @@ pub(super) fn read(
             return Err(HolderError::Exhausted("sinew: the events of a revision exceed the response limit".to_owned()));
         }
     }
-    let through = unread.first().map_or(page.until, |(next, _)| page.until.min(Revision(next.0 - 1)));
+    let slowest = if planted(Defect::HistoryClaimsUnread) { unread.last() } else { unread.first() };
+    let through = slowest.map_or(page.until, |(next, _)| page.until.min(Revision(next.0 - 1)));
     for part in parts.iter_mut().filter(|part| part.changes.is_some()) {
         part.through = part.through.max(through);
     }
@@ -87,6 +89,94 @@ impl Collected {
             }
             last.remove();
             self.bytes = earlier_bytes;
+        }
+    }
+}
+
+/// Each page of history has exactly the changes of its revisions, however unevenly the holders have been read ahead.
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use base::planted::plant;
+    use base::{Defect, Instant, Prng, Revision};
+    use futures_util::FutureExt as _;
+    use mvcc::{EventBudget, EventQuery, State};
+    use watch_hub::{Config, Create, Hub, Interest, PageRead, Source, StreamId};
+
+    use super::super::page;
+    use super::super::test_cluster::{Cluster, HOLDERS, PARTITIONS};
+    use crate::remote::Holders;
+
+    const SEEDS: u64 = 100;
+
+    /// The first read of a watch of all keys and revisions.
+    fn first_read(until: Revision, budget: EventBudget) -> PageRead {
+        let mut hub = Hub::with_interests(Config {
+            progress_interval: Duration::from_secs(3600),
+            watchers_per_stream_max: 1,
+            recent_bytes_max: 1000,
+            pending_max: 1,
+            budget,
+            seed: 0,
+        });
+        let create = Create { key: "a".into(), range_end: "e".into(), start: Revision(1), ..Create::default() };
+        hub.open(StreamId(0), Instant::default());
+        hub.create_in(&Source::All, StreamId(0), &create, &State { revision: until, ..State::FRESH }, until);
+        let Some(Interest::Added { watcher, source, span, .. }) = hub.take_interests().into_iter().next() else {
+            panic!("the watch was not created");
+        };
+        PageRead { watcher, source, until, query: EventQuery { span, from: create.start, prev_kv: false }, budget }
+    }
+
+    fn check(seed: u64) -> Result<(), String> {
+        let cluster = Cluster::new();
+        let host = cluster.host();
+        let mut prng = Prng::new(seed);
+        let table =
+            PARTITIONS.into_iter().map(|partition| (partition, vec![HOLDERS[prng.below(2) as usize]])).collect();
+        host.locator.borrow_mut().update(Holders::Table(table));
+        let mut writes = Vec::new();
+        for _ in 0..60 {
+            let keys = [&["a"][..], &["b"], &["c"], &["b", "c"]][prng.below(4) as usize];
+            let revision = cluster.write_value(keys, &vec![0; prng.below(300) as usize].into());
+            writes.extend(keys.iter().map(|key| (revision, key.as_bytes())));
+        }
+        let budget = EventBudget { events_max: 1 + prng.below(6) as usize, bytes_max: 1 + prng.below(2000) as usize };
+        let mut read = first_read(cluster.oracle.get(), budget);
+        while read.query.from <= read.until {
+            let page = page(&host, 0, &read).now_or_never().expect("all holders respond").unwrap().unwrap();
+            let revisions = read.query.from..page.next;
+            let events = page.changes.iter().flat_map(|change| &change.events);
+            let events: Vec<_> = events.map(|event| (event.kv.mod_revision, &event.kv.key[..])).collect();
+            if revisions.is_empty() || !writes.iter().filter(|(revision, _)| revisions.contains(revision)).eq(&events) {
+                return Err(format!("seed {seed}: {events:?} for {revisions:?}"));
+            }
+            // Nothing obliges a reader to continue where the last page has ended.
+            if prng.below(8) > 0 {
+                read.query.from = page.next;
+            }
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn pages_have_exactly_the_changes_of_their_revisions() {
+        (0..SEEDS).try_for_each(check).unwrap();
+    }
+
+    #[test]
+    fn planted_defects_are_found() {
+        for defect in [
+            Defect::HistoryPassesSlowest,
+            Defect::HistoryClaimsUnread,
+            Defect::HistoryRevisionSplit,
+            Defect::BacklogOfOtherPage,
+        ] {
+            plant(Some(defect));
+            let result = (0..SEEDS).try_for_each(check);
+            plant(None);
+            assert!(result.is_err(), "{defect:?} was not found");
         }
     }
 }
