@@ -85,7 +85,7 @@ mod soak {
     fn a_thousand_watches_catch_up_within_the_memory_limit() {
         run(async {
             let limit = format!("--memory-limit={LIMIT_MIB}MiB");
-            let flags = [&limit, "--replication-factor=1", "--partitions=12", "--partition-rule==keys"];
+            let flags = [&limit, "--replication-factor=1", "--partitions=16", "--partition-rule==keys"];
             let cluster = Cluster::start_with(4, &flags).await;
             cluster.settled().await;
             let clients: Vec<_> = (0..WATCHES / WATCHES_PER_CONNECTION).map(|_| cluster.client(0)).collect();
