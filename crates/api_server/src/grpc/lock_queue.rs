@@ -27,6 +27,11 @@ impl Store for Queue {
         // A contender that has joined must be able to wait for its turn, and to leave.
         let is_first_step = txn.success.iter().any(|op| matches!(op, mvcc::Op::Put(_)));
         let context = if is_first_step { self.context.clone() } else { self.context.clone().unthrottled() };
+        if txn.is_read_only() {
+            // An outage must not cost a contender its position.
+            let read = || self.backend.kv.txn(&context, txn.clone());
+            return Box::pin(read_when_available(read)).await;
+        }
         self.backend.kv.txn(&context, txn).await
     }
 
