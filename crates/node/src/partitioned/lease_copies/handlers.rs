@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, NodeId};
+use kernel::Refusal;
 use mvcc::{Command, Lease, LeaseChange, LeaseInstance, LeaseStep};
 
 use super::LeaseCopies;
@@ -157,6 +158,7 @@ impl LeaseCopies {
                     match number {
                         Some(number) => self.respond(turn, request, LeaseReply::Noted(number)),
                         None if self.notes.is_in_flight(&note) => leases.hold(request),
+                        None if self.notes.is_full() => request.respond(turn, LeaseReply::Refused(Refusal::Overloaded)),
                         None => self.notes.add(turn.now, note, request),
                     }
                 }
@@ -211,7 +213,8 @@ impl LeaseCopies {
         remote_ends.query(turn);
     }
 
-    /// On the leader of group 0: removes the leases whose end all their partitions have applied.
+    /// On the leader of group 0: removes the leases whose end all their partitions have applied. Nothing is kept for
+    /// the entries in flight, so the kernel's limit on uncommitted bytes suffices to bound them.
     fn remove_ended(&mut self, turn: &mut Turn) {
         while let Some(complete) = self.propagation.take_complete() {
             for request in self.registry.take_deleted(|id| self.propagation.is_deleted(id)) {

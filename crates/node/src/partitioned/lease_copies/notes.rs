@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::limits::LEASE_BATCH_MAX;
+use base::limits::{LEASE_BATCH_MAX, LEASE_REQUESTS_MAX};
 use base::{GroupId, Index, Instant};
 use mvcc::LeaseInstance;
 
@@ -23,12 +23,14 @@ type Batch = BTreeMap<Note, Vec<LeaseRequest>>;
 pub(super) struct Notes {
     waiting: Batch,
     in_flight: VecDeque<(Index, Batch)>,
+    /// The number of requests in both.
+    request_count: usize,
     pace: Pace,
 }
 
 impl Default for Notes {
     fn default() -> Self {
-        Self { waiting: Batch::new(), in_flight: VecDeque::new(), pace: Pace::of_writes() }
+        Self { waiting: Batch::new(), in_flight: VecDeque::new(), request_count: 0, pace: Pace::of_writes() }
     }
 }
 
@@ -37,12 +39,17 @@ impl Notes {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
+    pub(super) const fn is_full(&self) -> bool {
+        self.request_count >= LEASE_REQUESTS_MAX
+    }
+
     pub(super) fn is_in_flight(&self, note: &Note) -> bool {
         self.in_flight.iter().any(|(_, batch)| batch.contains_key(note))
     }
 
     pub(super) fn add(&mut self, now: Instant, note: Note, request: LeaseRequest) {
         self.waiting.entry(note).or_default().push(request);
+        self.request_count += 1;
         self.pace.wait(now);
     }
 
@@ -57,6 +64,7 @@ impl Notes {
             return None;
         }
         let batch: Batch = std::iter::from_fn(|| self.waiting.pop_first()).take(LEASE_BATCH_MAX).collect();
+        self.request_count -= count_requests(&batch);
         self.pace.start(now, batch.len());
         if !self.waiting.is_empty() {
             self.pace.wait(now);
@@ -65,6 +73,7 @@ impl Notes {
     }
 
     pub(super) fn on_proposed(&mut self, index: Index, batch: Batch) {
+        self.request_count += count_requests(&batch);
         self.in_flight.push_back((index, batch));
     }
 
@@ -74,6 +83,7 @@ impl Notes {
         while let Some((_, batch)) = self.in_flight.pop_front_if(|(index, _)| *index <= applied) {
             requests.extend(batch.into_values().flatten());
         }
+        self.request_count -= requests.len();
         if self.in_flight.is_empty() {
             self.pace.finish(now);
         }
@@ -98,6 +108,42 @@ impl Notes {
         for requests in batches.flat_map(Batch::values_mut) {
             expired.extend(requests.extract_if(.., |request| request.deadline <= now));
         }
+        self.request_count -= expired.len();
+        self.waiting.retain(|_, requests| !requests.is_empty());
+        if self.waiting.is_empty() {
+            self.pace.suspend();
+        }
         expired
+    }
+}
+
+fn count_requests(batch: &Batch) -> usize {
+    batch.values().map(Vec::len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use base::LeaseId;
+
+    use super::*;
+    use crate::protocol::{ReplyTo, Ticket};
+
+    #[test]
+    fn requests_count_against_the_limit_until_they_are_served_or_expire() {
+        let kind = LeaseRequestKind::SubmitCopy { partition: GroupId(1) };
+        let request = LeaseRequest { reply: ReplyTo::Local(Ticket(1)), lease: LeaseId(0), kind, deadline: Instant(9) };
+        let note = (LeaseInstance::default(), GroupId(1));
+        let mut notes = Notes::default();
+        for _ in 0..LEASE_REQUESTS_MAX {
+            notes.add(Instant(0), note, request);
+        }
+        let batch = notes.take_due(Instant(0)).unwrap();
+        notes.on_proposed(Index(5), batch);
+        assert!(notes.is_full());
+        assert_eq!(notes.take_applied(Instant(1), Index(5)).len(), LEASE_REQUESTS_MAX);
+
+        notes.add(Instant(2), note, request);
+        assert_eq!(notes.expire(Instant(9)).len(), 1);
+        assert_eq!((notes.is_empty(), notes.request_count, notes.next_deadline()), (true, 0, None));
     }
 }
