@@ -102,6 +102,7 @@ fn a_revocation_bounds_the_reads_of_a_local_replica_that_lacks_its_end() {
     for defect in [None, Some(Defect::LocalEndAssumed)] {
         let cluster = with_leased_keys();
         cluster.member(3).freshness(|known| *known = Freshness::new(PARTITIONS));
+        cluster.revision.set(Revision(100));
         plant(defect);
         let revision = run(&cluster, 3, &REVOKE).unwrap();
         plant(None);
@@ -112,13 +113,20 @@ fn a_revocation_bounds_the_reads_of_a_local_replica_that_lacks_its_end() {
 #[test]
 fn a_local_replica_that_has_applied_the_end_needs_no_later_revision() {
     let cluster = with_leased_keys();
-    let ended_at = cluster.lease(GroupId::META, LEASE).unwrap().noted.into_iter().map(|(partition, instance)| {
+    for (partition, instance) in cluster.lease(GroupId::META, LEASE).unwrap().noted {
         let end = LeaseStep::End(vec![LeaseInstance { id: LEASE, instance }]);
-        cluster.apply(partition, Command::LeaseStep(end).encode()).revision
-    });
-    let ended_at: Vec<_> = ended_at.collect();
-    run(&cluster, 3, &REVOKE).unwrap();
-    assert_eq!(ended_at, PARTITIONS.map(|partition| eventual_bound(&cluster, 3, partition)));
+        cluster.apply(partition, Command::LeaseStep(end).encode());
+    }
+    let ended_at = cluster.revision.replace(Revision(100));
+    assert_eq!(run(&cluster, 3, &REVOKE), Ok(Revision(100)));
+    assert_eq!(PARTITIONS.map(|partition| eventual_bound(&cluster, 3, partition)), [ended_at; 2]);
+}
+
+#[test]
+fn a_revocation_in_several_partitions_bounds_wider_reads_like_a_transaction() {
+    let cluster = with_leased_keys();
+    let revision = run(&cluster, 1, &REVOKE).unwrap();
+    assert_eq!(cluster.member(1).freshness(|known| known.acknowledged(&[1, 2, 3].map(GroupId))), revision);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! it in the partitions; see `partitioned::lease_copies`.
 //!
 //! Invariant: a revocation is acknowledged only when the lease's keys are deleted and its id is free. Its revision
-//! covers the deletion, and so does every later read of one of those keys through this member.
+//! covers the deletion, and later reads through this member treat it like any write to the lease's partitions.
 
 use base::planted::{Defect, planted};
 use base::{GroupId, LeaseId, Revision};
@@ -43,11 +43,14 @@ async fn wait_for_end<H: Host>(host: &H, id: LeaseId, noted: &[(GroupId, u64)]) 
     };
     let (revision, removed) = join(after_deletion, host.lease(id, LeaseRequestKind::WaitUntilEnded)).await;
     let revision = removed.and(revision)?;
+    let mut bound = Revision(0);
     for &(partition, instance) in noted {
         // An idle replica reaches the current revision only through a leader, so its own is the better bound.
         let local = local_revision_after_end(host, partition, &LeaseInstance { id, instance });
-        host.acknowledge(&[partition], local.map_or(revision, |local| local.min(revision)));
+        bound = bound.max(local.unwrap_or(revision));
     }
+    let partitions: Vec<_> = noted.iter().map(|(partition, _)| *partition).collect();
+    host.acknowledge(&partitions, bound.min(revision));
     Ok(revision)
 }
 

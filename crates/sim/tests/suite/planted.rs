@@ -244,14 +244,14 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn a_lease_that_is_removed_before_its_keys_is_found() {
-        hunted(Defect::RemovedTooSoon, &[FailureKind::History]);
+        hunted(Defect::RemovedTooSoon, &[FailureKind::Agreement, FailureKind::History]);
     }
 
     #[test]
     #[ignore = "soak"]
     fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
         // The key of a lock may outlive its lease, so that contenders wait forever.
-        hunted(Defect::AbsentPartitionEnded, &[FailureKind::History, FailureKind::Liveness]);
+        hunted(Defect::AbsentPartitionEnded, &[FailureKind::Agreement, FailureKind::History, FailureKind::Liveness]);
     }
 
     #[test]
