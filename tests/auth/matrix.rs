@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 45] = [
+const LAXER: [(&str, &str); 46] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -151,6 +151,7 @@ const LAXER: [(&str, &str); 45] = [
     ("sinew.v1.Nodes/Advise", "uuuuuu"),
     ("sinew.v1.Nodes/Availability", "uuuuuu"),
     ("sinew.v1.Nodes/Configure", "uuuuuu"),
+    ("sinew.v1.Nodes/ConfigureLeaders", "uuuuuu"),
     ("sinew.v1.Nodes/Drain", "uuuuuu"),
     ("sinew.v1.Nodes/Grow", "uuuuuu"),
     ("sinew.v1.Nodes/List", "uuuuuu"),
@@ -270,6 +271,7 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Nodes/Advise", sinew::AdviseRequest {}, ROOT),
         row("sinew.v1.Nodes/Availability", sinew::AvailabilityRequest {}, USER),
         row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),
+        row("sinew.v1.Nodes/ConfigureLeaders", sinew::ConfigureLeadersRequest::default(), ROOT),
         row("sinew.v1.Nodes/Drain", sinew::DrainNodeRequest::default(), ROOT),
         row("sinew.v1.Nodes/Grow", sinew::GrowRequest::default(), ROOT),
         row("sinew.v1.Nodes/List", sinew::ListNodesRequest {}, ROOT),

@@ -117,6 +117,7 @@ fn the_request_determines_whether_some_lost_calls_are_reads() {
         let drain = v1::DrainNodeRequest { dry_run: true, ..Default::default() };
         let remove = v1::RemoveNodeRequest { dry_run: true, ..Default::default() };
         let configure = v1::ConfigureNodesRequest { dry_run: true, ..Default::default() };
+        let leaders = v1::ConfigureLeadersRequest { settings: Some(configure.clone()), ..Default::default() };
         let recover = v1::RecoverPartitionRequest { dry_run: true, ..Default::default() };
         let grow = v1::GrowRequest { dry_run: true, ..Default::default() };
         for (path, message, expected) in [
@@ -126,6 +127,7 @@ fn the_request_determines_whether_some_lost_calls_are_reads() {
             ("/sinew.v1.Nodes/Drain", drain.encode_to_vec(), READ),
             ("/sinew.v1.Nodes/Remove", remove.encode_to_vec(), READ),
             ("/sinew.v1.Nodes/Configure", configure.encode_to_vec(), READ),
+            ("/sinew.v1.Nodes/ConfigureLeaders", leaders.encode_to_vec(), READ),
             ("/sinew.v1.Nodes/RecoverPartition", recover.encode_to_vec(), READ),
             ("/sinew.v1.Nodes/Grow", grow.encode_to_vec(), READ),
         ] {

@@ -2,12 +2,14 @@
 
 use api::sinew::v1::ListNodesResponse;
 use api::sinew::v1::node::{Role, State};
+use base::ClusterVersion;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::placement::{assert_even, listed};
+use crate::support::releases::prepare_with_release;
 use crate::support::scenario::run;
 
 /// The number of directories, which is enough to put some in every partition.
@@ -76,6 +78,51 @@ fn nodes_join_and_leave_a_cluster_with_one_partition() {
     });
 }
 
+async fn wait_until_leads_all(cluster: &Cluster, at: usize) {
+    let leads_all = |placement: &ListNodesResponse| {
+        let id = listed(placement, at).id;
+        placement.leader == id && placement.partitions.iter().all(|partition| partition.leader == id)
+    };
+    cluster.wait_placement("the leader zone leads all groups", leads_all).await;
+}
+
+#[test]
+fn leaders_move_into_the_leader_zones_and_return_after_a_failure() {
+    run(async {
+        let mut cluster = Cluster::prepare(3, &["--partitions=1"]);
+        for at in 0..3 {
+            cluster.nodes[at].flags.push(format!("--zone=z{at}"));
+            cluster.restart(at);
+        }
+        cluster.wait_ready().await;
+        assert_refused(&cluster, &["node", "set", "--leader-zones=z0,z9"], 1, "no node is in zone \"z9\"").await;
+        assert_refused(&cluster, &["node", "set", "--leader-zones=z0 z1"], 1, "invalid zone").await;
+        let checked = cluster.succeeds(0, &["node", "set", "--leader-zones=z1, z0", "--dry-run"]).await;
+        assert!(checked.contains("\nleader zones: z0,z1\n"), "{checked}");
+        assert!(!cluster.succeeds(0, &["node", "list"]).await.contains("leader zones"));
+
+        let other = cluster.leader().await;
+        let preferred = (other + 1) % 3;
+        let zone = format!("z{preferred}");
+        cluster.succeeds(other, &["node", "set", "--leader-zones", &zone, "--grace-period=1h"]).await;
+        wait_until_leads_all(&cluster, preferred).await;
+        let settings = &json(&cluster, other, &["node", "list"]).await["settings"];
+        assert!(settings["leader_zones"][0] == zone && settings["grace_period_ms"] == 3_600_000, "{settings}");
+        assert!(cluster.succeeds(other, &["node", "list"]).await.contains(&format!("leader zones: {zone}\n")));
+
+        cluster.succeeds(other, &["partition", "split", "--at=d2"]).await;
+        cluster.terminate(preferred);
+        cluster.wait_exit(preferred).await;
+        write_all(&cluster, other).await;
+        cluster.restart(preferred);
+        cluster.wait_ready().await;
+        wait_until_leads_all(&cluster, preferred).await;
+
+        cluster.succeeds(other, &["node", "set", "--leader-zones", ""]).await;
+        assert_eq!(json(&cluster, other, &["node", "list"]).await["settings"].get("leader_zones"), None);
+    });
+}
+
 /// Stops the node that leads the first partition. Its partitions must have other leaders when it has exited.
 async fn assert_hands_over(cluster: &mut Cluster, placement: &ListNodesResponse) {
     let leader = placement.partitions[0].leader;
@@ -91,6 +138,22 @@ async fn assert_hands_over(cluster: &mut Cluster, placement: &ListNodesResponse)
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn leader_zones_are_refused_until_all_members_support_them() {
+        run(async {
+            let mut cluster = prepare_with_release(ClusterVersion::PREVIOUS, 2, &["--partitions=1", "--zone=a"]);
+            cluster.nodes[0].program = None;
+            cluster.restart(0);
+            cluster.restart(1);
+            cluster.wait_ready().await;
+            let set = ["node", "set", "--leader-zones=a", "--command-timeout=60s"];
+            assert_refused(&cluster, &set, 1, "needs cluster version 6").await;
+            let refused = cluster.command(1, &set).await;
+            assert!(refused.code == Some(1) && refused.err.contains("upgrade all members"), "{refused:?}");
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -130,6 +130,12 @@ impl Replica {
         Ok(())
     }
 
+    /// Sets whether some voters may be much farther away than others. A leader then requests each confirmation from all
+    /// voters, so that it waits only for the nearest quorum.
+    pub const fn set_distant_voters(&mut self, has_distant_voters: bool) {
+        self.has_distant_voters = has_distant_voters;
+    }
+
     /// Whether this replica can take one more read.
     fn check_read(&self) -> Result<(), Refusal> {
         let RoleState::Leader(leadership) = &self.role else { return Err(self.not_leader()) };
@@ -184,14 +190,15 @@ impl Replica {
 
     /// Asks just enough replicas for a quorum with this one, beginning with those that confirmed most recently, since
     /// they are most likely alive. If one of them does not answer, all are asked with the next heartbeat, or when more
-    /// reads come.
+    /// reads come. With [distant voters](Self::set_distant_voters), all voters get the request at once.
     fn request_confirmations(&mut self) {
         let own = self.id();
         let membership = self.timeline.effective();
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let peers = &mut leadership.peers;
         let requested = |peers: &Peers, replica| peers.get(replica).is_some_and(|peer| peer.confirm_due);
-        while !has_quorum(membership, |replica| replica == own || requested(peers, replica)) {
+        while self.has_distant_voters || !has_quorum(membership, |replica| replica == own || requested(peers, replica))
+        {
             let others = peers.iter_mut().filter(|(id, peer)| !peer.confirm_due && membership.is_voter(*id));
             let Some((_, peer)) = others.max_by_key(|(_, peer)| peer.confirmed) else { return };
             peer.confirm_due = true;

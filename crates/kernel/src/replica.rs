@@ -73,6 +73,8 @@ pub struct Replica {
     pub(crate) preferred: u8,
     /// This replica reports no priority to its leader.
     pub(crate) is_priority_suspended: bool,
+    /// See [`Replica::set_distant_voters`].
+    pub(crate) has_distant_voters: bool,
     /// The index of the membership that removed this replica.
     pub(crate) removed: Option<Index>,
     /// The nodes of recent senders outside the membership.
@@ -164,6 +166,7 @@ impl Replica {
             is_quiesced: false,
             preferred: 0,
             is_priority_suspended: false,
+            has_distant_voters: false,
             removed: None,
             contacts: Contacts::default(),
             staged: None,

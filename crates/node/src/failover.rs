@@ -19,7 +19,9 @@ pub(crate) fn on_peer_stopped(turn: &mut Turn, partitioned: Option<&Partitioned>
         let members = meta.replica.membership();
         let voters = members.all_voters().filter_map(|voter| members.nodes.get(&voter));
         // The later ones campaign only if the log of the first is behind.
-        let rank = voters.filter(|voter| **voter < turn.config.id && turn.peers.is_connected(**voter)).count();
+        let order = |node: NodeId| (turn.leader_order.outlying.contains(&node), node);
+        let earlier = voters.filter(|voter| order(**voter) < order(turn.config.id));
+        let rank = earlier.filter(|voter| turn.peers.is_connected(**voter)).count();
         meta.replica.campaign_early(turn.now, rank as u32);
     }
     if let Some(Partitioned { quiescence, colocation, .. }) = partitioned {

@@ -3,7 +3,7 @@
 //! Invariant: [`Table::fixed`] depends only on its arguments, not on the order of the members, so that all founders of
 //! a cluster compute the same table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use base::{GroupId, NodeId};
@@ -16,6 +16,7 @@ pub struct Table {
     live: Vec<GroupId>,
     /// The numbers of the retired groups, in ascending order.
     retired: Vec<Range<u64>>,
+    outlying: BTreeSet<NodeId>,
 }
 
 impl Table {
@@ -23,8 +24,9 @@ impl Table {
         holders: impl Iterator<Item = (GroupId, Vec<NodeId>)>,
         live: impl Iterator<Item = GroupId>,
         retired: impl Iterator<Item = Range<u64>>,
+        outlying: BTreeSet<NodeId>,
     ) -> Self {
-        Self { holders: holders.collect(), live: live.collect(), retired: retired.collect() }
+        Self { holders: holders.collect(), live: live.collect(), retired: retired.collect(), outlying }
     }
 
     /// Gives each partition `replicas` holders, or all members if there are fewer. Each partition starts one member
@@ -44,6 +46,12 @@ impl Table {
     #[must_use]
     pub fn holders(&self, partition: GroupId) -> &[NodeId] {
         self.holders.get(&partition).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether a member is one of the [`crate::Topology::outlying_nodes`].
+    #[must_use]
+    pub fn is_outlying(&self, member: NodeId) -> bool {
+        self.outlying.contains(&member)
     }
 
     /// Whether a group has the role [`crate::Role::Retired`].
@@ -66,7 +74,7 @@ impl Table {
 impl FromIterator<(GroupId, Vec<NodeId>)> for Table {
     fn from_iter<T: IntoIterator<Item = (GroupId, Vec<NodeId>)>>(rows: T) -> Self {
         let holders: BTreeMap<_, _> = rows.into_iter().collect();
-        Self { live: holders.keys().copied().collect(), holders, retired: Vec::new() }
+        Self { live: holders.keys().copied().collect(), holders, retired: Vec::new(), outlying: BTreeSet::new() }
     }
 }
 

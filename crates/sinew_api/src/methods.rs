@@ -240,6 +240,10 @@ methods! {
     NodesDrain => { access: Root, effect: Write, read_if: |request: v1::DrainNodeRequest| request.dry_run },
     NodesRemove => { access: Root, effect: Write, read_if: |request: v1::RemoveNodeRequest| request.dry_run },
     NodesConfigure => { access: Root, effect: Write, read_if: |request: v1::ConfigureNodesRequest| request.dry_run },
+    NodesConfigureLeaders => {
+        access: Root, effect: Write,
+        read_if: |request: v1::ConfigureLeadersRequest| request.settings.is_some_and(|settings| settings.dry_run)
+    },
     NodesRecoverPartition => {
         access: Root, effect: Write,
         read_if: |request: v1::RecoverPartitionRequest| request.dry_run

@@ -205,6 +205,7 @@ pub(super) fn settings(topology: &Topology) -> pb::PlacementSettings {
         replication_factor_chosen: topology.factor.is_some(),
         paused: topology.is_paused,
         grace_period_ms: u64::try_from(topology.grace_period.as_millis()).unwrap_or(u64::MAX),
+        leader_zones: topology.leader_zones.iter().cloned().collect(),
         auto: topology.auto.map(|auto| pb::AutoSettings {
             split_bytes: Some(auto.split_bytes),
             split_rate: Some(auto.split_rate),

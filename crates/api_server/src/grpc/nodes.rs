@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{GroupId, NodeId};
+use base::{ClusterVersion, GroupId, NodeId};
 use futures_util::future::join_all;
 use member::access::join_token;
 use member::clock::unix_ms;
@@ -135,6 +135,35 @@ impl NodesService {
         })
     }
 
+    /// Changes the settings that are present.
+    async fn change_settings(
+        &self,
+        context: Context,
+        settings: pb::ConfigureNodesRequest,
+        leader_zones: Option<&[String]>,
+    ) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        let pb::ConfigureNodesRequest { replication_factor, paused, grace_period_ms, dry_run } = settings;
+        if replication_factor.is_none() && paused.is_none() && grace_period_ms.is_none() && leader_zones.is_none() {
+            return Err(Error::invalid("sinew: the request changes no setting").into());
+        }
+        let factor = node_list::parse_factor(replication_factor.as_deref())?;
+        let grace_period = grace_period_ms.map(Duration::from_millis);
+        self.editor.catch_up().await?;
+        if leader_zones.is_some() {
+            self.editor.require_version(ClusterVersion::LEADER_ZONES).await?;
+        }
+        let decide = |cluster: &Cluster| {
+            let mut next = cluster.set(factor, grace_period)?;
+            next.is_paused = paused.unwrap_or(next.is_paused);
+            match leader_zones {
+                Some(zones) => cluster.with_leader_zones(next, zones),
+                None => Ok(next),
+            }
+        };
+        let change = Change::new(context, String::from("change the settings"), dry_run);
+        Ok(Response::new(self.apply_with_forecast(&change, None, decide).await?))
+    }
+
     /// Applies a change to the node with this name or ID.
     async fn change_node(
         &self,
@@ -208,20 +237,16 @@ impl pb::nodes_server::Nodes for NodesService {
         request: Request<pb::ConfigureNodesRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         let context = self.authorizer.context(&request);
-        let pb::ConfigureNodesRequest { replication_factor, paused, grace_period_ms, dry_run } = request.into_inner();
-        if replication_factor.is_none() && paused.is_none() && grace_period_ms.is_none() {
-            return Err(Error::invalid("sinew: the request changes no setting").into());
-        }
-        let factor = node_list::parse_factor(replication_factor.as_deref())?;
-        let grace_period = grace_period_ms.map(Duration::from_millis);
-        self.editor.catch_up().await?;
-        let decide = |cluster: &Cluster| {
-            let mut next = cluster.set(factor, grace_period)?;
-            next.is_paused = paused.unwrap_or(next.is_paused);
-            Ok(next)
-        };
-        let change = Change::new(context, String::from("change the settings"), dry_run);
-        Ok(Response::new(self.apply_with_forecast(&change, None, decide).await?))
+        self.change_settings(context, request.into_inner(), None).await
+    }
+
+    async fn configure_leaders(
+        &self,
+        request: Request<pb::ConfigureLeadersRequest>,
+    ) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let pb::ConfigureLeadersRequest { zones, settings } = request.into_inner();
+        self.change_settings(context, settings.unwrap_or_default(), Some(&zones)).await
     }
 
     async fn recover_partition(

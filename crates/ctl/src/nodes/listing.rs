@@ -285,8 +285,12 @@ fn describe_partitions(numbers: &[u32]) -> String {
 
 pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
     let provisional = if settings.replication_factor_chosen { "" } else { " (until a node joins with --join)" };
+    let leader_zones = match settings.leader_zones.as_slice() {
+        [] => String::new(),
+        zones => format!("\nleader zones: {}", printable(&zones.join(","))),
+    };
     format!(
-        "replication factor {}{provisional}, grace period {}{}{}",
+        "replication factor {}{provisional}, grace period {}{}{}{leader_zones}",
         settings.replication_factor,
         readable(Duration::from_millis(settings.grace_period_ms), &std::io::stdout()),
         if settings.paused { ", moves are paused" } else { "" },
@@ -304,6 +308,9 @@ pub(super) fn settings_json(settings: &PlacementSettings) -> Value {
         "paused": settings.paused,
         "grace_period_ms": settings.grace_period_ms,
     });
+    if !settings.leader_zones.is_empty() {
+        json["leader_zones"] = json!(settings.leader_zones);
+    }
     if let Some(auto) = settings.auto {
         json["auto"] = json!({
             "split_bytes": auto.split_bytes,
@@ -378,6 +385,7 @@ impl Listing {
             paused: false,
             grace_period_ms: 600_000,
             auto: None,
+            leader_zones: Vec::new(),
         };
         let response = ListNodesResponse {
             settings: Some(settings),

@@ -13,7 +13,8 @@ mod wait;
 use std::time::Duration;
 
 use api::sinew::v1::{
-    ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, NodeChangeResponse, RemoveNodeRequest,
+    ConfigureLeadersRequest, ConfigureNodesRequest, DrainNodeRequest, JoinTokenRequest, NodeChangeResponse,
+    RemoveNodeRequest,
 };
 use clap::{ArgGroup, Args, Subcommand};
 use connect::client::{Kind, UnaryRequest};
@@ -45,7 +46,8 @@ Examples:
   sinew node can-stop node4 && ssh node4 reboot
   sinew node drain node4 --dry-run
   sinew node remove node4 node5
-  sinew node set --replication-factor 5 --grace-period 30m")]
+  sinew node set --replication-factor 5 --grace-period 30m
+  sinew node set --leader-zones east-1,east-2")]
 pub struct NodeArgs {
     #[command(subcommand)]
     subcommand: NodeCommand,
@@ -98,7 +100,7 @@ enum NodeCommand {
     Pause,
     /// Continue moving replicas after `node pause`
     Resume,
-    /// Change the replication factor or the grace period
+    /// Change the replication factor, the grace period or the zones of the leaders
     #[command(group(ArgGroup::new("setting").required(true).multiple(true)))]
     Set {
         /// Number of replicas of each partition: 1, 3, 5 or all
@@ -107,6 +109,9 @@ enum NodeCommand {
         /// How long a node may be unreachable before its replicas are rebuilt on other nodes
         #[arg(long, value_parser = positive_duration, value_name = "DURATION", group = "setting")]
         grace_period: Option<Duration>,
+        /// Zones whose nodes are preferred as the leaders of all groups; an empty value removes the preference
+        #[arg(long, value_name = "ZONE,...", group = "setting")]
+        leader_zones: Option<String>,
         #[command(flatten)]
         flags: ChangeFlags,
     },
@@ -178,7 +183,7 @@ pub(crate) async fn run(
         NodeCommand::Resume => {
             change(Change::Configure, pause(false), ChangeFlags::RECORD_ONLY, settings, streams).await
         }
-        NodeCommand::Set { replication_factor, grace_period, flags } => {
+        NodeCommand::Set { replication_factor, grace_period, leader_zones, flags } => {
             let request = ConfigureNodesRequest {
                 replication_factor: replication_factor.map(|factor| factor.to_string()),
                 paused: None,
@@ -186,6 +191,11 @@ pub(crate) async fn run(
                 dry_run: flags.dry_run,
             };
             let flags = ChangeFlags { no_wait: flags.no_wait || replication_factor.is_none(), ..flags };
+            let Some(zones) = leader_zones else {
+                return change(Change::Configure, request, flags, settings, streams).await;
+            };
+            let zones = zones.split_terminator(',').map(|zone| zone.trim().to_owned()).collect();
+            let request = ConfigureLeadersRequest { zones, settings: Some(request) };
             change(Change::Configure, request, flags, settings, streams).await
         }
     }
@@ -272,7 +282,8 @@ async fn change(
 ) -> Result<(), Failure> {
     let client = Client::new(settings);
     let before = Listing::fetch(&client).await.map_err(advise)?;
-    let changed = client.administer(Kind::Write, request).await.map_err(|failure| before.name_nodes(failure))?;
+    let changed =
+        client.administer(Kind::Write, request).await.map_err(|failure| before.name_nodes(advise(failure)))?;
     finish(kind, changed, &before, flags, settings, streams).await
 }
 
@@ -339,7 +350,7 @@ fn describe_change(kind: Change, stage: Stage, changed: &NodeChangeResponse, bef
     text
 }
 
-/// Explains the error of a server that lacks the service.
+/// Explains the error of a server that lacks the service or the method.
 fn advise(failure: Failure) -> Failure {
     match failure.server_error() == Some(ServerError::Unimplemented) {
         true => Failure::Request("the server does not support this command; upgrade all members first".to_owned()),

@@ -201,6 +201,10 @@ impl Observation {
         if topology.is_paused {
             add("pause", "setting", "moves were paused".to_owned(), "`sinew node pause`", "moves were resumed");
         }
+        if !topology.leader_zones.is_empty() {
+            let zones = Vec::from_iter(topology.leader_zones.iter().map(String::as_str)).join(",");
+            add("zones", "setting", format!("the leader zones are {zones}"), "", "the leader zones were cleared");
+        }
         if topology.auto.is_some() {
             add("auto", "setting", "automatic splits and merges are on".to_owned(), "", "automatic splits are off");
         }

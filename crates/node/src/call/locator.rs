@@ -215,7 +215,7 @@ impl Locator {
     /// The members that can serve a partition, best first. This member is the only one if the partition is not remote.
     /// Otherwise the last known leader is first. A lost leader, or a member whose last call has failed, comes after
     /// the others: it may accept a write and never reply, which makes the outcome unknown. Those members take turns,
-    /// because any of them may be cut off from the leader.
+    /// because any of them may be cut off from the leader. Among equals, those in the leader zones come first.
     #[must_use]
     pub fn candidates(&self, partition: GroupId) -> Vec<NodeId> {
         if !self.is_remote(partition) {
@@ -224,6 +224,7 @@ impl Locator {
         let mut candidates = self.holders.of(partition).to_vec();
         candidates.retain(|node| *node != self.me);
         let hint = self.hints.get(&partition);
+        let is_outlying = |node| matches!(&self.holders, Holders::Table(table) if table.is_outlying(node));
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
                 _ if self.unresponsive.contains(node) => usize::MAX,
@@ -233,7 +234,7 @@ impl Locator {
                 None => 1,
             };
             // Each member starts behind itself, so that not all choose the same follower.
-            (rank, node.0.wrapping_sub(self.me.0))
+            (rank, is_outlying(*node), node.0.wrapping_sub(self.me.0))
         });
         candidates
     }
@@ -295,6 +296,18 @@ mod tests {
         locator.learn(PARTITION, leader(2, 2));
         check(&locator, &[3, 1]);
         assert_eq!(locator.candidates(GroupId(3)), []);
+    }
+
+    #[test]
+    fn a_holder_outside_the_leader_zones_is_last_unless_it_leads() {
+        let table = Table::from_iter([(PARTITION, [1, 3, 4].map(NodeId).to_vec())]);
+        let mut topology = placement::Topology::of_table((1..=4).map(NodeId), &table, placement::Factor::Three);
+        topology.leader_zones.insert("near".to_owned());
+        topology.nodes.get_mut(&NodeId(1)).unwrap().zone = "near".to_owned();
+        let locator = &mut member_two(Holders::Table(topology.table().unwrap()));
+        check(locator, &[1, 3, 4]);
+        locator.learn(PARTITION, leader(4, 1));
+        check(locator, &[4, 1, 3]);
     }
 
     #[test]

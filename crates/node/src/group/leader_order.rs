@@ -2,37 +2,44 @@
 //!
 //! Invariant: all nodes derive the same order from the same topology.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
 use kernel::Membership;
 use placement::{Row, Topology};
 
-/// The order of the voters of each partition that has a row.
+/// The preferences of the topology for leaders.
 #[derive(Debug)]
-pub(crate) struct LeaderOrder(BTreeMap<GroupId, Vec<NodeId>>);
+pub(crate) struct LeaderOrder {
+    /// The order of the voters of each partition that has a row.
+    placed: BTreeMap<GroupId, Vec<NodeId>>,
+    /// The nodes outside the leader zones.
+    pub(crate) outlying: BTreeSet<NodeId>,
+}
 
 impl LeaderOrder {
     pub(crate) fn new(topology: &Topology) -> Self {
-        Self(placed_preferences(topology))
+        Self { placed: placed_preferences(topology), outlying: topology.outlying_nodes() }
     }
 
     /// The voters of a group, from the best leader to the worst.
     pub(crate) fn of(&self, group: GroupId, members: &Membership) -> Vec<NodeId> {
         let voters = || members.voters.iter().filter_map(|voter| members.nodes.get(voter).copied()).collect();
-        self.0.get(&group).cloned().unwrap_or_else(voters)
+        self.placed.get(&group).cloned().unwrap_or_else(voters)
     }
 }
 
 /// The order of the holders of each partition. It starts with the preferred leader, and continues with the holder that
 /// is second to that one in the fewest partitions so far, so that a failure burdens the others equally. Holders that
-/// are giving up the partition are last.
+/// are giving up the partition are last, after those outside the leader zones.
 fn placed_preferences(topology: &Topology) -> BTreeMap<GroupId, Vec<NodeId>> {
+    let outlying = topology.outlying_nodes();
     let mut seconds: BTreeMap<(NodeId, NodeId), usize> = BTreeMap::new();
     let order = |(partition, row): (&GroupId, &Row)| {
         let mut order = row.holders();
         order.sort_by_key(|node| {
-            (!row.target.contains(node), *node != row.leader, seconds.get(&(row.leader, *node)).copied())
+            let burden = seconds.get(&(row.leader, *node)).copied();
+            (!row.target.contains(node), outlying.contains(node), *node != row.leader, burden)
         });
         if let Some(second) = order.iter().find(|node| **node != row.leader) {
             *seconds.entry((row.leader, *second)).or_default() += 1;

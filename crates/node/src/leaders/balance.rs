@@ -3,8 +3,8 @@
 //! Each partition ranks its voters in an order that follows from its row in the topology. Each node has a *reach*: the
 //! number of members that respond to it, or 0 if it must not lead. Pongs carry the reach. A leader transfers its
 //! partition to the voter with the highest reach, and among those to the first in the order, once that voter has kept
-//! up for a while. Group 0 has no order, and moves only to a higher reach. So the ends of a broken link lead nothing
-//! that another node can lead, and every node keeps its direct link to each leader.
+//! up for a while. Group 0 moves only to a higher reach, or at an equal one into the leader zones. So the ends of a
+//! broken link lead nothing that another node can lead, and every node keeps its direct link to each leader.
 //!
 //! With several broken links, there may be no node that all others reach. The [core](super::core_set) therefore counts
 //! before the reach: its size for group 0, and for a partition whether the node is in the core of that group's leader.
@@ -135,7 +135,9 @@ impl Balance {
             self.yielded_at = None;
         }
         if let Some(meta) = turn.groups.get_mut(GroupId::META) {
-            meta.replica.suspend_leader_priority(self.yielded_at.is_some() || self.condition == Condition::Stalled);
+            // A priority would take back a group that this node has to give up.
+            let has_yielded = self.yielded_at.is_some() || turn.leader_order.outlying.contains(&turn.config.id);
+            meta.replica.suspend_leader_priority(has_yielded || self.condition == Condition::Stalled);
         }
     }
 
@@ -151,19 +153,24 @@ impl Balance {
         let tenures = std::mem::take(&mut self.tenures);
         for id in &movable_groups(turn, balances_group_0) {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
+            group.replica.set_distant_voters(!turn.leader_order.outlying.is_empty());
             let backoff = if *id == GroupId::META { self.backoff.length(now) } else { Duration::ZERO };
             let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers, backoff);
             let order = turn.leader_order.of(*id, group.replica.membership());
-            let rivals = rivals(*id, &order, me, reach >= reach_max);
+            let rivals = rivals(*id, &order, &turn.leader_order.outlying, me, reach >= reach_max);
             self.candidates.extend(rivals.iter().filter(|node| **node != me));
-            let better = successors(&rivals, me, |node| {
+            let merit = |node| {
                 let reach = if node == me { reach } else { self.settled_reach(node, reach_max, &turn.peers)? };
                 self.cores.is_electable(node, &order).then(|| self.cores.merit(*id, meta_leader, node, reach))
-            });
-            if now >= tenure.transfer_at && better.iter().any(|node| tenure.try_transfer(group, now, *node)) {
+            };
+            let better = successors(&rivals, me, merit);
+            if now >= tenure.transfer_at
+                && let Some(successor) = better.into_iter().find(|node| tenure.try_transfer(group, now, *node))
+            {
                 tenure.transfer_at = now + RETRY_TIMEOUTS * turn.peers.silence_max;
                 turn.groups.mark_dirty(*id);
-                if *id == GroupId::META {
+                // A return to the leader zones is no sign of a bad link.
+                if *id == GroupId::META && merit(successor) > merit(me) {
                     self.yielded_at = Some(reach);
                     self.backoff.double(now, turn.peers.silence_max);
                 }
@@ -228,10 +235,16 @@ pub(super) fn is_enabled(turn: &Turn) -> bool {
 }
 
 /// The part of a group's order in which its leader looks for a successor.
-pub(super) fn rivals(group: GroupId, order: &[NodeId], leader: NodeId, reaches_all: bool) -> Vec<NodeId> {
+pub(super) fn rivals(
+    group: GroupId,
+    order: &[NodeId],
+    outlying: &BTreeSet<NodeId>,
+    leader: NodeId,
+    reaches_all: bool,
+) -> Vec<NodeId> {
     let mut order = order.to_vec();
     if group == GroupId::META {
-        order.sort_by_key(|node| *node != leader);
+        order.sort_by_key(|node| (outlying.contains(node), *node != leader));
     }
     // No voter has a higher merit than one that reaches all.
     order.into_iter().take_while(|node| !reaches_all || *node != leader).collect()

@@ -29,6 +29,8 @@ enum Violation {
 
 struct Model {
     voters: Nodes,
+    /// The nodes outside the leader zones. For a partition, they are only a part of its order.
+    outlying: Nodes,
     /// For each node, itself and the nodes to which it has a link.
     reached: Vec<Nodes>,
     /// What each node knows.
@@ -45,7 +47,7 @@ impl Model {
         };
         let reached = |site: &u32| all.iter().copied().filter(|it| is_linked(*site, sites[it.0 as usize])).collect();
         let (reached, cores) = (sites.iter().map(reached).collect(), sites.iter().map(|_| Cores::default()).collect());
-        let mut model = Self { voters: (0..voters).map(NodeId).collect(), reached, cores };
+        let mut model = Self { voters: (0..voters).map(NodeId).collect(), outlying: Nodes::new(), reached, cores };
         // Voters compute their cores from the first round of reports.
         for (has_reports, node) in [false, true].into_iter().flat_map(|round| all.iter().map(move |it| (round, *it))) {
             let reached = &model.reached[node.0 as usize];
@@ -88,7 +90,7 @@ impl Model {
     fn successors(&self, order: &[NodeId], leader: NodeId, meta_leader: Option<NodeId>) -> Vec<NodeId> {
         let (group, meta_leader) = meta_leader.map_or((GroupId::META, leader), |node| (GroupId(1), node));
         let reach = |node| if self.reached(node).contains(&meta_leader) { self.reached(node).len() } else { 0 };
-        let rivals = rivals(group, order, leader, reach(leader) == self.reached.len());
+        let rivals = rivals(group, order, &self.outlying, leader, reach(leader) == self.reached.len());
         let (cores, known) = (&self.cores[leader.0 as usize], (reach(leader) > 0).then_some(meta_leader));
         successors(&rivals, leader, |node| {
             let may_lead = node == leader || reach(node) > 0 && self.reached(leader).contains(&node);
@@ -153,6 +155,22 @@ fn leaders_settle_in_a_largest_connected_set_whichever_links_are_broken() {
     assert_eq!(check(&FIVE_NODES, 5, 3), Ok(()));
     assert_eq!(check(&FIVE_NODES, 5, 5), Ok(()));
     assert_eq!(check(&EIGHT_NODES, 5, 0), Ok(()));
+}
+
+#[test]
+fn group_0_settles_in_the_leader_zones_unless_another_node_serves_more() {
+    for (voters, outlying) in [(3, 1), (3, 2), (5, 2), (5, 4)] {
+        for broken in 0..1 << 10 {
+            let outlying = (0..outlying).map(NodeId).collect();
+            let model = Model { outlying, ..Model::new(&FIVE_NODES, voters, broken) };
+            assert_eq!(model.check(&[]), Ok(()), "{:?}", model.reached);
+            let preferred = &model.voters - &model.outlying;
+            if preferred.iter().any(|node| model.reached(*node).len() == FIVE_NODES.len()) {
+                let leaders = model.final_leaders(&Vec::from_iter(model.voters.clone()), None).unwrap();
+                assert!(leaders.is_subset(&preferred), "{leaders:?} with {:?}", model.reached);
+            }
+        }
+    }
 }
 
 #[test]

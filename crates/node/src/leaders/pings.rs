@@ -3,7 +3,8 @@
 //! A node pings the followers of the partitions that it leads, and the coordinators of their open transactions. The
 //! ping shows the peer that this node is alive, and the pong shows that the link works in both directions. With a
 //! placement table it monitors all members, and requests avoid those that are unresponsive. Without one, only the
-//! leader's links carry requests, so a follower monitors all members only while some node reports a broken link.
+//! leader's links carry requests, so a follower monitors all members only while some node reports a broken link, or
+//! while it could bring group 0 into the leader zones.
 //!
 //! A peer that has responded is not pinged for a quarter of the election timeout. That time counts as silence if the
 //! next pings fail, so it does not delay the detection of a failure.
@@ -131,7 +132,9 @@ pub(crate) fn has_pings(turn: &Turn) -> bool {
 fn monitors_all(turn: &Turn, balance: &Balance) -> bool {
     let leads = turn.groups.get(GroupId::META).is_some_and(Group::leads);
     let is_alerted = balance.cores.has_broken_links(turn) && !planted(Defect::BrokenLinkReportIgnored);
-    turn.placement.is_some() || balance::is_enabled(turn) && (leads || is_alerted)
+    let is_outlying = |node| turn.leader_order.outlying.contains(&node);
+    let may_succeed = turn.groups.leader(GroupId::META).is_some_and(is_outlying) && !is_outlying(turn.config.id);
+    turn.placement.is_some() || balance::is_enabled(turn) && (leads || is_alerted || may_succeed)
 }
 
 /// The peers with which only pings keep up the contact, each with the longest time between two of them.

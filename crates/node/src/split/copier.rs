@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base::limits::{SPLIT_SEALED_MAX, SPLIT_STALL_MAX};
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, Fault, GroupId, Instant};
+use base::{Fault, GroupId, Instant};
 use mvcc::{
     Command, ImportCursor, MergeProgress, MergeSide, MergeStep, OutcomeResult, Reject, SourceReader, SplitSource,
     SplitState, SplitStep, SplitSwitch, State, TopologyChange,
@@ -422,7 +422,7 @@ impl Copier {
         let (change, targets) = (change_to(&next), self.targets.keys().copied().collect());
         let (lower, upper) = (replacement.sources[0].group(), replacement.sources.get(1).map(|upper| upper.group()));
         let switch = SplitSwitch { change, attempt: self.attempt, source: lower, targets, rules: source.rules };
-        let step = match next.since() >= ClusterVersion::KEY_RANGES {
+        let step = match next.uses_key_ranges() {
             true => SplitStep::Replace { switch, upper, live: next.live_rows().map(|(group, _)| group).collect() },
             false => SplitStep::Switch(switch),
         };

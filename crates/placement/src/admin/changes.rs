@@ -121,6 +121,20 @@ impl Cluster {
         Ok(next)
     }
 
+    /// Replaces the leader zones of `next`, which is about to be proposed. Any zone makes the cluster managed, because
+    /// only then does the topology record the zones of the nodes.
+    pub fn with_leader_zones(&self, mut next: Topology, zones: &[String]) -> Result<Topology, Refusal> {
+        let nodes = self.completed(&next, &self.observed()).nodes;
+        for zone in zones {
+            check_zone(zone)?;
+            if zone.is_empty() || nodes.values().all(|record| record.zone != *zone) {
+                return Err(Refusal::UnknownZone(zone.clone()));
+            }
+        }
+        next.leader_zones = zones.iter().cloned().collect();
+        Ok(if zones.is_empty() { next } else { self.managed(next) })
+    }
+
     /// Stops the planner from starting moves, or lets it continue. Moves in progress finish.
     #[must_use]
     pub fn pause(&self, is_paused: bool) -> Topology {

@@ -42,6 +42,9 @@ pub enum Refusal {
     /// The name of a zone is invalid.
     #[error("invalid zone {0:?}: use at most {ZONE_BYTES_MAX} letters, digits and the characters - _ . : /")]
     BadZone(String),
+    /// No member is in this zone.
+    #[error("no node is in zone {0:?}: `sinew node list` shows the zones, which `sinew serve --zone` sets")]
+    UnknownZone(String),
     /// A weight is out of range.
     #[error("invalid weight {0}: use 1 to {WEIGHT_MAX}")]
     BadWeight(u32),
@@ -259,6 +262,7 @@ impl Refusal {
     pub const fn kind(&self) -> RefusalKind {
         match self {
             Self::BadZone(_)
+            | Self::UnknownZone(_)
             | Self::BadWeight(_)
             | Self::BadGracePeriod(_)
             | Self::BadTokenTtl

@@ -67,6 +67,7 @@ struct Candidate {
     zone: Option<usize>,
     weight: u32,
     is_live: bool,
+    is_outlying: bool,
     replicas: usize,
     leaders: usize,
 }
@@ -108,10 +109,12 @@ fn candidates(
         row.target.iter().for_each(|node| shares.entry(*node).or_default().0 += 1);
         shares.entry(row.leader).or_default().1 += 1;
     }
+    let outlying = topology.outlying_nodes();
     let candidate = |(id, record): (&NodeId, &NodeRecord)| {
         let (replicas, leaders) = shares.get(id).copied().unwrap_or_default();
         let is_live = observed.is_live(*id);
-        Candidate { id: *id, zone: zones.of(*id), weight: record.weight, is_live, replicas, leaders }
+        let is_outlying = outlying.contains(id);
+        Candidate { id: *id, zone: zones.of(*id), weight: record.weight, is_live, is_outlying, replicas, leaders }
     };
     let fitting = serving().filter(|(id, _)| shortage(observed, **id, sources).is_none());
     let candidates: Vec<Candidate> = fitting.map(candidate).collect();
@@ -165,8 +168,8 @@ fn place(candidates: &mut [Candidate], voters: usize, zone_voters_max: usize) ->
         chosen.push(best);
     }
     chosen.sort_by_key(|nth| {
-        let Candidate { weight, is_live, leaders, .. } = candidates[*nth];
-        (!is_live, marginal_cost(leaders + 1, weight))
+        let Candidate { weight, is_live, is_outlying, leaders, .. } = candidates[*nth];
+        (!is_live, is_outlying, marginal_cost(leaders + 1, weight))
     });
     candidates[chosen[0]].leaders += 1;
     chosen.into_iter().map(|nth| candidates[nth].id).collect()

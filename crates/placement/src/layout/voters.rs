@@ -12,6 +12,7 @@ use crate::topology::{Intent, Replica, Topology};
 const FIVE_VOTERS_NODES_MIN: usize = 7;
 
 /// The next voters of group 0, in ascending order. Present voters are kept where the zones allow it, `leader` first.
+/// The leader zones get as many votes as the limit per zone permits, so that a quorum needs no other zone.
 pub(crate) fn choose_voters(
     topology: &Topology,
     members: &[Replica],
@@ -35,9 +36,11 @@ pub(crate) fn choose_voters(
         record.is_some_and(|record| present.contains(node) || observed.is_ready(*node, record))
     };
     let mut eligible: Vec<NodeId> = members.iter().map(|member| member.node).filter(is_eligible).collect();
+    let outlying = topology.outlying_nodes();
     eligible.sort_by_key(|node| {
         let weight = topology.nodes[node].weight;
-        (Some(*node) != leader, !present.contains(node), !observed.is_live(*node), Reverse(weight), *node)
+        let seniority = (Some(*node) != leader, !present.contains(node));
+        (outlying.contains(node), seniority, !observed.is_live(*node), Reverse(weight), *node)
     });
     // A dead or draining voter stays until a node can replace it.
     let may_stay =

@@ -2,9 +2,11 @@
 //!
 //! Leaders are chosen among the target, not the present voters, so that a series of moves costs each partition at most
 //! one transfer. Under a numeric factor the choice ignores who leads group 0, so an election there moves no leader.
+//!
+//! Invariant: balancing never moves a leader into or out of the leader zones.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use base::{GroupId, Instant, NodeId};
 
@@ -16,7 +18,8 @@ use crate::topology::{Row, Topology};
 pub(super) fn choose(now: Instant, topology: &mut Topology, observed: &Observed, planner: NodeId, load: &Load) {
     let ready = topology.nodes.iter().filter(|(node, record)| is_serving(record) && observed.is_ready(**node, record));
     let weights: Weights = ready.map(|(node, record)| (*node, record.weight)).collect();
-    replace_unfit(topology, observed, &weights);
+    let outlying = topology.outlying_nodes();
+    replace_unfit(topology, observed, &weights, &outlying);
     if replica_count(topology).is_none() {
         // Leading next to the revision oracle saves every write a hop.
         for row in topology.rows.values_mut().filter(|row| row.target.contains(&planner)) {
@@ -31,12 +34,19 @@ pub(super) fn choose(now: Instant, topology: &mut Topology, observed: &Observed,
     if load.is_idle(now) {
         topology.rows.values_mut().for_each(|row| row.is_leader_by_load = false);
     }
-    while let Some(chain) = next_chain(topology, &weights, load) {
+    let (outside, inside): (Weights, Weights) = weights.into_iter().partition(|(node, _)| outlying.contains(node));
+    balance(now, topology, &inside, load);
+    balance(now, topology, &outside, load);
+}
+
+/// Evens out the leaders among these nodes, by count and by load.
+fn balance(now: Instant, topology: &mut Topology, weights: &Weights, load: &Load) {
+    while let Some(chain) = next_chain(topology, weights, load) {
         for (partition, leader) in chain {
             topology.rows.entry(partition).and_modify(|row| row.leader = leader);
         }
     }
-    for (partition, leader) in load.relief(now, topology, &weights) {
+    for (partition, leader) in load.relief(now, topology, weights) {
         topology.rows.entry(partition).and_modify(|row| (row.leader, row.is_leader_by_load) = (leader, true));
     }
 }
@@ -49,17 +59,21 @@ fn counts(topology: &Topology) -> BTreeMap<NodeId, usize> {
     counts
 }
 
-/// Replaces the leaders that leave their partition or report that they cannot lead. A silent one keeps its place.
-fn replace_unfit(topology: &mut Topology, observed: &Observed, weights: &Weights) {
+/// Replaces the leaders that leave their partition, report that they cannot lead, or are needlessly outside the leader
+/// zones. Silence alone is no reason.
+fn replace_unfit(topology: &mut Topology, observed: &Observed, weights: &Weights, outlying: &BTreeSet<NodeId>) {
     let mut counts = counts(topology);
     for row in topology.rows.values_mut() {
         let stays = row.target.contains(&row.leader);
         let is_silent = !observed.is_live(row.leader) && topology.nodes.get(&row.leader).is_some_and(is_serving);
-        if stays && (is_silent || weights.contains_key(&row.leader)) {
+        let is_preferred = |node: &NodeId| weights.contains_key(node) && !outlying.contains(node);
+        let is_misplaced = outlying.contains(&row.leader) && row.target.iter().any(is_preferred);
+        if stays && !is_misplaced && (is_silent || weights.contains_key(&row.leader)) {
             continue;
         }
         let cost = |node: &NodeId| Some(marginal_cost(counts.get(node).map_or(1, |it| it + 1), *weights.get(node)?));
-        let best = row.target.iter().filter_map(|node| Some((cost(node)?, *node))).min().map(|(_, node)| node);
+        let rank = |node: &NodeId| Some((outlying.contains(node), cost(node)?, *node));
+        let best = row.target.iter().filter_map(rank).min().map(|(.., node)| node);
         if let Some(leader) = best.or(row.target.first().copied().filter(|_| !stays)) {
             (row.leader, row.is_leader_by_load) = (leader, false);
             *counts.entry(leader).or_default() += 1;

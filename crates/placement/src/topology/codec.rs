@@ -1,5 +1,6 @@
 //! The encoding of the topology, which group 0 and the data directory store.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::codec::put_bytes;
@@ -18,6 +19,8 @@ const FORMAT: u8 = 1;
 const FORMAT_WITH_GROWTH: u8 = 2;
 /// The same with bounds, removed groups or [`Auto`], which need [`ClusterVersion::KEY_RANGES`].
 const FORMAT_WITH_BOUNDS: u8 = 3;
+/// The same with leader zones, which need [`ClusterVersion::LEADER_ZONES`].
+const FORMAT_WITH_LEADER_ZONES: u8 = 4;
 
 impl Topology {
     /// The stored form.
@@ -31,8 +34,11 @@ impl Topology {
         if format != FORMAT {
             put!(out, self.attempts, self.created.start, self.created.end, self.splits, self.growth);
         }
-        if format == FORMAT_WITH_BOUNDS {
+        if format >= FORMAT_WITH_BOUNDS {
             put!(out, self.epoch, self.merges, self.replacements, self.auto);
+        }
+        if format >= FORMAT_WITH_LEADER_ZONES {
+            self.leader_zones.put(out);
         }
         std::mem::take(out).into()
     }
@@ -40,13 +46,26 @@ impl Topology {
     /// The lowest cluster version whose members can read it.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
-        if self.format() == FORMAT_WITH_BOUNDS { ClusterVersion::KEY_RANGES } else { ClusterVersion::TOPOLOGY }
+        match self.format() {
+            FORMAT_WITH_LEADER_ZONES => ClusterVersion::LEADER_ZONES,
+            FORMAT_WITH_BOUNDS => ClusterVersion::KEY_RANGES,
+            _ => ClusterVersion::TOPOLOGY,
+        }
+    }
+
+    /// Whether it uses a feature of [`ClusterVersion::KEY_RANGES`]: bounds, removed groups or [`Auto`].
+    #[must_use]
+    pub fn uses_key_ranges(&self) -> bool {
+        let divisions = self.splits.iter().map(|split| &split.division);
+        let has_bounds = divisions.chain(self.growth.iter().map(|growth| &growth.division)).any(Division::is_ordered);
+        has_bounds || self.auto.is_some() || self.replacements.len() < self.splits.len()
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let format = reader.read_if("topology format", |format| (FORMAT..=FORMAT_WITH_BOUNDS).contains(format))?;
+        let format =
+            reader.read_if("topology format", |format| (FORMAT..=FORMAT_WITH_LEADER_ZONES).contains(format))?;
         let mut topology = Self {
             version: reader.read("topology version")?,
             is_managed: reader.read("managed flag")?,
@@ -65,12 +84,15 @@ impl Topology {
             topology.splits = reader.read("splits")?;
             topology.growth = reader.read("growth")?;
         }
-        if format == FORMAT_WITH_BOUNDS {
+        if format >= FORMAT_WITH_BOUNDS {
             (topology.epoch, topology.merges) = (reader.read("epoch")?, reader.read("number of merges")?);
             (topology.replacements, topology.auto) = (reader.read("replacements")?, reader.read("automatic splits")?);
         } else {
             topology.epoch = u32::try_from(topology.splits.len()).map_err(|_| reader.error("number of splits"))?;
             topology.replacements = topology.splits.iter().map(Replacement::of).collect();
+        }
+        if format >= FORMAT_WITH_LEADER_ZONES {
+            topology.leader_zones = reader.read_if("leader zones", |zones: &BTreeSet<String>| !zones.is_empty())?;
         }
         reader.finish("end of the topology")?;
         Ok(topology)
@@ -78,9 +100,9 @@ impl Topology {
 
     /// The oldest format that can hold this topology.
     fn format(&self) -> u8 {
-        let divisions = self.splits.iter().map(|split| &split.division);
-        let has_bounds = divisions.chain(self.growth.iter().map(|growth| &growth.division)).any(Division::is_ordered);
-        if has_bounds || self.auto.is_some() || self.replacements.len() < self.splits.len() {
+        if !self.leader_zones.is_empty() {
+            FORMAT_WITH_LEADER_ZONES
+        } else if self.uses_key_ranges() {
             FORMAT_WITH_BOUNDS
         } else if self.attempts > 0 || self.growth.is_some() || !self.splits.is_empty() || self.created != (0..0) {
             FORMAT_WITH_GROWTH

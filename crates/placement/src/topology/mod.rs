@@ -16,13 +16,14 @@ mod invariants;
 mod row;
 mod tree;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, NodeId, ReplicaId};
 
+use crate::layout::is_serving;
 use crate::split::PartitionSplit;
 use crate::table::Table;
 pub use auto::Auto;
@@ -52,6 +53,8 @@ pub struct Topology {
     pub is_paused: bool,
     /// How long a node may be silent before its replicas are rebuilt elsewhere.
     pub grace_period: Duration,
+    /// The zones whose nodes are preferred as the leaders of all groups. Empty if there is no preference.
+    pub leader_zones: BTreeSet<String>,
     /// The members of the cluster.
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     /// The replicas of each group but group 0: live partitions, retired ones, and the targets of the attempt in
@@ -129,6 +132,7 @@ impl Default for Topology {
             factor: None,
             is_paused: false,
             grace_period: GRACE_PERIOD,
+            leader_zones: BTreeSet::new(),
             nodes: BTreeMap::new(),
             rows: BTreeMap::new(),
             tokens: Vec::new(),
@@ -191,7 +195,17 @@ impl Topology {
     pub fn table(&self) -> Option<Table> {
         let holders = self.rows.iter().map(|(group, row)| (*group, row.holders()));
         let live = self.live_rows().map(|(group, _)| group);
-        (!self.rows.is_empty()).then(|| Table::new(holders, live, self.retired_numbers()))
+        (!self.rows.is_empty()).then(|| Table::new(holders, live, self.retired_numbers(), self.outlying_nodes()))
+    }
+
+    /// The nodes outside the [leader zones](Self::leader_zones). There are none unless some node serves in those zones.
+    #[must_use]
+    pub fn outlying_nodes(&self) -> BTreeSet<NodeId> {
+        let is_preferred = |record: &NodeRecord| self.leader_zones.contains(&record.zone);
+        if !self.nodes.values().any(|record| is_preferred(record) && is_serving(record)) {
+            return BTreeSet::new();
+        }
+        self.nodes.iter().filter(|(_, record)| !is_preferred(record)).map(|(node, _)| *node).collect()
     }
 
     /// The replicas that must exist on a node, in ascending order of partitions.

@@ -153,6 +153,20 @@ fn a_merge_and_the_settings_of_automatic_splits_have_golden_bytes() {
     assert_eq!(Topology::decode(encoded), Ok(merged_topology()));
 }
 
+fn zoned_topology() -> Topology {
+    let mut topology = merged_topology();
+    topology.leader_zones = ["b", "a"].map(String::from).into();
+    topology
+}
+
+#[test]
+fn leader_zones_have_golden_bytes() {
+    let encoded = zoned_topology().encode();
+    assert_eq!(encoded, [&[4], &merged_topology().encode()[1..], &[2, 1, b'a', 1, b'b']].concat());
+    assert_eq!(Topology::decode(encoded), Ok(zoned_topology()));
+    assert_eq!(zoned_topology().since(), base::ClusterVersion(6));
+}
+
 #[test]
 fn the_measures_of_a_report_have_golden_bytes() {
     let (report, mut bytes) = measured_report();
@@ -181,6 +195,7 @@ fn no_bytes_crash_the_decoder_of_topologies() {
         .seed(topology().encode())
         .seed(merged_topology().encode())
         .seed(growing_topology().encode())
+        .seed(zoned_topology().encode())
         .run(|bytes| {
             if let Ok(topology) = Topology::decode(Bytes::copy_from_slice(bytes)) {
                 assert_eq!(Topology::decode(topology.encode()), Ok(topology));

@@ -1,4 +1,4 @@
-//! The preferred leaders, by count and by load.
+//! The preferred leaders, by zone, by count and by load.
 
 use std::time::Duration;
 
@@ -92,5 +92,40 @@ fn leaders_are_even_after_each_join() {
         fake.join("", WEIGHT);
         fake.settle();
         assert!(spread(&fake.leader_counts()) <= 1, "{:?}", fake.leader_counts());
+    }
+}
+
+fn prefer(fake: &mut Fake, zones: &[&str]) {
+    let zones: Vec<String> = zones.iter().copied().map(String::from).collect();
+    fake.change(|cluster| cluster.with_leader_zones(cluster.topology.next(), &zones));
+    fake.settle();
+}
+
+#[test]
+fn leaders_are_balanced_within_the_leader_zones_until_those_are_cleared() {
+    let mut fake = loaded(32, 1);
+    prefer(&mut fake, &["a", "b"]);
+    assert_eq!(fake.leader_counts(), [8, 8, 0, 8, 8, 0]);
+    let transfers = fake.transfers;
+    fake.run(900);
+    assert_eq!((fake.transfers, fake.copies), (transfers, 0));
+    prefer(&mut fake, &[]);
+    let counts = fake.leader_counts();
+    assert!(counts.iter().all(|count| (5..=6).contains(count)), "{counts:?}");
+}
+
+#[test]
+fn the_leader_zones_get_as_many_votes_in_group_0_as_a_zone_may_have() {
+    for (zones, expected) in [
+        (&["c", "d", "e", "a", "b", "a"][..], &["a", "b", "c"][..]),
+        (&["c", "c", "c", "a", "a", "a", "b", "b", "b"], &["a", "a", "b", "b", "c"]),
+    ] {
+        let mut fake = Fake::settled(zones, 16, Factor::Three);
+        prefer(&mut fake, &["a", "b"]);
+        let mut voting: Vec<_> = fake.voters().iter().map(|voter| fake.nodes[voter].zone).collect();
+        voting.sort_unstable();
+        assert_eq!(voting, expected);
+        let is_preferred = |node: NodeId| fake.nodes[&node].zone < "c";
+        assert!(fake.topology.rows.values().all(|row| is_preferred(row.leader) == row.voters().any(is_preferred)));
     }
 }

@@ -73,6 +73,7 @@ impl Method {
             Self::NodesDrain => &Declaration { path: "/sinew.v1.Nodes/Drain", service: "sinew.v1.Nodes", name: "Drain", kind: Kind::Unary },
             Self::NodesRemove => &Declaration { path: "/sinew.v1.Nodes/Remove", service: "sinew.v1.Nodes", name: "Remove", kind: Kind::Unary },
             Self::NodesConfigure => &Declaration { path: "/sinew.v1.Nodes/Configure", service: "sinew.v1.Nodes", name: "Configure", kind: Kind::Unary },
+            Self::NodesConfigureLeaders => &Declaration { path: "/sinew.v1.Nodes/ConfigureLeaders", service: "sinew.v1.Nodes", name: "ConfigureLeaders", kind: Kind::Unary },
             Self::NodesRecoverPartition => &Declaration { path: "/sinew.v1.Nodes/RecoverPartition", service: "sinew.v1.Nodes", name: "RecoverPartition", kind: Kind::Unary },
             Self::NodesGrow => &Declaration { path: "/sinew.v1.Nodes/Grow", service: "sinew.v1.Nodes", name: "Grow", kind: Kind::Unary },
             Self::NodesAdvise => &Declaration { path: "/sinew.v1.Nodes/Advise", service: "sinew.v1.Nodes", name: "Advise", kind: Kind::Unary },
@@ -333,6 +334,10 @@ impl UnaryRequest for crate::sinew::v1::RemoveNodeRequest {
 }
 impl UnaryRequest for crate::sinew::v1::ConfigureNodesRequest {
     const PATH: &'static str = Method::NodesConfigure.declaration().path;
+    type Response = crate::sinew::v1::NodeChangeResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ConfigureLeadersRequest {
+    const PATH: &'static str = Method::NodesConfigureLeaders.declaration().path;
     type Response = crate::sinew::v1::NodeChangeResponse;
 }
 impl UnaryRequest for crate::sinew::v1::RecoverPartitionRequest {

@@ -3529,6 +3529,9 @@ pub struct PlacementSettings {
     /// Present, with all its fields, if the cluster splits and merges partitions by itself.
     #[prost(message, optional, tag = "6")]
     pub auto: ::core::option::Option<AutoSettings>,
+    /// The zones that are preferred for leaders, sorted; empty if there is no preference.
+    #[prost(string, repeated, tag = "7")]
+    pub leader_zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The thresholds of automatic splits and merges. Sizes are those of the current keys and values.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3874,6 +3877,16 @@ pub struct ConfigureNodesRequest {
     /// Checks the change and returns its forecast, without making it.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
+}
+/// The zones whose nodes are to lead all groups, unless another node reaches more members.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfigureLeadersRequest {
+    /// Zones that have a node, in any order. An empty list removes the preference.
+    #[prost(string, repeated, tag = "1")]
+    pub zones: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Other settings to change in the same step, and whether it is a dry run. It may be absent.
+    #[prost(message, optional, tag = "2")]
+    pub settings: ::core::option::Option<ConfigureNodesRequest>,
 }
 /// A change has been recorded or, in a dry run, would be accepted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4290,6 +4303,31 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Configure"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like Configure, but also replaces the zones that are preferred for leaders. Needs cluster version 6.
+        pub async fn configure_leaders(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfigureLeadersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Nodes/ConfigureLeaders",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Nodes", "ConfigureLeaders"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Founds a partition again after it has lost its majority. This can lose acknowledged writes.
         pub async fn recover_partition(
             &mut self,
@@ -4413,6 +4451,14 @@ pub mod nodes_server {
         async fn configure(
             &self,
             request: tonic::Request<super::ConfigureNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::NodeChangeResponse>,
+            tonic::Status,
+        >;
+        /// Like Configure, but also replaces the zones that are preferred for leaders. Needs cluster version 6.
+        async fn configure_leaders(
+            &self,
+            request: tonic::Request<super::ConfigureLeadersRequest>,
         ) -> std::result::Result<
             tonic::Response<super::NodeChangeResponse>,
             tonic::Status,
@@ -4763,6 +4809,51 @@ pub mod nodes_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ConfigureSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Nodes/ConfigureLeaders" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfigureLeadersSvc<T: Nodes>(pub Arc<T>);
+                    impl<
+                        T: Nodes,
+                    > tonic::server::UnaryService<super::ConfigureLeadersRequest>
+                    for ConfigureLeadersSvc<T> {
+                        type Response = super::NodeChangeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfigureLeadersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Nodes>::configure_leaders(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfigureLeadersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
