@@ -180,6 +180,8 @@ pub struct Config {
     pub factor: Option<Factor>,
     /// Whether the cluster grows, loses a zone and shrinks. Set by [`Self::with_elasticity`].
     pub is_elastic: bool,
+    /// Whether the nodes are in three zones, even if the cluster is not elastic.
+    pub has_zones: bool,
     /// Whether a partition loses its majority and is recovered. Set by [`Self::with_lost_partition`].
     pub loses_partition: bool,
     /// Whether the cluster is a standby, with importers instead of the other clients. Set by [`Self::with_import`].
@@ -230,6 +232,7 @@ impl Config {
             remote_calls: false,
             factor: None,
             is_elastic: false,
+            has_zones: false,
             loses_partition: false,
             imports: false,
             grows: false,
@@ -362,7 +365,7 @@ impl Config {
 
     /// The zone that a node is started with.
     pub(crate) fn zone(&self, node: NodeId) -> String {
-        if self.is_elastic { format!("zone-{}", zone_of(node)) } else { String::new() }
+        if self.is_elastic || self.has_zones { format!("zone-{}", zone_of(node)) } else { String::new() }
     }
 
     /// The topology that the founders start with.

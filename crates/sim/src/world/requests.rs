@@ -11,6 +11,7 @@ use super::procedure_host::Completion;
 use super::{START_US, SimEvent, World};
 use crate::config::Profile;
 use crate::counters::Counter;
+use crate::fault::FaultKind;
 use crate::history::{ClientReply, ClientRequest};
 use crate::plan::WARM_UP_US;
 use crate::random::between;
@@ -198,7 +199,9 @@ impl World<'_> {
         let caller = self.clients.calls.get(&ticket).map(|call| call.caller);
         let is_for_client = matches!(caller, Some(Caller::Client(_) | Caller::LockService(..) | Caller::Job));
         let is_changing = self.config.is_elastic || self.config.grows;
-        let is_calm = is_changing && self.plan.faults.iter().all(|planned| planned.fault.is_planned());
+        let is_planned = self.plan.faults.iter().all(|planned| planned.fault.is_planned());
+        // The cuts of a testbed are not in the plan.
+        let is_calm = is_changing && is_planned && !self.faults.includes(FaultKind::Cut);
         let state = &self.machines[machine];
         let has_started = self.now() >= START_US + WARM_UP_US;
         if is_for_client && is_calm && self.config.profile == Profile::Calm && has_started && !state.injected.removed {

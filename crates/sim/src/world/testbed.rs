@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use base::threshold::Thresholds;
 use base::time::micros;
-use base::{NodeId, limits};
+use base::{GroupId, NodeId, limits};
 use node::revision_oracle::WINDOW;
 use placement::admin::{Cluster, Refusal};
 use placement::{PartitionMap, Topology};
@@ -25,7 +25,7 @@ use super::watches::WatchStep;
 use super::{MONITOR_INTERVAL_US, SimEvent, World};
 use crate::config::{Config, Profile};
 use crate::counters::{Counter, Counters};
-use crate::fault::Weather;
+use crate::fault::{FaultKind, Weather};
 use crate::history::{ClientReply, ClientRequest};
 use crate::plan::{Plan, Shape, plan};
 use crate::watches::WatchRequest;
@@ -108,6 +108,26 @@ impl Testbed<'_> {
         for (from, to) in network.all() {
             network.set_delay((from, to), micros(round_trip(from, to)) / 2);
         }
+    }
+
+    /// The leader of a group, which must have one.
+    pub fn leader(&self, group: GroupId) -> NodeId {
+        let world = self.world.borrow();
+        let machine = cluster!(world).leader(group).expect("the group has a leader");
+        world.machines[machine].id
+    }
+
+    /// Loses everything that one node sends to another, without closing their connection. Requests may then fail.
+    pub fn cut(&self, from: NodeId, to: NodeId) {
+        let mut world = self.world.borrow_mut();
+        world.network.begin_cut((from, to));
+        world.faults.had_effect(FaultKind::Cut);
+    }
+
+    /// Restores all links, and waits until the cluster has settled.
+    pub fn heal(&self) {
+        self.world.borrow_mut().heal_links();
+        self.settle();
     }
 
     /// Runs an administrator's command, and waits until all resulting splits, moves and transfers are complete.

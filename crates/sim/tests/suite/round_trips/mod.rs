@@ -5,6 +5,7 @@
 //! those of `cargo xtask bench distance`.
 
 mod sample;
+mod zones;
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
