@@ -224,6 +224,8 @@ defects! {
     FeedIdleCompacted = "F7",
     /// A holder reports a partition as drained although its response ends before the last change.
     FeedDrainedEarly = "F8",
+    /// A call carries its own revision with the grants of an earlier one.
+    OldGrantsInCall = "F9",
     /// A page of history ends at the revision that its fastest partition has reached.
     HistoryPassesSlowest = "F10",
     /// A holder's page of history covers revisions that it has not read in every partition.

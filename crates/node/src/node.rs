@@ -262,6 +262,11 @@ impl Node {
             (Request::ReadKeys { groups, keys }, Some(partitioned)) => {
                 partitioned.oracle.on_read(turn, Reader { ticket, deadline }, groups, Some(keys));
             }
+            (Request::ReadAt { groups, keys, grants }, Some(partitioned)) => {
+                let granted = grants.of(&groups);
+                let reader = Reader { ticket, deadline };
+                partitioned.oracle.on_read_at(turn, reader, groups, keys, grants.revision(), granted);
+            }
             (Request::ReadGrants, Some(partitioned)) => {
                 partitioned.oracle.on_read_grants(turn, Reader { ticket, deadline });
             }
@@ -276,6 +281,7 @@ impl Node {
             (
                 Request::ReadPartitions { .. }
                 | Request::ReadKeys { .. }
+                | Request::ReadAt { .. }
                 | Request::ReadGrants
                 | Request::SkipRevisions
                 | Request::Transact(_),

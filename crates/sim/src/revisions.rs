@@ -54,6 +54,11 @@ impl Revisions {
         self.reads.insert(ticket, self.reported);
     }
 
+    /// Records the arrival of a read that needs only this revision, which the oracle has reported earlier.
+    pub(crate) fn on_read_at(&mut self, ticket: u64, revision: Revision) {
+        self.reads.insert(ticket, revision);
+    }
+
     /// Checks that the read may be served at this revision.
     pub(crate) fn read(&self, ticket: u64, revision: Revision) -> Result<(), String> {
         match self.reads.get(&ticket) {

@@ -61,6 +61,7 @@ fn weigh(request: &Request) -> (usize, usize) {
         Request::Read { .. }
         | Request::ReadPartitions { .. }
         | Request::ReadKeys { .. }
+        | Request::ReadAt { .. }
         | Request::ReadGrants
         | Request::Transactions(_) => (1, ORDINARY),
         Request::EndTransaction(_)

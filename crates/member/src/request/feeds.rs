@@ -11,7 +11,7 @@ use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{EventBudget, EventCache, EventQuery, View};
 use node::remote::HolderError;
-use node::remote::feed::{self, Feed, Fetched, Host, Next, POLL_TIMEOUT, Page, Poll, Replicas};
+use node::remote::feed::{self, Barrier, Feed, Fetched, Host, Next, POLL_TIMEOUT, Page, Poll, Replicas};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
@@ -143,8 +143,8 @@ impl LocalMember {
             if next == Next::Respond || tokio::time::Instant::now() >= deadline {
                 return poll.finish(&**self);
             }
-            for partition in poll.take_barriers(&**self) {
-                tokio::spawn(Arc::clone(self).pass_barrier(partition));
+            for barrier in poll.take_barriers(&**self) {
+                tokio::spawn(Arc::clone(self).pass_barrier(barrier));
             }
             if next == Next::Read {
                 let member = Arc::clone(self);
@@ -159,9 +159,9 @@ impl LocalMember {
         }
     }
 
-    async fn pass_barrier(self: Arc<Self>, partition: GroupId) {
+    async fn pass_barrier(self: Arc<Self>, Barrier { partition, grants }: Barrier) {
         // After a failure the call times out, and its caller tries another holder.
-        if let Err(error) = self.node.read_barrier(vec![partition], OnLearner::Serve).await {
+        if let Err(error) = self.node.barrier(vec![partition], None, grants, OnLearner::Serve).await {
             debug!(%partition, %error, "cannot settle a partition for watches");
         }
         self.holder(|holder| holder.barrier_ended(partition));

@@ -121,7 +121,7 @@ impl Member for ServerHost<'_> {
         partitions: Vec<GroupId>,
         keys: Option<Vec<txn::Span>>,
     ) -> impl Future<Output = Result<Revision, Error>> {
-        self.member.node.barrier(partitions, keys, self.on_learner)
+        self.member.node.barrier(partitions, keys, None, self.on_learner)
     }
 
     async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {

@@ -6,6 +6,7 @@ use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Outcome, OutcomeResult};
 use node::procedure::Decision;
+use node::protocol::{CallGrants, KnownGrants};
 use node::{
     LeaseRequestKind, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty,
 };
@@ -119,20 +120,19 @@ impl NodeClient {
     /// Returns a revision up to which the local replicas of these partitions are complete, and which includes
     /// everything that was acknowledged before the call.
     pub async fn read_barrier(&self, groups: Vec<GroupId>, on_learner: OnLearner) -> Result<Revision, Error> {
-        self.barrier(groups, None, on_learner).await
+        self.barrier(groups, None, None, on_learner).await
     }
 
-    /// Like [`Self::read_barrier`], but if `keys` are given, only those are complete.
+    /// Like [`Self::read_barrier`], but if `keys` are given, only those are complete. With `grants`, it returns their
+    /// revision instead of the current one.
     pub(super) async fn barrier(
         &self,
         groups: Vec<GroupId>,
         keys: Option<Vec<txn::Span>>,
+        grants: Option<Arc<CallGrants>>,
         on_learner: OnLearner,
     ) -> Result<Revision, Error> {
-        let request = match keys {
-            Some(keys) => Request::ReadKeys { groups: groups.clone(), keys },
-            None => Request::ReadPartitions { groups: groups.clone() },
-        };
+        let request = Request::barrier(groups.clone(), keys, grants);
         match self.call(request, on_learner).await?.ok_or_else(errors::stopped)? {
             Completion::Node(Response::KeysReadyAt(revision, open)) => {
                 self.stores.freshness.with(|freshness| freshness.passed_keys(&groups, revision, &open));
@@ -141,6 +141,17 @@ impl NodeClient {
             Completion::Node(Response::ReadReadyAt(revision)) => {
                 self.stores.freshness.completed(&groups, revision);
                 Ok(revision)
+            }
+            other => Err(self.read_failure(other)),
+        }
+    }
+
+    /// Returns the current revision, and the grants that the revision oracle has reported.
+    pub(super) async fn read_grants(&self, on_learner: OnLearner) -> Result<(Revision, KnownGrants), Error> {
+        match self.call(Request::ReadGrants, on_learner).await?.ok_or_else(errors::stopped)? {
+            Completion::Node(Response::Granted(revision, grants)) => {
+                self.stores.freshness.completed(&[], revision);
+                Ok((revision, *grants))
             }
             other => Err(self.read_failure(other)),
         }

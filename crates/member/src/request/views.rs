@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use base::{ClusterVersion, Revision};
+use base::{ClusterVersion, GroupId, Revision};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Joined, ListCounts, ReadError, ScanLimit, View};
 use node::consistency::{Recency, Refresh};
 use node::member::Member as _;
+use node::protocol::{CallGrants, KnownGrants};
 use node::read::{self, ReadView};
 use node::remote::read as remote;
 use node::routing::Layout;
@@ -83,6 +84,19 @@ impl read::Host for ServerHost<'_> {
 }
 
 impl remote::Host for ServerHost<'_> {
+    fn read_grants(&self) -> impl Future<Output = Result<(Revision, KnownGrants), Error>> {
+        self.member.node.read_grants(self.on_learner)
+    }
+
+    fn barrier_at(
+        &self,
+        partitions: Vec<GroupId>,
+        keys: Vec<txn::Span>,
+        grants: Arc<CallGrants>,
+    ) -> impl Future<Output = Result<Revision, Error>> {
+        self.member.node.barrier(partitions, Some(keys), Some(grants), self.on_learner)
+    }
+
     fn newest_rule(&self) -> u32 {
         self.member.state.stores.routing.newest_rule()
     }

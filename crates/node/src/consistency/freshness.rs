@@ -28,6 +28,7 @@ use txn::{OpenWrites, Span};
 
 use super::confirmations::Confirmations;
 use super::level::{Recency, least_revision, refresh_interval};
+use crate::protocol::KnownGrants;
 use crate::revision_oracle::Frontier;
 
 /// How often eventual reads of several partitions through holders request the current revision. Otherwise an idle
@@ -116,6 +117,8 @@ pub struct Freshness {
     import_cursor: Option<Revision>,
     /// How recent the holders of partitions are.
     pub(crate) holders: Confirmations,
+    /// The grants that came with the newest revision of a read through holders.
+    pub(crate) grants: KnownGrants,
 }
 
 impl Freshness {

@@ -455,7 +455,10 @@ impl OracleDriver {
             |barrier, response| {
                 let response = match response {
                     Response::ReadReadyAt(revision) if barrier.wants_grants => {
-                        Response::Granted(revision, Box::new(self.oracle.known_grants().clone()))
+                        let mut grants = Box::new(self.oracle.known_grants().clone());
+                        let meta = turn.groups.get(GroupId::META);
+                        grants.may_forward = meta.is_some_and(|meta| meta.version >= ClusterVersion::GRANTS_IN_CALLS);
+                        Response::Granted(revision, grants)
                     }
                     response => response,
                 };

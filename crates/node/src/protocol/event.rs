@@ -10,7 +10,7 @@ use mvcc::{Lease, LeaseChange, State, TxnRecords, TxnStep, View};
 use placement::Topology;
 use txn::TxnId;
 
-use super::{PeerMessage, Transact, TxnQuery};
+use super::{CallGrants, PeerMessage, Transact, TxnQuery};
 use crate::config::GroupStart;
 
 /// Identifies a client request on this node. The host chooses it; the request gets exactly one response.
@@ -51,6 +51,16 @@ pub enum Request {
         groups: Vec<GroupId>,
         /// The keys.
         keys: Vec<txn::Span>,
+    },
+    /// [`Request::ReadPartitions`] or [`Request::ReadKeys`] at a revision that the oracle has already reported to some
+    /// node. Later writes may have been acknowledged.
+    ReadAt {
+        /// Partitions that this node holds.
+        groups: Vec<GroupId>,
+        /// The keys, or `None` for all.
+        keys: Option<Vec<txn::Span>>,
+        /// The revision and its grants.
+        grants: Arc<CallGrants>,
     },
     /// [`Request::ReadPartitions`] for no partition. The response is [`crate::Response::Granted`].
     ReadGrants,
@@ -93,6 +103,18 @@ pub enum Request {
         /// The kind of request.
         kind: LeaseRequestKind,
     },
+}
+
+impl Request {
+    /// The read barrier for these partitions or some of their keys, at the revision of `grants` or the current one.
+    #[must_use]
+    pub fn barrier(groups: Vec<GroupId>, keys: Option<Vec<txn::Span>>, grants: Option<Arc<CallGrants>>) -> Self {
+        match (grants, keys) {
+            (Some(grants), keys) => Self::ReadAt { groups, keys, grants },
+            (None, Some(keys)) => Self::ReadKeys { groups, keys },
+            (None, None) => Self::ReadPartitions { groups },
+        }
+    }
 }
 
 /// A change to the members of a group.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use base::planted::{Defect, planted};
 use base::{GroupId, Index, Revision};
 
+use super::CallGrants;
 use super::oracle_message::LISTED_MAX;
 
 /// Stands for every partition, in a grant whose request named none.
@@ -62,6 +63,8 @@ pub struct KnownGrants {
     /// The first revision that was reported in that epoch. Earlier epochs have issued none above it.
     since: Revision,
     through: Revision,
+    /// The cluster has reached [`base::ClusterVersion::GRANTS_IN_CALLS`].
+    pub(crate) may_forward: bool,
 }
 
 impl KnownGrants {
@@ -78,7 +81,7 @@ impl KnownGrants {
     /// the oracle has not reported its grants up to there.
     #[must_use]
     pub fn for_holder(&self, partitions: &[GroupId], revision: Revision) -> Option<(Index, Grants)> {
-        if self.epoch == Index(0) || self.through < revision {
+        if self.epoch == Index(0) || (self.through < revision && !planted(Defect::OldGrantsInCall)) {
             return None;
         }
         let mut grants = Grants::default();
@@ -86,6 +89,22 @@ impl KnownGrants {
             grants.record(*partition, self.grants.last_of(*partition).min(revision));
         }
         Some((self.epoch, grants))
+    }
+
+    /// Replaces this copy, unless `other` is an older one.
+    pub(crate) fn update(&mut self, other: Self) {
+        if other.through >= self.through {
+            *self = other;
+        }
+    }
+
+    /// [`Self::for_holder`] for a call, if all members can decode it.
+    pub(crate) fn for_call(&self, partitions: &[GroupId], revision: Revision) -> Option<CallGrants> {
+        if !self.may_forward {
+            return None;
+        }
+        let (epoch, grants) = self.for_holder(partitions, revision)?;
+        Some(CallGrants { revision, epoch, last: grants.last.into_iter().collect() })
     }
 
     /// The newest revision up to which all grants are known.

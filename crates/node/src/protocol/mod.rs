@@ -8,6 +8,7 @@
 //! - `transaction`: cross-partition transactions, as clients submit them and as operators see them.
 
 mod batch_message;
+mod call_grants;
 mod effect;
 mod event;
 mod grants;
@@ -18,6 +19,7 @@ mod voters;
 mod wire;
 
 pub use batch_message::{BatchResult, Message as BatchMessage};
+pub use call_grants::CallGrants;
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
 pub use event::{Condition, Event, KeyStatus, LeaseRequestKind, Reconfiguration, Request, SnapshotId, Ticket, Usage};

@@ -307,8 +307,9 @@ impl World<'_> {
                 self.finish_call(ticket, result);
             }
         }
-        for partition in barriers {
-            self.send_for_hub(machine, HubRequest::Barrier(partition), vec![partition]);
+        for barrier in barriers {
+            let groups = vec![barrier.partition];
+            self.send_for_hub(machine, HubRequest::Barrier(barrier), groups);
         }
     }
 

@@ -16,6 +16,7 @@ use mvcc::{Auth, Command, Outcome, Reject, View};
 use node::consistency::Freshness;
 use node::member::{Failure, HostError, Member};
 use node::procedure::{Decision, Host};
+use node::protocol::CallGrants;
 use node::remote::feed::Feed;
 use node::remote::snapshot::Pins;
 use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
@@ -182,7 +183,22 @@ impl SimHost {
         }
     }
 
-    async fn step(&self, step: Step) -> Completion {
+    /// See [`Request::barrier`].
+    pub(super) async fn pass_barrier(
+        &self,
+        groups: Vec<GroupId>,
+        keys: Option<Vec<txn::Span>>,
+        grants: Option<Arc<CallGrants>>,
+    ) -> Result<Revision, Error> {
+        let is_for_keys = keys.is_some();
+        match self.step(Step::Request(Request::barrier(groups, keys, grants))).await {
+            Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
+            Completion::Response(Response::KeysReadyAt(revision, _)) if is_for_keys => Ok(revision),
+            other => Err(other.into()),
+        }
+    }
+
+    pub(super) async fn step(&self, step: Step) -> Completion {
         self.reads.has_waited.update(|has_waited| has_waited || matches!(step, Step::Request(_)));
         let promise = Promise::default();
         self.steps.borrow_mut().push((step, promise.clone()));
@@ -262,16 +278,7 @@ impl Member for SimHost {
     }
 
     async fn barrier(&self, groups: Vec<GroupId>, keys: Option<Vec<txn::Span>>) -> Result<Revision, Error> {
-        let is_for_keys = keys.is_some();
-        let request = match keys {
-            Some(keys) => Request::ReadKeys { groups, keys },
-            None => Request::ReadPartitions { groups },
-        };
-        match self.step(Step::Request(request)).await {
-            Completion::Response(Response::ReadReadyAt(revision)) => Ok(revision),
-            Completion::Response(Response::KeysReadyAt(revision, _)) if is_for_keys => Ok(revision),
-            other => Err(other.into()),
-        }
+        self.pass_barrier(groups, keys, None).await
     }
 
     async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {

@@ -251,7 +251,10 @@ impl World<'_> {
                 let command = Command::decode(split_authorized(payload).1).expect("a procedure encoded it");
                 self.revisions.on_command(&command.encode());
             }
-            Request::ReadPartitions { .. } | Request::ReadKeys { .. } => self.revisions.on_read(ticket),
+            Request::ReadPartitions { .. } | Request::ReadKeys { .. } | Request::ReadGrants => {
+                self.revisions.on_read(ticket);
+            }
+            Request::ReadAt { grants, .. } => self.revisions.on_read_at(ticket, grants.revision()),
             _ => {}
         }
         self.procedures.pending.insert(ticket, Pending { procedure, request: Some(request.clone()), promise });
@@ -287,13 +290,25 @@ impl World<'_> {
                 self.counters.add(Counter::AbsentTransactions, u64::from(lacks_participant));
                 self.record_reported(machine, &partitions, *revision);
             }
-            (Some(Request::ReadKeys { groups, .. }), Completion::Response(Response::KeysReadyAt(revision, open))) => {
+            (Some(Request::ReadGrants), Completion::Response(Response::Granted(revision, _))) => {
+                let result = self.revisions.read(ticket, *revision);
+                self.check(FailureKind::Agreement, result);
+                self.check_read(machine, &[], *revision);
+            }
+            (
+                Some(Request::ReadKeys { groups, .. } | Request::ReadAt { groups, .. }),
+                Completion::Response(Response::KeysReadyAt(revision, open)),
+            ) => {
                 let result = self.revisions.read(ticket, *revision);
                 self.check(FailureKind::Agreement, result);
                 self.check_keys_read(machine, &groups, *revision, open);
             }
             (
-                Some(Request::ReadPartitions { groups } | Request::ReadKeys { groups, .. }),
+                Some(
+                    Request::ReadPartitions { groups }
+                    | Request::ReadKeys { groups, .. }
+                    | Request::ReadAt { groups, .. },
+                ),
                 Completion::Response(Response::ReadReadyAt(revision)),
             ) => {
                 let result = self.revisions.read(ticket, *revision);

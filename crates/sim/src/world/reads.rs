@@ -10,6 +10,7 @@ use mvcc::{ListCounts, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, 
 use node::consistency::{Recency, Refresh};
 use node::member::{Failure, Member as _, retry_moved};
 use node::procedure::Host as _;
+use node::protocol::{CallGrants, KnownGrants, Request, Response};
 use node::read::{self, ReadView, Source, Subject};
 use node::remote::{Caller as _, read as remote};
 use node::routing::Layout;
@@ -17,7 +18,7 @@ use placement::Reach;
 
 use super::World;
 use super::clients::{Call, Caller, Reading};
-use super::procedure_host::{Error, SimHost};
+use super::procedure_host::{Completion, Error, SimHost, Step};
 use super::procedures::Finished;
 use crate::counters::Counter;
 use crate::history::ClientReply;
@@ -100,6 +101,22 @@ impl read::Host for SimHost {
 }
 
 impl remote::Host for SimHost {
+    async fn read_grants(&self) -> Result<(Revision, KnownGrants), Error> {
+        match self.step(Step::Request(Request::ReadGrants)).await {
+            Completion::Response(Response::Granted(revision, grants)) => Ok((revision, *grants)),
+            other => Err(other.into()),
+        }
+    }
+
+    async fn barrier_at(
+        &self,
+        groups: Vec<GroupId>,
+        keys: Vec<txn::Span>,
+        grants: Arc<CallGrants>,
+    ) -> Result<Revision, Error> {
+        self.pass_barrier(groups, Some(keys), Some(grants)).await
+    }
+
     fn newest_rule(&self) -> u32 {
         self.reads.newest_rule.get()
     }

@@ -6,7 +6,7 @@
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
-use node::remote::feed::Rerouting;
+use node::remote::feed::{Barrier, Rerouting};
 use node::routing::Routing;
 use node::{Event, Request, Response, Ticket};
 use watch_hub::{Create, Query, Source, StreamId};
@@ -22,7 +22,7 @@ pub(crate) enum HubRequest {
     /// The current revision, for a watch without a start revision, or for any watch on a node with a feed.
     Present(StreamId, Create),
     /// A read barrier of a partition, for the feed calls that the node serves.
-    Barrier(GroupId),
+    Barrier(Barrier),
 }
 
 impl World<'_> {
@@ -125,13 +125,17 @@ impl World<'_> {
 
     pub(super) fn send_for_hub(&mut self, machine: usize, request: HubRequest, groups: Vec<GroupId>) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
-        self.revisions.on_read(ticket);
+        let grants = if let HubRequest::Barrier(barrier) = &request { barrier.grants.clone() } else { None };
+        match &grants {
+            Some(grants) => self.revisions.on_read_at(ticket, grants.revision()),
+            None => self.revisions.on_read(ticket),
+        }
         self.clients
             .calls
             .insert(ticket, Call { caller: Caller::Hub, machine, life, group: GroupId::META, read: None });
         self.hub_requests.insert(ticket, (request, groups.clone()));
         let wants_grants = groups.is_empty() && self.has_feed(machine);
-        let request = if wants_grants { Request::ReadGrants } else { Request::ReadPartitions { groups } };
+        let request = if wants_grants { Request::ReadGrants } else { Request::barrier(groups, None, grants) };
         self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
@@ -158,7 +162,7 @@ impl World<'_> {
                 self.settle_by_feed(machine, query, revision);
             }
             (HubRequest::Query(query), revision) => self.complete_query(machine, &query, revision),
-            (HubRequest::Barrier(partition), _) => self.feed_barrier_ended(machine, partition),
+            (HubRequest::Barrier(barrier), _) => self.feed_barrier_ended(machine, barrier.partition),
             (HubRequest::Present(stream, create), Some(revision)) => {
                 self.create_watch(machine, stream, &create, Some(revision));
                 self.resume_stream(machine, stream);

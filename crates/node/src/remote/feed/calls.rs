@@ -20,6 +20,7 @@ use super::message::{History, Part, Request, Response};
 use super::poll::POLL_TIMEOUT;
 use super::subscriptions::Subscriber;
 use crate::member::{Member, within};
+use crate::protocol::CallGrants;
 use crate::remote::{self, Call, CallError, CallFailure, HolderError, Service, Target};
 
 /// How much longer than [`POLL_TIMEOUT`] a fetch may take, before another holder is tried.
@@ -159,7 +160,8 @@ async fn scatter(
         let bytes_max = request.budget.bytes_max.saturating_mul(partitions.len());
         let budget = EventBudget { bytes_max, ..request.budget };
         let body = Request::History(History { budget, ..request.clone() }).encode();
-        let call = Call { service: Service::Feed, partitions, body };
+        let grants = host.feed(|feed| feed.grants.for_call(&partitions, request.until));
+        let call = Call { service: Service::Feed, partitions, body: CallGrants::prepend(grants, body) };
         async move { Ok::<_, CallError>(attempt(host, target.member(host), call, after).await) }
     };
     remote::scatter(host, Service::Feed, &partitions, attempt).await

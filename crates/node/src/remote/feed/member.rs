@@ -19,7 +19,7 @@ use super::calls::Fetched;
 use super::message::{Cursor, NO_CURSOR, Part, Request};
 use super::read_ahead::ReadAhead;
 use super::subscriptions::{Subscriber, SubscriptionId, Subscriptions};
-use crate::protocol::KnownGrants;
+use crate::protocol::{CallGrants, KnownGrants};
 use crate::remote::{Call, Locator, Service};
 
 /// The backoff after all holders of a partition have failed.
@@ -92,7 +92,7 @@ pub struct Feed {
     pub(super) followed: BTreeMap<GroupId, Followed>,
     pub(super) read_ahead: ReadAhead,
     lanes: BTreeMap<NodeId, Lane>,
-    grants: KnownGrants,
+    pub(super) grants: KnownGrants,
     /// The highest revision in any step so far, or at which a cursor has started without a gap.
     pub(super) newest: Revision,
     /// The partition rules up to this number have been applied locally.
@@ -188,9 +188,7 @@ impl Feed {
 
     /// Takes the grants that came with a revision from the oracle, before the feed is to settle at it.
     pub fn learn_grants(&mut self, grants: KnownGrants) {
-        if grants.through() >= self.grants.through() {
-            self.grants = grants;
-        }
+        self.grants.update(grants);
     }
 
     /// Has these partitions fetched up to a revision from the revision oracle, and reports how far they are. The host
@@ -296,7 +294,11 @@ impl Feed {
         }
         self.last_number += 1;
         let body = Request::Fetch(self.subscriptions.filter().clone(), cursors.values().copied().collect()).encode();
-        let call = Call { service: Service::Feed, partitions: cursors.keys().copied().collect(), body };
+        let partitions: Vec<GroupId> = cursors.keys().copied().collect();
+        let unsettled = cursors.values().filter(|cursor| cursor.settle_at > cursor.after);
+        let settle_at = unsettled.map(|cursor| cursor.settle_at).max();
+        let grants = settle_at.and_then(|revision| self.grants.for_call(&partitions, revision));
+        let call = Call { service: Service::Feed, partitions, body: CallGrants::prepend(grants, body) };
         lane.in_flight += 1;
         Some(lane.latest.insert(Fetch { holder, call, number: self.last_number, generation, cursors }).clone())
     }

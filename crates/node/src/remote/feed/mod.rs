@@ -45,6 +45,6 @@ mod tests;
 pub use calls::{Fetched, Host, Page, fetch, history, page};
 pub use holder::{Holder, Replicas};
 pub use member::{Feed, Fetch, Settlement};
-pub use poll::{Next, POLL_TIMEOUT, Poll};
+pub use poll::{Barrier, Next, POLL_TIMEOUT, Poll};
 pub use subscriptions::SubscriptionId;
 pub use switch::Rerouting;

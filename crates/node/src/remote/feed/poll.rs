@@ -1,13 +1,14 @@
 //! Serves one feed call from the local replicas. A fetch is a long poll: it waits until there is something to report.
 //!
-//! Invariant: a response reaches only to a revision up to which the replica is complete. The holder never takes the
-//! caller's word for a revision. It passes a read barrier of its own, which continues after the call has ended, so that
-//! frequent changes of one partition cannot keep another from being settled.
+//! Invariant: a response reaches only to a revision up to which the replica is complete. To get further, the holder
+//! passes a read barrier, at the revision of the call's grants if it has any. The barrier continues after the call has
+//! ended, so that frequent changes of one partition cannot keep another from being settled.
 //!
 //! A sealed replica is never complete, because its targets may have accepted writes. It is reported as stalled, and the
 //! other partitions of the fetch continue. Completeness is read before the view that shows whether it is sealed.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
@@ -20,6 +21,7 @@ use super::filter::Filter;
 use super::history_page;
 use super::holder::{BUDGET, Replicas, damaged, open, read_error, unavailable};
 use super::message::{Cursor, History, NO_CURSOR, Part, Request, Response, size_of_change};
+use crate::protocol::CallGrants;
 use crate::remote::HolderError;
 
 /// How long a holder keeps a call without responding.
@@ -36,11 +38,21 @@ pub enum Next {
     Wait,
 }
 
+/// A read barrier that the host must pass for all keys of a partition; see [`crate::Request::barrier`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Barrier {
+    /// The partition.
+    pub partition: GroupId,
+    /// With these, it needs no request to the revision oracle.
+    pub grants: Option<Arc<CallGrants>>,
+}
+
 /// A call in progress. The host must finish it after [`POLL_TIMEOUT`] at the latest.
 #[derive(Debug)]
 pub struct Poll {
     kind: Kind,
     partitions: Vec<Partition>,
+    grants: Option<Arc<CallGrants>>,
 }
 
 #[derive(Debug)]
@@ -75,6 +87,7 @@ impl Poll {
         body: Bytes,
     ) -> Result<Self, HolderError> {
         let invalid = |reason: &dyn std::fmt::Display| HolderError::Invalid(format!("invalid feed call: {reason}"));
+        let (grants, body) = CallGrants::split(body).map_err(|error| invalid(&error))?;
         let (kind, cursors) = match Request::decode(body).map_err(|error| invalid(&error))? {
             Request::Fetch(_, cursors) if cursors.len() != partitions.len() => {
                 return Err(invalid(&"it needs one cursor for each partition"));
@@ -101,7 +114,7 @@ impl Poll {
             rules: 0,
             part: Part::empty(after),
         };
-        Ok(Self { kind, partitions: partitions.iter().zip(cursors).map(partition).collect() })
+        Ok(Self { kind, partitions: partitions.iter().zip(cursors).map(partition).collect(), grants })
     }
 
     /// Decides what to do next. This reads no store.
@@ -127,15 +140,16 @@ impl Poll {
         }
     }
 
-    /// The partitions for each of which the host must start a read barrier before it reads or waits. It reports their
-    /// ends to [`Holder::barrier_ended`](super::Holder::barrier_ended), even if this call has finished by then.
-    pub fn take_barriers(&mut self, replicas: &impl Replicas) -> Vec<GroupId> {
+    /// The read barriers that the host must start before it reads or waits. It reports their ends to
+    /// [`Holder::barrier_ended`](super::Holder::barrier_ended), even if this call has finished by then.
+    pub fn take_barriers(&mut self, replicas: &impl Replicas) -> Vec<Barrier> {
         let mut barriers = Vec::new();
         for partition in self.partitions.iter_mut().filter(|partition| !partition.has_barrier) {
             // A barrier in progress may be for an earlier revision. In that case this call starts the next one.
             if partition.needs_barrier(replicas) && replicas.holder(|holder| holder.settling.insert(partition.group)) {
                 partition.has_barrier = true;
-                barriers.push(partition.group);
+                let grants = self.grants.clone().filter(|grants| grants.revision() >= partition.settle_at);
+                barriers.push(Barrier { partition: partition.group, grants });
             }
         }
         barriers

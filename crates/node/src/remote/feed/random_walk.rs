@@ -375,6 +375,7 @@ fn planted_defects_are_found() {
         (Defect::FeedOldFilter, "wrong events"),
         (Defect::FeedKeepsRecent, "wrong events"),
         (Defect::FeedIdleCompacted, "needless gap"),
+        (Defect::OldGrantsInCall, "wrong events"),
         (Defect::SealedAdvancesWatches, "wrong events"),
         (Defect::IdleSinceEarlierEpoch, "wrong events"),
     ] {

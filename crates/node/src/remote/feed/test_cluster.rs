@@ -1,7 +1,7 @@
 //! A cluster for tests of the feed. Member 1 has a feed and no replica. Members 2 to 4 hold all partitions, and each
 //! replica applies its log only when it is told to, or for a read barrier. Member 1 follows splits when it is told to.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use mvcc::{
 use watch_hub::{Hub, KeyMap, Source};
 
 use super::message::Response;
-use super::{Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
+use super::{Barrier, Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
 use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
 use crate::protocol::KnownGrants;
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
@@ -90,13 +90,15 @@ struct Replica {
     machine: Machine,
     applied: usize,
     complete_to: Revision,
+    /// The last epoch in which it has applied its whole log for a read barrier with grants.
+    settled_in: Option<Index>,
 }
 
 impl Replica {
     fn new(group: GroupId) -> Self {
         let engine = GroupEngine::new(Arc::new(MemEngine::new()), Space::of(group).unwrap());
         let machine = Machine::open(&engine).unwrap();
-        Self { engine, machine, applied: 0, complete_to: Revision(0) }
+        Self { engine, machine, applied: 0, complete_to: Revision(0), settled_in: None }
     }
 
     /// Returns the stamp of the command.
@@ -225,6 +227,7 @@ impl Cluster {
     pub(super) fn read_grants(&self) -> Revision {
         let mut known = self.known_grants.borrow_mut();
         known.record(Index(self.epoch.get()), self.oracle.get(), self.grants.borrow().clone().into_iter().collect());
+        known.may_forward = true;
         self.feed.borrow_mut().learn_grants(known.clone());
         self.oracle.get()
     }
@@ -351,15 +354,33 @@ impl Cluster {
 
     fn try_run(&self, holder: NodeId, poll: &mut Poll) -> Result<Next, HolderError> {
         let member = &self.members[&holder];
-        for partition in poll.take_barriers(member) {
-            self.apply(holder, partition, usize::MAX);
-            member.replicas.borrow_mut().get_mut(&partition).unwrap().complete_to = self.oracle.get();
-            member.holder.borrow_mut().barrier_ended(partition);
+        for barrier in poll.take_barriers(member) {
+            self.pass(holder, barrier);
         }
         while poll.next(member) == Next::Read {
             poll.read(member)?;
         }
         Ok(poll.next(member))
+    }
+
+    /// Like a node, applies nothing for a barrier whose grants the replica has.
+    fn pass(&self, holder: NodeId, Barrier { partition, grants }: Barrier) {
+        let member = &self.members[&holder];
+        let replica = || RefMut::map(member.replicas.borrow_mut(), |replicas| replicas.get_mut(&partition).unwrap());
+        let mut has_grants = false;
+        if let Some(grants) = &grants {
+            let (epoch, granted) = grants.of(&[partition]);
+            let mut replica = replica();
+            has_grants = replica.settled_in >= Some(epoch) && replica.complete_to >= granted.last_of(partition);
+            replica.settled_in = replica.settled_in.max(Some(epoch));
+        }
+        if !has_grants {
+            self.apply(holder, partition, usize::MAX);
+        }
+        let revision = grants.map_or(self.oracle.get(), |grants| grants.revision());
+        let mut replica = replica();
+        replica.complete_to = replica.complete_to.max(revision);
+        member.holder.borrow_mut().barrier_ended(partition);
     }
 
     pub(super) fn finish(&self, fetch: Fetch, poll: Poll) -> Fetched {

@@ -112,6 +112,16 @@ fn only_a_partition_with_a_new_grant_needs_a_call_to_settle() {
 }
 
 #[test]
+fn a_holder_settles_at_the_revision_of_the_fetch_and_not_at_a_later_one() {
+    let cluster = settled(ClusterVersion::LATEST);
+    let revision = cluster.write(&["a"]);
+    settle_idle(&cluster);
+    cluster.write(&[]);
+    let ends: Vec<_> = exchange(&cluster).iter().map(|step| step.after).collect();
+    assert_eq!(ends, [revision]);
+}
+
+#[test]
 fn below_cluster_version_4_no_partition_is_reported_as_drained() {
     let cluster = settled(ClusterVersion::THIRD);
     cluster.write(&[]);

@@ -1,8 +1,10 @@
 //! Serves a read request from the local replicas of the partitions that it names.
 //!
-//! Invariant: a holder reads only at a revision up to which the keys of the request are complete in those replicas. It
-//! never takes the caller's word that the revision oracle has reached a revision: unless the keys are known to be
-//! complete there, it passes a read barrier of its own.
+//! Invariant: a holder reads only at a revision up to which the keys of the request are complete in those replicas.
+//! Unless that is known, it passes a read barrier: at the revision of the call's grants, or else at the oracle's
+//! current one. The revision of the request alone does not show that the oracle has reached it.
+
+use std::sync::Arc;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
@@ -12,23 +14,26 @@ use mvcc::{Joined, ReadError, Reject, State};
 
 use super::host::{Error, Host};
 use super::message::{At, Body, Request, Response};
+use crate::protocol::CallGrants;
 
 /// Serves a call of another member, and returns the body of the reply.
 pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+    let (grants, body) = CallGrants::split(body).map_err(Error::Malformed)?;
     let request = Request::decode(body).map_err(Error::Malformed)?;
     // Waiting for a leader here would use up the time in which another holder could serve the read.
     if !host.has_leader() && readable_to(host, partitions, &request.keys()) < request.at.least() {
         return Err(Error::NoLeader);
     }
-    Ok(respond(host, partitions, &request).await?.encode())
+    Ok(respond(host, partitions, &request, grants).await?.encode())
 }
 
 pub(super) async fn respond<H: Host>(
     host: &H,
     partitions: &[GroupId],
     request: &Request,
+    grants: Option<Arc<CallGrants>>,
 ) -> Result<Response, Error<H::Error>> {
-    let settled = settle(host, partitions, request).await?;
+    let settled = settle(host, partitions, request, grants).await?;
     let revision = match request.at {
         At::AtLeast(_) | At::Current(_) => settled,
         At::Exactly(revision) if settled >= revision => revision,
@@ -45,7 +50,12 @@ pub(super) async fn respond<H: Host>(
 }
 
 /// Returns a revision up to which the keys of a request are complete. It is below [`At::least`] only if the oracle is.
-async fn settle<H: Host>(host: &H, partitions: &[GroupId], request: &Request) -> Result<Revision, Error<H::Error>> {
+async fn settle<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    request: &Request,
+    grants: Option<Arc<CallGrants>>,
+) -> Result<Revision, Error<H::Error>> {
     let least = request.at.least();
     // This revision is preferred, because no later request of the same read has to wait at it.
     let mut revision = host.complete_to(partitions);
@@ -53,7 +63,11 @@ async fn settle<H: Host>(host: &H, partitions: &[GroupId], request: &Request) ->
         let keys = request.keys();
         revision = readable_to(host, partitions, &keys);
         if revision < least {
-            revision = host.barrier(partitions.to_vec(), Some(keys)).await.map_err(Error::Host)?;
+            let passed = match grants.filter(|grants| grants.revision() >= least) {
+                Some(grants) => host.barrier_at(partitions.to_vec(), keys, grants).await,
+                None => host.barrier(partitions.to_vec(), Some(keys)).await,
+            };
+            revision = passed.map_err(Error::Host)?;
         }
     }
     Ok(revision.max(State::FRESH.revision))

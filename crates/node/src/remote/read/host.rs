@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use base::{DecodeError, Fault, GroupId};
+use base::{DecodeError, Fault, GroupId, Revision};
 use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ListCounts, ReadError, Reject};
 
 use super::message::AuthVersion;
 use crate::consistency::Refresh;
 use crate::member::Member;
+use crate::protocol::{CallGrants, KnownGrants};
 use crate::remote::{CallError, Caller, HolderError};
 
 /// Why a read failed. `E` is the error of the [`Host`].
@@ -62,6 +63,18 @@ impl<E> From<CallError> for Error<E> {
 
 /// The member that runs one read, or serves one call.
 pub trait Host: Member {
+    /// [`Member::barrier`] for no partition. It also returns the grants that the oracle has reported.
+    fn read_grants(&self) -> impl Future<Output = Result<(Revision, KnownGrants), Self::Error>>;
+
+    /// [`Member::barrier`] at the revision of these grants, without a request to the oracle; see
+    /// [`crate::Request::ReadAt`].
+    fn barrier_at(
+        &self,
+        partitions: Vec<GroupId>,
+        keys: Vec<txn::Span>,
+        grants: Arc<CallGrants>,
+    ) -> impl Future<Output = Result<Revision, Self::Error>>;
+
     /// The number of the newest partition rule that any local replica has applied.
     fn newest_rule(&self) -> u32;
 

@@ -18,7 +18,7 @@ use crate::member::if_leader_responds;
 /// use that revision without a leader.
 pub(crate) async fn confirm<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
     let requested_at = host.now();
-    let revision = current(host, partitions).await?;
+    let revision = current(host).await?;
     scatter(host, partitions, &Request { at: At::Exactly(revision), query: None }).await?;
     host.freshness(|freshness| freshness.holders.record(partitions, requested_at, revision));
     Ok(revision)
@@ -68,7 +68,7 @@ pub(super) async fn choose<H: Host>(
         HolderPlan::Current if is_one_call && host.may_read_directly() && host.has_leader() => {
             Ok(At::Current(host.auth_version()))
         }
-        HolderPlan::Current => current(host, partitions).await.map(At::Exactly),
+        HolderPlan::Current => current(host).await.map(At::Exactly),
         HolderPlan::Confirm => confirm(host, partitions).await.map(At::Exactly),
         HolderPlan::AtLeast { revision, refresh } => {
             if refresh {
@@ -80,14 +80,24 @@ pub(super) async fn choose<H: Host>(
     }
 }
 
-/// The oracle's current revision. The same read barrier settles those of the partitions that are read locally.
-/// It waits for no open transaction: each query does that for its own keys.
-pub(super) async fn current<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
+/// The oracle's current revision. Its grants are kept for the calls, so local and remote replicas settle concurrently.
+pub(super) async fn current<H: Host>(host: &H) -> Result<Revision, Error<H::Error>> {
+    let (revision, grants) = host.read_grants().await.map_err(Error::Host)?;
+    host.freshness(|freshness| freshness.grants.update(grants));
+    Ok(revision.max(State::FRESH.revision))
+}
+
+/// Settles the local replicas that the queries of a read have not reached. Later reads must not return an older
+/// revision, so at a weak level they would wait for one that an idle partition never applies.
+pub(super) async fn settle_local<H: Host>(
+    host: &H,
+    partitions: &[GroupId],
+    revision: Revision,
+) -> Result<(), Error<H::Error>> {
     let mut local = partitions.to_vec();
     host.locator(|locator| local.retain(|partition| !locator.is_remote(*partition)));
-    let revision = match host.barrier(local.clone(), Some(Vec::new())).await {
-        Err(_) if host.locator(|locator| locator.has_lost_any(&local)) => host.read_barrier(Vec::new()).await,
-        revision => revision,
-    };
-    Ok(revision.map_err(Error::Host)?.max(State::FRESH.revision))
+    if !local.is_empty() {
+        scatter(host, &local, &Request { at: At::Exactly(revision), query: None }).await?;
+    }
+    Ok(())
 }

@@ -17,6 +17,7 @@ use super::host::{Error, Host};
 use super::message::{At, Body, Request};
 use super::scatter::{Header, scatter};
 use crate::member::PageMemory;
+use crate::protocol::CallGrants;
 use crate::remote::page_size::PageSize;
 
 /// [`Host::may_hold`] is called whenever a read has received this many further bytes.
@@ -25,7 +26,8 @@ const RESERVATION_STEP_BYTES: usize = 64 * 1024;
 /// Whether the body of a read call requests a page above the usual size.
 #[must_use]
 pub fn requests_large_page(body: &Bytes) -> bool {
-    let query = Request::decode(body.clone()).map(|request| request.query);
+    let request = CallGrants::split(body.clone()).and_then(|(_, body)| Request::decode(body));
+    let query = request.map(|request| request.query);
     matches!(query, Ok(Some(Query::Page { bytes_max, .. })) if bytes_max > PAGE_BYTES_MAX)
 }
 

@@ -6,7 +6,7 @@
 //! ```text
 //!  serving member                                          each holder, which may be the serving member
 //!  Snapshot::open: choose the revision S
-//!  scatter ─────────── partitions, S, query ─────────────► settle at S, then read a joined view at S
+//!  scatter ─────── partitions, S, grants, query ─────────► settle at S, then read a joined view at S
 //!  merge   ◄────────── partitions, S, one page ───────────
 //! ```
 //!

@@ -3,6 +3,8 @@
 //! Invariant: the result covers every partition, and for [`At::Exactly`] all of it is from that revision. After a
 //! failure, only the partitions that are still missing are requested again.
 
+use std::sync::Arc;
+
 use base::{GroupId, Revision};
 use futures_util::future::join_all;
 use mvcc::State;
@@ -11,6 +13,7 @@ use super::coverage::{Coverage, Covered};
 use super::holder;
 use super::host::{Error, Host};
 use super::message::{At, Body, Request, Response};
+use crate::protocol::CallGrants;
 use crate::remote::{self, Call, Retry, Service, Target};
 
 /// What the responses to a request report about their partitions.
@@ -81,12 +84,17 @@ async fn attempt<H: Host>(
     partitions: Vec<GroupId>,
     request: &Request,
 ) -> (Target, Result<Response, Error<H::Error>>) {
+    let grants = match request.at {
+        At::Exactly(revision) => host.freshness(|freshness| freshness.grants.for_call(&partitions, revision)),
+        At::AtLeast(_) | At::Current(_) => None,
+    };
     let result = match target {
         Target::Local => {
-            holder::respond(host, &partitions, request).await.map_err(|error| error.of_local(host, &partitions))
+            let result = holder::respond(host, &partitions, request, grants.map(Arc::new)).await;
+            result.map_err(|error| error.of_local(host, &partitions))
         }
         Target::Remote(holder) => {
-            let call = Call { service: Service::Read, partitions, body: request.encode() };
+            let call = Call { service: Service::Read, partitions, body: CallGrants::prepend(grants, request.encode()) };
             match remote::call(host, holder, &call).await {
                 Ok(body) => Response::decode(body).map_err(Error::Malformed),
                 Err(error) => Err(error.into()),

@@ -204,6 +204,9 @@ impl Snapshot {
         {
             return Ok(false);
         }
+        if let At::Exactly(revision) = self.at {
+            level::settle_local(host, &self.partitions, revision).await?;
+        }
         // Reads of other partitions need not reach the revision of some.
         let is_of_all = self.partitions.len() == self.routing.map().partitions().len();
         let size = if is_of_all { self.partitions.len() } else { 1 };
@@ -219,7 +222,7 @@ impl Snapshot {
         self.attempts += 1;
         self.routing = host.routing();
         self.partitions = self.routing.groups(&subject.reach(&self.routing));
-        self.at = At::Exactly(level::current(host, &self.partitions).await?);
+        self.at = At::Exactly(level::current(host).await?);
         Ok(())
     }
 }

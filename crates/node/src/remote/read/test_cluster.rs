@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{GroupId, NodeId, Revision};
+use base::{GroupId, Index, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::partial::{Found, Query};
 use mvcc::{AddedRules, Command, Compact, Joined, ListCounts, ReadError};
@@ -17,6 +17,7 @@ use super::{AuthVersion, Error, Host, serve};
 use crate::consistency::{Freshness, Refresh};
 use crate::member::Member as _;
 use crate::member::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
+use crate::protocol::{CallGrants, KnownGrants};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 use crate::routing::Routing;
 
@@ -50,10 +51,11 @@ pub(super) struct Cluster {
     /// How many refreshes members were to run in the background.
     pub(super) refreshes: Cell<usize>,
     pub(super) may_read_directly: Cell<bool>,
+    pub(super) may_forward_grants: Cell<bool>,
     /// The users and roles of the cluster, and those that each member has received with its last read barrier.
     pub(super) auth: Cell<AuthVersion>,
     pub(super) known_auth: RefCell<BTreeMap<NodeId, AuthVersion>>,
-    /// The members that have started a read barrier so far, in order.
+    /// The members that have sent a request to the oracle so far, in order.
     pub(super) barriers: RefCell<Vec<NodeId>>,
 }
 
@@ -87,6 +89,7 @@ impl Cluster {
             counted: Cell::new(0),
             refreshes: Cell::new(0),
             may_read_directly: Cell::new(seed % 2 == 1),
+            may_forward_grants: Cell::new(!seed.is_multiple_of(3)),
             auth: Cell::default(),
             known_auth: RefCell::default(),
             barriers: RefCell::default(),
@@ -164,23 +167,48 @@ impl Scenario for Cluster {
     fn barrier(member: &Member<'_>, partitions: &[GroupId], keys: Option<&[Span]>) -> Result<Revision, HostError> {
         let cluster = member.cluster;
         cluster.barriers.borrow_mut().push(member.id);
+        let revision = member.settle(partitions, keys, cluster.revision.get())?;
+        cluster.known_auth.borrow_mut().insert(member.id, cluster.auth.get());
+        Ok(revision)
+    }
+}
+
+impl Member<'_> {
+    fn settle(&self, partitions: &[GroupId], keys: Option<&[Span]>, revision: Revision) -> Result<Revision, HostError> {
+        let cluster = self.cluster;
         let is_apart = |locked: &Span| keys.is_some_and(|keys| !keys.iter().any(|span| span.overlaps(locked)));
         let partitions = if cluster.locked.borrow().as_ref().is_some_and(is_apart) { &[] } else { partitions };
-        member.assert_holds(partitions);
+        self.assert_holds(partitions);
         if !partitions.is_empty() && cluster.is_leaving.take() {
-            member.locator.borrow_mut().set_readable([]);
+            self.locator.borrow_mut().set_readable([]);
             return Err(NO_LEADER);
         }
         if !cluster.has_leader.get() || !partitions.is_empty() && cluster.locked.borrow().is_some() {
             return Err(NO_LEADER);
         }
-        cluster.known_auth.borrow_mut().insert(member.id, cluster.auth.get());
-        member.freshness(|freshness| freshness.passed(partitions, cluster.revision.get()));
-        Ok(cluster.revision.get())
+        self.freshness(|freshness| freshness.passed(partitions, revision));
+        Ok(revision)
     }
 }
 
 impl Host for Member<'_> {
+    async fn read_grants(&self) -> Result<(Revision, KnownGrants), HostError> {
+        let revision = self.read_barrier(Vec::new()).await?;
+        let mut grants = KnownGrants::default();
+        grants.record(Index(1), revision, Vec::new());
+        grants.may_forward = self.cluster.may_forward_grants.get();
+        Ok((revision, grants))
+    }
+
+    async fn barrier_at(
+        &self,
+        partitions: Vec<GroupId>,
+        keys: Vec<Span>,
+        grants: Arc<CallGrants>,
+    ) -> Result<Revision, HostError> {
+        self.settle(&partitions, Some(&keys), grants.revision())
+    }
+
     fn newest_rule(&self) -> u32 {
         self.cluster.newer_routing.borrow().clone().unwrap_or_else(|| self.routing()).known()
     }

@@ -1,6 +1,7 @@
 //! Remote reads equal reads of one joined view, whatever the placement, the page size and the failures.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use base::threshold::Thresholds;
 use base::{Consistency, NodeId, Prng, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use mvcc::partial::{LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX};
+use mvcc::partial::{LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX, Query};
 use mvcc::{
     AddedRule, Command, Compare, CompareResult, CompareTarget, DeleteRange, Op, OutcomeResult, Put, RangeRequest,
     RangeResponse, RangeStream, ReadError, Reject, RuleFate, SortOrder, SortTarget, Txn,
@@ -18,9 +19,10 @@ use placement::Reach;
 
 use super::message::{At, Request};
 use super::test_cluster::{Cluster, MEMBERS, Member, NO_LEADER};
-use super::{Error, Snapshot, Stream, Subject, make_visible, serve};
+use super::{Error, Host as _, Snapshot, Stream, Subject, make_visible, serve};
 use crate::consistency::Recency;
 use crate::member::{Member as _, test_cluster};
+use crate::protocol::CallGrants;
 use crate::remote::Caller as _;
 use crate::routing::Routing;
 
@@ -441,6 +443,7 @@ fn a_stuck_transaction_delays_only_reads_of_its_keys() {
 #[test]
 fn a_linearizable_read_of_one_partition_passes_one_barrier() {
     let cluster = filled(1);
+    cluster.may_forward_grants.set(false);
     for (may_read_directly, barriers) in [(true, 1), (false, 2)] {
         cluster.may_read_directly.set(may_read_directly);
         let written = put(&cluster, "00/key", "new");
@@ -448,6 +451,39 @@ fn a_linearizable_read_of_one_partition_passes_one_barrier() {
         assert_eq!((response.revision, response.result.kvs[0].mod_revision), (written, written));
         assert_eq!(cluster.barriers.take().len(), barriers);
     }
+}
+
+#[test]
+fn holders_send_no_request_to_the_oracle_if_calls_carry_grants() {
+    let cluster = filled(1);
+    let first_holder = |partition| cluster.member(1).locator(|locator| locator.candidates(partition)[0]);
+    let holders: BTreeSet<_> = cluster.member(1).partitions().into_iter().map(first_holder).collect();
+    for (may_forward_grants, requests) in [(true, 1), (false, 1 + holders.len())] {
+        cluster.may_forward_grants.set(may_forward_grants);
+        put(&cluster, "00/key", "new");
+        check_range(&cluster, &cluster.member(1), &everything(), usize::MAX).unwrap();
+        assert_eq!(cluster.barriers.take().len(), requests);
+    }
+}
+
+#[test]
+fn a_request_for_a_large_page_is_recognized_behind_grants() {
+    let cluster = filled(1);
+    let (revision, known) = ready(cluster.member(1).read_grants()).unwrap();
+    let query = Query::Page { range: everything(), counts: false, bytes_max: PAGE_BYTES_MAX + 1 };
+    let request = Request { at: At::Exactly(revision), query: Some(query) }.encode();
+    let grants = known.for_call(&[], revision).unwrap();
+    assert!(super::requests_large_page(&CallGrants::prepend(Some(grants), request)));
+}
+
+#[test]
+fn a_read_settles_the_local_replicas_that_its_queries_do_not_reach() {
+    let cluster = filled(1);
+    let member = cluster.member(2);
+    let txn = Txn { compares: Vec::new(), success: Vec::new(), failure: vec![Op::Range(everything())] };
+    check_txn(&cluster, &member, &txn, usize::MAX).unwrap();
+    let local: Vec<_> = member.freshness(|freshness| freshness.readable().collect());
+    assert_eq!(member.complete_to(&local), cluster.revision.get());
 }
 
 #[test]
