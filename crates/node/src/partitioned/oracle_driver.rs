@@ -332,26 +332,26 @@ impl OracleDriver {
         }
         let is_silent =
             self.timers.maybe_time_out(now, turn.peers.silence_max, |number| self.oracle.is_in_flight(number));
-        if is_silent {
+        // A standby ignores a request for revisions, including the reads that share it.
+        if is_silent || self.oracle.is_standby() && self.oracle.is_requesting() {
             self.oracle.abandon_requests();
         }
         for number in self.timers.take_overdue(now, |number| self.oracle.is_pending(number)) {
             self.oracle.resend(number, &mut self.actions);
         }
-        let is_unusable = !turn.can_reach_oracle() || self.oracle.is_standby();
-        if is_silent || is_unusable {
+        if is_silent || !turn.can_reach_oracle() || self.oracle.is_standby() {
             // While the oracle is unavailable, a command waits at its source, where it is certainly not applied.
             let is_resubmitted = |write: &Write| match write {
                 Write::Client(queued) => matches!(queued.reply, ReplyTo::Remote(..)),
                 Write::Internal(_) => true,
-                Write::Prepare(_) => is_unusable,
+                Write::Prepare(_) => false,
             };
             dropped.extend(self.take_writes(transactions, is_resubmitted));
-            // If the oracle may only be slow, a prepare stays until its transaction ends. Otherwise the other
-            // partitions would hold their locks until the coordinator happens to resend it.
-            let has_ended =
-                |write: &Write| matches!(write, Write::Prepare(part) if !transactions.holds_locks(&part.txn));
-            dropped.extend(self.oracle.take_writes(has_ended));
+            // A prepare stays for as long as its coordinator waits. If it were dropped, the other partitions would hold
+            // their locks until the coordinator happens to resend it.
+            let is_obsolete =
+                |write: &Write| matches!(write, Write::Prepare(part) if !transactions.is_awaited(&part.txn));
+            dropped.extend(self.oracle.take_writes(is_obsolete));
         }
         for (group, write) in dropped {
             self.release(&write);

@@ -92,4 +92,19 @@ mod tests {
         assert_eq!(actions, expected);
         assert!(oracle.is_idle());
     }
+
+    #[test]
+    fn a_resent_request_covers_its_batch_although_the_read_that_skips_revisions_has_timed_out() {
+        let group = GroupId(1);
+        let mut oracle = RevisionOracle::<&str, ()>::new(Allocator::new(Revision(1), WINDOW), [group], 0);
+        oracle.lead(group, Some(Leadership { ballot: Ballot::new(1, NodeId(1)), is_active: true }));
+        oracle.write_block(group, Block { id: TxnId::default(), size: 2 }, "batch");
+        oracle.skip(());
+        let mut actions = Vec::new();
+        oracle.request_revisions(&mut actions);
+        oracle.take_reads(|()| true);
+        oracle.advance(&mut actions);
+        oracle.resend(0, &mut actions);
+        assert_eq!(actions[0], actions[1]);
+    }
 }

@@ -40,21 +40,19 @@ pub(super) struct Round<R> {
     /// Partitions that are not settled here, with the end of their logs if that is known.
     pub(super) unsettled: BTreeMap<GroupId, Option<End>>,
     pub(super) reads: Vec<Read<R>>,
-    /// The first revisions of the request, which no command gets.
-    pub(super) skipped: u32,
 }
 
 impl<R> Round<R> {
-    pub(super) fn new(reads: Vec<Read<R>>, skipped: u32) -> Self {
+    pub(super) fn new(reads: Vec<Read<R>>) -> Self {
         // Ranges over all partitions have equal lists.
         let distinct = reads.chunk_by(|read, next| read.groups == next.groups);
         let unsettled = distinct.flat_map(|equal| &equal[0].groups).map(|group| (*group, None)).collect();
-        Self { revision: None, epoch: None, grants: None, unsettled, reads, skipped }
+        Self { revision: None, epoch: None, grants: None, unsettled, reads }
     }
 
     /// A read at a revision that the oracle has reported to another node.
     pub(super) fn at(read: Read<R>, revision: Revision, (epoch, grants): (Index, Grants)) -> Self {
-        Self { revision: Some(revision), epoch: Some(epoch), grants: Some(grants), ..Self::new(vec![read], 0) }
+        Self { revision: Some(revision), epoch: Some(epoch), grants: Some(grants), ..Self::new(vec![read]) }
     }
 
     /// Whether this round already waits for all that another one needs.

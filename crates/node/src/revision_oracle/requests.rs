@@ -12,7 +12,7 @@
 //! ballot after the request began, there was none yet. Revisions that are never confirmed stay unused.
 
 use base::planted::{Defect, planted};
-use base::{Ballot, GroupId, NodeId};
+use base::{Ballot, GroupId, NodeId, Revision};
 
 use super::partition::Share;
 use super::reads::Round;
@@ -31,6 +31,8 @@ pub enum Confirmer {
 /// A request that has no confirmed response yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct InFlight {
+    /// The first revisions, which no command gets. Every copy requests them, even if their read has timed out.
+    skipped: u32,
     /// The number of revisions for each partition.
     pub(super) shares: Vec<(GroupId, u64)>,
     /// The first promise that each node has reported for this request, in the order of the nodes.
@@ -86,9 +88,9 @@ impl<W, R> RevisionOracle<W, R> {
         }
         assert!(count <= ALLOCATION_MAX, "the allocator would ignore a request for {count} revisions");
         self.next_number += 1;
-        self.in_flight.insert(number, InFlight { shares, promises: Vec::new(), response: None });
+        self.in_flight.insert(number, InFlight { skipped, shares, promises: Vec::new(), response: None });
         if !reads.is_empty() {
-            let round = Round::new(reads, skipped);
+            let round = Round::new(reads);
             if planted(Defect::ReadInParallel) {
                 round.settle(number, actions);
             }
@@ -105,9 +107,8 @@ impl<W, R> RevisionOracle<W, R> {
 
     fn send_request(&self, number: u64, confirmer: Confirmer, actions: &mut Vec<Action<W, R>>) {
         let shares = self.in_flight[&number].shares.clone();
-        let round = self.rounds.get(&number);
-        let skipped = round.map_or(0, |round| u64::from(round.skipped));
-        let since = round.is_some().then_some(self.known.grants.newest());
+        let skipped = u64::from(self.in_flight[&number].skipped);
+        let since = self.rounds.contains_key(&number).then_some(self.known.grants.newest());
         // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
         let request = if !self.uses_grants || skipped > 0 {
             Message::Allocate { number, count: skipped + shares.iter().map(|(_, count)| count).sum::<u64>() }
@@ -126,8 +127,14 @@ impl<W, R> RevisionOracle<W, R> {
             if planted(Defect::OverdueRequestAbandoned) {
                 return self.abandon_requests();
             }
-            self.are_voters_silent |= request.response.is_some();
-            self.send_request(number, Confirmer::Leader, actions);
+            if self.are_voters_silent || request.response.is_none() {
+                return self.send_request(number, Confirmer::Leader, actions);
+            }
+            // The later requests wait for the same voters.
+            self.are_voters_silent = true;
+            for (number, _) in self.in_flight.range(number..) {
+                self.send_request(*number, Confirmer::Leader, actions);
+            }
         } else if let Some(round) = self.rounds.get(&number) {
             round.settle(number, actions);
         }
@@ -204,13 +211,12 @@ impl<W, R> RevisionOracle<W, R> {
         // The grants for a request from before a restart would leave a gap in the table.
         let Some(request) = self.in_flight.remove(&number) else { return };
         let start = allocation.before;
-        let mut before = start;
+        let mut before = Revision(start.0.saturating_add(request.skipped.into()));
         if let Some(round) = self.rounds.get_mut(&number) {
             if let Some(NewGrants { epoch, last }) = allocation.grants {
                 round.epoch = Some(epoch);
                 self.known.record(epoch, start, last);
             }
-            before.0 = before.0.saturating_add(i64::from(round.skipped));
             round.revision = Some(before);
             round.follow(&mut self.partitions, &self.known.grants);
             if !planted(Defect::ReadInParallel) {

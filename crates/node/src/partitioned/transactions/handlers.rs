@@ -217,10 +217,10 @@ impl Transactions {
         taken
     }
 
-    /// Whether a transaction holds locks in a partition that this node leads.
-    pub(crate) fn holds_locks(&self, txn: &Txn) -> bool {
+    /// Whether a transaction is unfinished on this node, and its coordinator has recently requested a vote here.
+    pub(crate) fn is_awaited(&self, txn: &Txn) -> bool {
         let mut sites = txn.participants().iter().filter_map(|group| self.sites.get(group));
-        sites.any(|site| site.participant.holds_locks(txn.id))
+        sites.any(|site| site.requested.contains_key(&txn.id))
     }
 
     /// Releases the locks of a prepare that cannot be appended.

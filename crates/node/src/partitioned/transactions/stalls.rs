@@ -8,7 +8,7 @@
 //!
 //! Invariant: an end without locks is still ordered by revision with every transaction that uses its keys. One that
 //! prepares later has a higher revision and sees the end. One that has finished earlier committed below it, because no
-//! outcome is appended while revisions are in flight.
+//! outcome overtakes the revisions that were requested before it arrived.
 
 use std::collections::BTreeMap;
 
