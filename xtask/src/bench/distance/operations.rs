@@ -5,6 +5,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
+
 use super::{BULK_TIMEOUT, Column, RANGES, ROUND_TRIP, SAMPLES, VALUE_BYTES, timed};
 use crate::bench::figures::number;
 use crate::bench::scenario::Run;
@@ -18,7 +20,8 @@ const USER: &str = "restricted";
 const TASKS: u64 = 1000;
 const WORKERS: u64 = 64;
 /// 5 MB/s, from enough clients for a latency of a second.
-const HEAVY_WRITES: &str = "--rate=500 --value-size=10000 --clients=500";
+const HEAVY_WRITES: &str = "--rate=500 --clients=500";
+const HEAVY_VALUE_BYTES: f64 = 10_000.0;
 
 /// The label of each row, and its flags of `sinew bench`.
 const REQUESTS: [(&str, &str); 5] = [
@@ -131,22 +134,29 @@ fn requests(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, Str
         let mut total_ms = 0.0;
         for (seed, endpoint) in (1..=samples).zip(endpoints.split(',').cycle()) {
             let flags = format!("{flags} --keys={keys} --clients=1 --total=1 --seed={seed}");
-            total_ms += latency_ms(deployment, endpoint, &flags)?.0;
+            total_ms += number(&load(deployment, endpoint, &flags)?, "/latency_us/p50")? / 1e3;
         }
         column.push((label, format!("{:.1}", total_ms / (samples * ROUND_TRIP).as_millis() as f64)));
     }
-    let flags = format!("--workload=watch --watchers=1 --keys={keys} {HEAVY_WRITES} {}", run.duration(10.0));
-    let (median, p99) = latency_ms(deployment, &endpoints, &flags)?;
-    column.push(("the same under 5 MB/s of writes: median, p99", format!("{median:.0}, {p99:.0} ms")));
+    let writes = format!("--keys={keys} {HEAVY_WRITES} --value-size={HEAVY_VALUE_BYTES}");
+    let flags = format!("--workload=watch --watchers=1 {writes} {}", run.duration(10.0));
+    let heavy = load(deployment, &endpoints, &flags)?;
+    let median = number(&heavy, "/latency_us/p50")? / 1e3;
+    let p99 = number(&heavy, "/latency_us/p99")? / 1e3;
+    let megabytes = number(&heavy, "/ops_per_second")? * HEAVY_VALUE_BYTES / 1e6;
+    column.push((
+        "the same under 5 MB/s of writes: median, p99",
+        format!("{median:.0}, {p99:.0} ms at {megabytes:.1} MB/s"),
+    ));
     Ok(column)
 }
 
-/// The median and the p99 latency of a run of `sinew bench`. No request may fail.
-fn latency_ms(deployment: &Deployment, endpoints: &str, flags: &str) -> Result<(f64, f64), String> {
+/// The measurement of a run of `sinew bench`. No request may fail.
+fn load(deployment: &Deployment, endpoints: &str, flags: &str) -> Result<Value, String> {
     let report = deployment.json(endpoints, &format!("bench --timeout=1m {flags}"))?;
     let load = &report["results"][0]["measurements"][0];
     if load["failed"] != 0 {
         return Err(format!("requests failed: {load}"));
     }
-    Ok((number(load, "/latency_us/p50")? / 1e3, number(load, "/latency_us/p99")? / 1e3))
+    Ok(load.clone())
 }
