@@ -38,7 +38,7 @@ pub(crate) fn large_pages_bytes_max() -> usize {
     LARGE_PAGES_BYTES_MAX.min(responses_bytes_max() / 4)
 }
 
-/// Bytes of history that watches may fetch ahead, as far as the limit is concerned.
+/// Bytes of history that watches may be fetching from holders. It also bounds what they keep for later pages.
 pub(crate) fn read_ahead_bytes_max() -> usize {
     responses_bytes_max() / 4
 }

@@ -4,6 +4,7 @@
 //! replicas take the same path, without a connection.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,7 +102,9 @@ impl Feeds {
 
     /// Reads a page of history for a watch; see [`feed::page`].
     pub async fn page(&self, hub: &LocalHub, read: &PageRead) -> Result<Page, Error> {
-        Ok(feed::page(&self.host(), hub.number, read).await?)
+        let turn = self.member.blocking.history_permit().await?;
+        let host = self.host();
+        Ok(turn.hold_briefly(pin!(feed::page(&host, hub.number, read))).await?)
     }
 
     /// Passes the result of a fetch to the hubs and to the requests that wait for a key.

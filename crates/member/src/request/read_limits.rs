@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::limits::WATCH_HISTORY_READS_MAX;
+use base::limits::{WATCH_HISTORY_READS_MAX, WATCH_RESPONSE_BYTES};
 use mvcc::{Chunk, ListCounts, ResponseLimit, ScanLimit, View};
 use node::read::ReadView;
 
 use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
-use crate::memory::{large_pages_bytes_max, response_bytes_max, responses_bytes_max};
+use crate::memory::{large_pages_bytes_max, read_ahead_bytes_max, response_bytes_max, responses_bytes_max};
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::fair_queue::{FairQueue, Permit};
 use crate::shared::requester::Requester;
@@ -106,6 +106,8 @@ pub struct ReadPermits {
     snapshots: FairQueue,
     remote_reads: FairQueue,
     history_reads: FairQueue,
+    /// The pages of history that watches are fetching from holders.
+    history_fetches: FairQueue,
     /// In units of [`UNIT_BYTES`].
     large_responses: FairQueue,
     /// Likewise, for chunks. A stream may stall, and must not delay a list that needs a client's whole share.
@@ -161,11 +163,13 @@ impl Default for ReadPermits {
 impl ReadPermits {
     /// Creates the permits of one process.
     pub fn new() -> Self {
+        let history_fetches = read_ahead_bytes_max() / WATCH_RESPONSE_BYTES;
         Self {
             large_reads: FairQueue::new(LARGE_READS_MAX, LARGE_READS_MAX),
             snapshots: FairQueue::new(SNAPSHOTS_MAX, SNAPSHOTS_MAX),
             remote_reads: FairQueue::new(REMOTE_READS_MAX.0, REMOTE_READS_MAX.1),
             history_reads: FairQueue::new(WATCH_HISTORY_READS_MAX, WATCH_HISTORY_READS_MAX),
+            history_fetches: FairQueue::new(history_fetches, history_fetches / 2),
             large_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
             streams: FairQueue::new(units(response_bytes_max()), units(response_bytes_max() / 4 * 3)),
             waiting_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
@@ -233,6 +237,11 @@ impl ReadPermits {
     pub async fn read_history<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let permit = self.history_reads.acquire(&Requester::current(), 1, None).await.ok_or_else(errors::stopped)?;
         run(permit, Arc::default(), read).await
+    }
+
+    /// A permit to fetch a page of history from holders. It is awaited without a timeout.
+    pub(super) async fn history_permit(&self) -> Result<Permit, Error> {
+        self.history_fetches.acquire(&Requester::current(), 1, None).await.ok_or_else(errors::stopped)
     }
 
     /// A permit to send a snapshot to a client.
