@@ -190,8 +190,8 @@ pub struct Config {
     pub grows: bool,
     /// Whether an operator revokes permissions and sets the fence during the run. Set by [`Self::with_users`].
     pub has_users: bool,
-    /// Whether latencies are measured. Threads then never stall, pages and buffers have the server's sizes, and the
-    /// slow checks of disks and hashes are omitted.
+    /// Whether latencies are measured. Threads then never stall, pages and buffers have the server's usual sizes, and
+    /// the slow checks of disks and hashes are omitted.
     pub is_timed: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,

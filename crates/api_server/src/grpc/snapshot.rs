@@ -9,6 +9,7 @@ use api::etcdserverpb as pb;
 use base::{Fault, limits};
 use member::errors::{self, Error};
 use member::request::{Backups, Contents, RemoteBackup, RequestPath};
+use member::shared::requester::Requester;
 use member::state::MemberState;
 use node::backup::Backup;
 use node::remote::snapshot::Rows;
@@ -56,11 +57,11 @@ impl Snapshots {
                 });
             }
             Contents::Remote(backup) => {
-                tokio::spawn(async move {
+                tokio::spawn(Requester::current().scope(async move {
                     if let Err(error) = send_remote(backup, file, &sender).await {
                         fail(sender, error.into()).await;
                     }
-                });
+                }));
             }
         }
         Ok(ReceiverStream::new(pieces))

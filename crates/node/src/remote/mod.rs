@@ -23,3 +23,14 @@ pub mod read;
 pub mod snapshot;
 
 pub use crate::call::*;
+pub use page_size::LargePage;
+
+/// The page that a call requests, if that exceeds the usual size.
+#[must_use]
+pub fn large_page(call: &Call) -> Option<LargePage> {
+    match call.service {
+        Service::Read => read::large_page(&call.body),
+        Service::Snapshot => snapshot::large_page(&call.body),
+        Service::Write | Service::Feed | Service::Inspect | Service::Procedure | Service::Split => None,
+    }
+}

@@ -5,6 +5,7 @@
 //! memory, so a lack of it costs only round trips.
 
 use base::Instant;
+use bytes::Bytes;
 use mvcc::partial::LARGE_PAGE_BYTES_MAX;
 
 use crate::member::{Member, PageMemory};
@@ -13,6 +14,15 @@ use crate::member::{Member, PageMemory};
 const MERGE_BYTES_MAX: usize = 6 * LARGE_PAGE_BYTES_MAX;
 /// A link must be able to carry this many pages within the timeout of a request.
 const PAGES_PER_TIMEOUT_MIN: u32 = 4;
+
+/// What a call for a page above the usual size requests.
+#[derive(Debug)]
+pub struct LargePage {
+    /// The size of the page.
+    pub bytes: usize,
+    /// The body of the same call for a usual page, which a holder serves instead if it is short of memory.
+    pub usual_body: Bytes,
+}
 
 /// The size of a page that is being requested.
 #[derive(Debug)]
@@ -42,9 +52,9 @@ impl PageSize {
     }
 
     /// The largest page that may follow this one, which has just arrived. On a slow link, a larger one could time out.
-    pub(super) fn next_bytes_max(&self, member: &impl Member) -> usize {
+    pub(super) fn next_bytes_max(&self, member: &impl Member, received_bytes: usize) -> usize {
         let allowed_us = (member.retry_timeout() / PAGES_PER_TIMEOUT_MIN).as_micros();
         let elapsed_us = member.now().since(self.requested_at).as_micros().max(1);
-        usize::try_from(allowed_us.saturating_mul(self.bytes as u128) / elapsed_us).unwrap_or(usize::MAX)
+        usize::try_from(allowed_us.saturating_mul(received_bytes as u128) / elapsed_us).unwrap_or(usize::MAX)
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::ENTRY_BYTES_MAX;
 use bytes::Bytes;
+use node::remote::{Call, large_page};
 
 use crate::memory::responses_bytes_max;
 
@@ -20,6 +21,18 @@ impl Budget {
         let charge = self.charge(bytes);
         // Under any memory limit, the largest write must fit.
         (self.0.load(Ordering::Relaxed) <= responses_bytes_max().max(2 * ENTRY_BYTES_MAX)).then_some(charge)
+    }
+
+    /// Takes the share for a large page that a call requests, or else reduces the call to a usual page. Large pages
+    /// leave half of the budget free, so that they cause no refusal of other calls.
+    pub(super) fn fit_page(&self, call: &mut Call) -> Option<Charge> {
+        let page = large_page(call)?;
+        let charge = self.charge(page.bytes);
+        if self.0.load(Ordering::Relaxed) <= responses_bytes_max() / 2 {
+            return Some(charge);
+        }
+        call.body = page.usual_body;
+        None
     }
 
     /// Counts encoded replies until the connection drops them. Their calls have been executed, so they are sent even if
@@ -54,5 +67,32 @@ struct Unsent {
 impl AsRef<[u8]> for Unsent {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node::remote::Service;
+
+    use super::*;
+
+    /// `body` builds a request around the encoded size of its page.
+    fn check(service: Service, usual_size: &[u8], body: fn(&[u8]) -> Vec<u8>) {
+        let budget = Budget::default();
+        let _unsent = budget.charge(responses_bytes_max() / 2 - (5 << 20));
+        let large = body(b"\x80\x80\x80\x02");
+        let mut call = Call { service, partitions: Vec::new(), body: large.clone().into() };
+        let _first = budget.fit_page(&mut call).expect("4 MiB are free");
+        assert_eq!(call.body, large);
+        assert!(budget.fit_page(&mut call).is_none());
+        assert_eq!(call.body, body(usual_size));
+    }
+
+    #[test]
+    fn a_holder_that_is_short_of_memory_returns_usual_pages() {
+        check(Service::Read, b"\x80\x80\x10", |size| {
+            [b"\x01\x0a\x02\x01\x01", size, b"\0\x01a\x01b\x04\0\0\0\0\0\0\0"].concat()
+        });
+        check(Service::Snapshot, b"\x80\x80\x20", |size| [b"\x07\0\0\0\0\0\0\0\xd8\x04\x02ca", size].concat());
     }
 }

@@ -57,7 +57,7 @@ pub(super) async fn serve<H: Handler>(
             data = stream::next_data(&mut body), if is_receiving => {
                 let data = data?;
                 is_receiving = data.is_some();
-                let start = |call| running.push(execute(&*handler, from, call));
+                let start = |call| running.push(execute(&*handler, from, &budget, call));
                 if !request.is_refused && let Err(error) = request.receive(data, &budget, start) {
                     (request.is_refused, request.input) = (true, BytesMut::new());
                     record::put_reply(&mut records, id, Recipient::From(request.next), &record::refusal(error));
@@ -80,9 +80,12 @@ struct Admitted {
     _charge: Charge,
 }
 
-async fn execute(handler: &impl Handler, from: NodeId, admitted: Admitted) -> (u8, Reply) {
+async fn execute(handler: &impl Handler, from: NodeId, budget: &Budget, admitted: Admitted) -> (u8, Reply) {
     let reply = match Call::decode(admitted.encoded) {
-        Ok(call) => handler.handle(from, call).await,
+        Ok(mut call) => {
+            let _page = budget.fit_page(&mut call);
+            handler.handle(from, call).await
+        }
         Err(error) => record::refusal(HolderError::Invalid(format!("sinew: invalid remote call: {error}"))),
     };
     (admitted.position, reply)

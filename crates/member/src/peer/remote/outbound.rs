@@ -16,8 +16,7 @@ use bytes::Bytes;
 use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use h2::client::{Connection, SendRequest};
-use node::remote::read::requests_large_page;
-use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
+use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service, large_page};
 use parking_lot::Mutex;
 use tls::{Coalesced, Socket};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -278,7 +277,7 @@ impl Link {
 fn may_share_stream(call: &Call) -> bool {
     match call.service {
         Service::Write | Service::Procedure => call.body.len() <= SHARED_BODY_BYTES_MAX,
-        Service::Read => call.body.len() <= SHARED_BODY_BYTES_MAX && !requests_large_page(&call.body),
+        Service::Read => call.body.len() <= SHARED_BODY_BYTES_MAX && large_page(call).is_none(),
         Service::Feed | Service::Inspect | Service::Snapshot | Service::Split => false,
     }
 }

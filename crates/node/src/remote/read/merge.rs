@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use base::GroupId;
 use bytes::Bytes;
 use futures_util::future::try_join;
-use mvcc::partial::{Assembler, Found, PAGE_BYTES_MAX, Page, Query};
+use mvcc::partial::{Assembler, Found, LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX, Page, Query};
 use mvcc::{KeyValue, PAIR_MEMORY_BYTES, RangeRequest, RangeResult, RangeStream, stored_bytes};
 use placement::PartitionId;
 
@@ -18,17 +18,19 @@ use super::message::{At, Body, Request};
 use super::scatter::{Header, scatter};
 use crate::member::PageMemory;
 use crate::protocol::CallGrants;
-use crate::remote::page_size::PageSize;
+use crate::remote::page_size::{LargePage, PageSize};
 
 /// [`Host::may_hold`] is called whenever a read has received this many further bytes.
 const RESERVATION_STEP_BYTES: usize = 64 * 1024;
 
-/// Whether the body of a read call requests a page above the usual size.
-#[must_use]
-pub fn requests_large_page(body: &Bytes) -> bool {
-    let request = CallGrants::split(body.clone()).and_then(|(_, body)| Request::decode(body));
-    let query = request.map(|request| request.query);
-    matches!(query, Ok(Some(Query::Page { bytes_max, .. })) if bytes_max > PAGE_BYTES_MAX)
+/// See [`crate::remote::large_page`].
+pub(crate) fn large_page(body: &Bytes) -> Option<LargePage> {
+    let (_, encoded) = CallGrants::split(body.clone()).ok()?;
+    let grants = &body[..body.len() - encoded.len()];
+    let mut request = Request::decode(encoded).ok()?;
+    let Some(Query::Page { bytes_max, .. }) = &mut request.query else { return None };
+    let bytes = std::mem::replace(bytes_max, PAGE_BYTES_MAX).min(LARGE_PAGE_BYTES_MAX);
+    (bytes > PAGE_BYTES_MAX).then(|| LargePage { bytes, usual_body: [grants, &request.encode()].concat().into() })
 }
 
 /// A range whose first pages have arrived.
@@ -187,7 +189,7 @@ impl Merge {
         if page.next.as_ref().is_some_and(|next| next <= from) {
             return Err(Error::Mismatched("next key"));
         }
-        let mut wanted_bytes = size.next_bytes_max(host);
+        let mut wanted_bytes = size.next_bytes_max(host, page.kvs.iter().map(stored_bytes).sum());
         if self.range.limit > 0 {
             // The pairs of other holders may fill the limit. Doubling wastes at most as much as has been used.
             wanted_bytes = wanted_bytes.min(size.bytes.saturating_mul(2));

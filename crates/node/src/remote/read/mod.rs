@@ -43,7 +43,7 @@ mod tests;
 pub use holder::serve;
 pub use host::{Error, Host};
 pub(crate) use level::{confirm, make_visible};
-pub use merge::requests_large_page;
+pub(super) use merge::large_page;
 pub use message::AuthVersion;
 pub(crate) use snapshot::learns_rules;
 pub use snapshot::{Snapshot, Subject};

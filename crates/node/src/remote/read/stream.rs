@@ -4,6 +4,7 @@
 //! read, the stream fails, because it cannot take back the chunks that it has returned.
 
 use base::Revision;
+use bytes::Bytes;
 use mvcc::{Chunk, ChunkEnd, KeyValue, RangeRequest, Reject, stored_bytes};
 
 use super::host::{Error, Host};
@@ -51,7 +52,9 @@ impl Stream {
             let kv = self.next(host).await?;
             bytes += stored_bytes(&kv);
             if bytes > bytes_max && !kvs.is_empty() {
-                self.deferred = Some(kv);
+                // The last pair of a page would keep all of it in memory, without a reservation.
+                let key = Bytes::copy_from_slice(&kv.key);
+                self.deferred = Some(KeyValue { key, value: Bytes::copy_from_slice(&kv.value), ..kv });
                 break;
             }
             kvs.push(kv);

@@ -473,7 +473,11 @@ fn a_request_for_a_large_page_is_recognized_behind_grants() {
     let query = Query::Page { range: everything(), counts: false, bytes_max: PAGE_BYTES_MAX + 1 };
     let request = Request { at: At::Exactly(revision), query: Some(query) }.encode();
     let grants = known.for_call(&[], revision).unwrap();
-    assert!(super::requests_large_page(&CallGrants::prepend(Some(grants), request)));
+    let usual = super::large_page(&CallGrants::prepend(Some(grants), request)).unwrap().usual_body;
+    assert!(super::large_page(&usual).is_none());
+    let (grants, request) = CallGrants::split(usual).unwrap();
+    assert!(grants.is_some());
+    Request::decode(request).unwrap();
 }
 
 #[test]

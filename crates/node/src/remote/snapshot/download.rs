@@ -159,7 +159,7 @@ impl Merge {
         self.cursors.is_empty() && self.received.is_empty()
     }
 
-    /// Returns rows that all cursors have reached, and after the last of them advances the cursor that holds the merge
+    /// Returns rows that all cursors have reached, or if there are none, advances the cursor that holds the merge
     /// back. They fill at most a usual page, because no pin is renewed while a slow client receives them.
     async fn next<H: Host>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
         let now = host.now();
@@ -174,11 +174,15 @@ impl Merge {
             && slowest.is_none_or(|index| *row.key() <= self.cursors[index].after)
         {
             if bytes >= host.page_bytes() {
-                return Ok(rows);
+                break;
             }
             bytes += row.key().len() + row.get().len();
             self.summary.take(row.key(), row.get()).map_err(Error::Fault)?;
             rows.push(row.remove_entry());
+        }
+        // They share the buffers of their pages, which stay reserved until the caller has sent them.
+        if !rows.is_empty() {
+            return Ok(rows);
         }
         self.reserved.retain(|(last, _)| self.received.contains_key(last));
         if let Some(index) = slowest {
@@ -247,7 +251,8 @@ impl Merge {
                         missing.retain(|partition| !partitions.contains(partition));
                         if let Some((last, _)) = page.rows.last() {
                             self.reserved.extend(size.memory.clone().map(|memory| (last.clone(), memory)));
-                            self.wanted_bytes.insert(holder, size.next_bytes_max(host));
+                            let bytes = page.rows.iter().map(|(key, value)| key.len() + value.len()).sum();
+                            self.wanted_bytes.insert(holder, size.next_bytes_max(host, bytes));
                         }
                         let (routing, after) = (Arc::clone(routing), request.after.clone());
                         let cursor = Cursor { holder, partitions, routing, after, renew_at };

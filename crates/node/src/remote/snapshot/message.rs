@@ -4,10 +4,13 @@
 
 use std::ops::Bound;
 
+use base::limits::SNAPSHOT_CHUNK_BYTES;
 use base::{DecodeError, Fault, Reader, Revision, codec, put};
 use bytes::Bytes;
 use mvcc::View;
 use mvcc::partial::{LARGE_PAGE_BYTES_MAX, PAGE_PAIRS_MAX};
+
+use crate::remote::page_size::LargePage;
 
 /// Rows of a snapshot in ascending order: the key and the value of each.
 pub type Rows = Vec<(Bytes, Bytes)>;
@@ -29,6 +32,13 @@ pub(super) struct Request {
 pub(super) struct Page {
     pub(super) rows: Rows,
     pub(super) is_last: bool,
+}
+
+/// See [`crate::remote::large_page`].
+pub(crate) fn large_page(body: &Bytes) -> Option<LargePage> {
+    let mut request = Request::decode(body.clone()).ok()?;
+    let bytes = std::mem::replace(&mut request.page_bytes, SNAPSHOT_CHUNK_BYTES).min(LARGE_PAGE_BYTES_MAX);
+    (bytes > SNAPSHOT_CHUNK_BYTES).then(|| LargePage { bytes, usual_body: request.encode() })
 }
 
 impl Request {

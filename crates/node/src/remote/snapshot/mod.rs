@@ -33,4 +33,5 @@ pub use download::Download;
 pub use holder::serve;
 pub use host::Host;
 pub use message::Rows;
+pub(super) use message::large_page;
 pub use pins::Pins;
