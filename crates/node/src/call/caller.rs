@@ -6,15 +6,17 @@ use std::pin::pin;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{Instant, NodeId};
+use base::{GroupId, Instant, NodeId};
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 
 use super::envelope::{Call, HolderError, Reply, Service};
 use super::locator::Locator;
 
-/// How often a call that waits for its reply checks whether its holder has been replaced.
+/// How often a call that waits for its reply checks whether its holder has been replaced, or lacks a leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A client gets this only if no holder has found a leader within the request timeout.
+const TIMED_OUT: &str = "etcdserver: request timed out";
 
 /// Why a call has no reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,17 +96,41 @@ pub async fn call(caller: &impl Caller, to: NodeId, call: &Call) -> Result<Bytes
         // These may be meant for one particular replica, and lose much work if they are abandoned.
         Service::Inspect | Service::Snapshot | Service::Split => caller.send(to, call).await,
     };
-    if !matches!(sent, Err(CallFailure::NotSent)) {
+    caller.locator(|locator| match sent.as_ref().map(|reply| &reply.result) {
+        Err(CallFailure::NotSent) => {}
+        Err(CallFailure::Lost) => locator.on_call_failed(to, |_| true),
         // A holder that is cut off from its leader still replies, but only after a timeout.
-        let is_served = (sent.as_ref())
-            .is_ok_and(|reply| !matches!(reply.result, Err(HolderError::Unavailable(_) | HolderError::Unknown(_))));
-        caller.locator(|locator| locator.on_call_ended(to, is_served || planted(Defect::LeaderlessHolderKept)));
-    }
+        Ok(Err(HolderError::Unavailable(_) | HolderError::Unknown(_))) if !planted(Defect::LeaderlessHolderKept) => {
+            locator.on_call_failed(to, |partition| call.partitions.contains(&partition));
+        }
+        Ok(_) => locator.on_call_served(to),
+    });
     let Reply { leaders, result } = sent.map_err(CallError::Failed)?;
     // Hints about other partitions are ignored, so that a peer cannot make the locator grow.
     let hints = leaders.into_iter().filter(|(partition, _)| call.partitions.contains(partition));
     caller.locator(|locator| hints.for_each(|(partition, leader)| locator.learn(partition, leader)));
     result.map_err(CallError::Holder)
+}
+
+/// Runs the holder's side of a repeatable call, and ends it while it `needs_leader` and this member lacks one. The
+/// caller cannot notice that by itself: a holder that is cut off from the other holders still responds to pings.
+///
+/// # Errors
+/// [`HolderError::Unavailable`], after which the caller tries another holder.
+pub(crate) async fn serve_while_led<F: Future + Unpin>(
+    holder: &impl Caller,
+    partitions: &[GroupId],
+    needs_leader: impl Fn() -> bool,
+    mut serve: F,
+) -> Result<F::Output, CallError> {
+    loop {
+        if let Either::Left((output, _)) = select(&mut serve, pin!(holder.pause(CHECK_INTERVAL))).await {
+            return Ok(output);
+        }
+        if holder.locator(|locator| locator.lacks_leader(partitions)) && needs_leader() {
+            return Err(CallError::Holder(HolderError::Unavailable(TIMED_OUT.to_owned())));
+        }
+    }
 }
 
 /// Ends a call once its holder is unresponsive and has a successor, which is long before the connection times out.

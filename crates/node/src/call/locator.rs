@@ -46,6 +46,14 @@ struct Hint {
     leader: Leader,
     /// The local replica has since lost contact with its leader.
     is_lost: bool,
+    /// A call has since failed in a way that concerns this partition.
+    has_failed: bool,
+}
+
+impl Hint {
+    const fn new(leader: Leader) -> Self {
+        Self { leader, is_lost: false, has_failed: false }
+    }
 }
 
 /// What one member knows about the location of the partitions.
@@ -115,7 +123,7 @@ impl Locator {
         };
         self.observed.insert(partition, node);
         if self.hints.get(&partition).is_none_or(|hint| hint.leader.ballot <= ballot) {
-            self.hints.insert(partition, Hint { leader: Leader { node, ballot }, is_lost: false });
+            self.hints.insert(partition, Hint::new(Leader { node, ballot }));
         }
     }
 
@@ -123,14 +131,15 @@ impl Locator {
     pub fn learn(&mut self, partition: GroupId, leader: Leader) {
         if self.raise_hint(partition, leader) == leader {
             self.failed.retain(|node| *node != leader.node);
+            self.hints.entry(partition).and_modify(|hint| hint.has_failed = false);
         }
     }
 
     /// Records a leader unless one with a higher ballot is known, and returns the one that counts.
     pub(crate) fn raise_hint(&mut self, partition: GroupId, leader: Leader) -> Leader {
-        let hint = self.hints.entry(partition).or_insert(Hint { leader, is_lost: false });
+        let hint = self.hints.entry(partition).or_insert(Hint::new(leader));
         if hint.leader.ballot < leader.ballot {
-            *hint = Hint { leader, is_lost: false };
+            *hint = Hint::new(leader);
         }
         hint.leader
     }
@@ -162,10 +171,24 @@ impl Locator {
         !self.unresponsive.is_empty() && table.partitions().any(|partition| is_unavailable(table.holders(partition)))
     }
 
-    /// Records whether a member was able to serve a call that was sent to it.
-    pub(super) fn on_call_ended(&mut self, holder: NodeId, is_served: bool) {
+    /// Whether the local replica of group 0, or of one of these partitions, has no responsive leader.
+    pub(super) fn lacks_leader(&self, partitions: &[GroupId]) -> bool {
+        let mut groups = partitions.iter().chain([&GroupId::META]);
+        groups.any(|group| self.observed.get(group).is_none_or(|leader| self.unresponsive.contains(leader)))
+    }
+
+    pub(super) fn on_call_served(&mut self, holder: NodeId) {
         self.failed.retain(|node| *node != holder);
-        self.failed.extend((!is_served).then_some(holder));
+    }
+
+    /// A call got no reply, or found no leader. The holder stays first in the partitions that it leads and that the
+    /// failure does not concern, because their other holders depend on it, and may be cut off from it.
+    pub(super) fn on_call_failed(&mut self, holder: NodeId, concerns: impl Fn(GroupId) -> bool) {
+        self.failed.retain(|node| *node != holder);
+        self.failed.push(holder);
+        for (partition, hint) in &mut self.hints {
+            hint.has_failed |= hint.leader.node == holder && concerns(*partition);
+        }
     }
 
     /// Whether this member serves a partition: it is listed as a holder, and its replica is readable.
@@ -228,6 +251,7 @@ impl Locator {
         candidates.sort_by_key(|node| {
             let rank = match hint.filter(|hint| hint.leader.node == *node) {
                 _ if self.unresponsive.contains(node) => usize::MAX,
+                Some(Hint { is_lost: false, has_failed: false, .. }) => 0,
                 _ if let Some(position) = self.failed.iter().position(|failed| failed == node) => 3 + position,
                 Some(Hint { is_lost: false, .. }) => 0,
                 Some(Hint { is_lost: true, .. }) => 2,
@@ -330,13 +354,13 @@ mod tests {
         let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
         let locator = &mut member_two(Holders::Table(table));
         locator.learn(PARTITION, leader(1, 2));
-        locator.on_call_ended(NodeId(1), false);
+        locator.on_call_failed(NodeId(1), |_| true);
         locator.learn(PARTITION, leader(1, 1));
         check(locator, &[3, 1]);
         locator.learn(PARTITION, leader(1, 2));
         check(locator, &[1, 3]);
-        locator.on_call_ended(NodeId(1), false);
-        locator.on_call_ended(NodeId(1), true);
+        locator.on_call_failed(NodeId(1), |_| true);
+        locator.on_call_served(NodeId(1));
         check(locator, &[1, 3]);
     }
 
@@ -345,7 +369,7 @@ mod tests {
         let table = Table::from_iter([(PARTITION, vec![NodeId(1), NodeId(3)])]);
         let locator = &mut member_two(Holders::Table(table));
         locator.learn(PARTITION, leader(1, 1));
-        locator.on_call_ended(NodeId(1), false);
+        locator.on_call_failed(NodeId(1), |_| true);
         for (unresponsive, expected) in [(&[][..], [3, 1]), (&[1], [3, 1]), (&[], [1, 3])] {
             locator.set_unresponsive(unresponsive.iter().copied().map(NodeId).collect());
             check(locator, &expected);

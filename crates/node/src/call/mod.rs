@@ -21,6 +21,7 @@ pub(crate) mod scripted;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use caller::serve_while_led;
 pub use caller::{CallError, CallFailure, Caller, call};
 pub use envelope::{CALL_BYTES_MAX, Call, HolderError, REPLY_BYTES_MAX, Reply, Service};
 pub use locator::{Holders, Leader, Locator};

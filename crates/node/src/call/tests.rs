@@ -84,6 +84,20 @@ fn holders_that_find_no_leader_take_turns() {
 }
 
 #[test]
+fn a_leader_stays_first_after_it_has_found_no_leader_for_another_partition() {
+    let unavailable = CallError::Holder(HolderError::Unavailable(String::new()));
+    for (error, next) in [(unavailable, 3), (CallError::Failed(CallFailure::Lost), 2)] {
+        let caller = ScriptedCaller::new(held_by(&[2, 3]), [Err(error.clone()), Ok(RESPONSE)].map(ending_with));
+        let leader = Leader { node: NodeId(3), ballot: Ballot::new(1, NodeId(3)) };
+        caller.locator(|locator| locator.learn(PARTITION, leader));
+        let other = Call { service: Service::Read, partitions: vec![GroupId(2)], body: Bytes::new() };
+        assert_eq!(call(&caller, leader.node, &other).now_or_never(), Some(Err(error)));
+        assert_eq!(run(&caller, Service::Write), Ok(Served::Remote(RESPONSE)));
+        assert_eq!(caller.called(), [3, next]);
+    }
+}
+
+#[test]
 fn rounds_back_off_until_the_deadline() {
     for (holders, attempts) in [(&[2, 3][..], 16), (&[], 0)] {
         let caller = ScriptedCaller::new(held_by(holders), []);

@@ -2,6 +2,7 @@
 //!
 //! Invariant: what a holder reports includes every write that was acknowledged before the query arrived.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use base::limits::{IMPORT_LEASES_MAX, RESPONSE_BYTES_MAX};
@@ -11,6 +12,7 @@ use mvcc::{Identity, ImportCursor, Joined, RangeRequest, ReadError, Reject};
 
 use super::host::Host;
 use super::query::{LeaseNeed, Query, Response};
+use crate::call::serve_while_led;
 use crate::member::{Failure, Store};
 use crate::remote::{CallError, HolderError};
 
@@ -27,7 +29,8 @@ const IMPORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub async fn serve_query<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
     let malformed = |error| CallError::Holder(HolderError::Invalid(format!("sinew: malformed remote call: {error}")));
     let query = Query::decode(body).map_err(malformed)?;
-    Ok(respond(host, partitions, &query).await?.encode())
+    let response = serve_while_led(host, partitions, || true, pin!(respond(host, partitions, &query))).await?;
+    Ok(response?.encode())
 }
 
 /// This member must hold the partitions.

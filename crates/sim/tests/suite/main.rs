@@ -9,6 +9,7 @@ mod jobs;
 mod planted;
 mod round_trips;
 mod runs;
+mod stranded;
 mod swarm;
 mod workload;
 

@@ -4,6 +4,7 @@
 //! Unless that is known, it passes a read barrier: at the revision of the call's grants, or else at the oracle's
 //! current one. The revision of the request alone does not show that the oracle has reached it.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
@@ -14,17 +15,21 @@ use mvcc::{Joined, ReadError, Reject, State};
 
 use super::host::{Error, Host};
 use super::message::{At, Body, Request, Response};
+use crate::call::serve_while_led;
 use crate::protocol::CallGrants;
 
 /// Serves a call of another member, and returns the body of the reply.
 pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
     let (grants, body) = CallGrants::split(body).map_err(Error::Malformed)?;
     let request = Request::decode(body).map_err(Error::Malformed)?;
+    let needs_barrier = || readable_to(host, partitions, &request.keys()) < request.at.least();
     // Waiting for a leader here would use up the time in which another holder could serve the read.
-    if !host.has_leader() && readable_to(host, partitions, &request.keys()) < request.at.least() {
+    if !host.has_leader() && needs_barrier() {
         return Err(Error::NoLeader);
     }
-    Ok(respond(host, partitions, &request, grants).await?.encode())
+    let responding = pin!(respond(host, partitions, &request, grants));
+    let response = serve_while_led(host, partitions, needs_barrier, responding).await?;
+    Ok(response?.encode())
 }
 
 pub(super) async fn respond<H: Host>(
