@@ -174,7 +174,10 @@ impl PeerMessage {
                 | OracleMessage::Settle { .. }
                 | OracleMessage::Settled { .. } => ClusterVersion::PARTITIONS,
                 OracleMessage::AllocateFor { .. } | OracleMessage::Grants { .. } => ClusterVersion::GRANTS,
-                OracleMessage::AllocateAtOnce { .. } | OracleMessage::Unconfirmed { .. } | OracleMessage::Probe { .. } | OracleMessage::Promise { .. } => ClusterVersion::REQUESTER_CONFIRMS,
+                OracleMessage::AllocateAtOnce { .. }
+                | OracleMessage::Unconfirmed { .. }
+                | OracleMessage::Probe { .. }
+                | OracleMessage::Promise { .. } => ClusterVersion::REQUESTER_CONFIRMS,
             },
             Self::Batch(BatchMessage::Request { parts, .. }) => {
                 parts.iter().map(|(_, part)| part_since(part)).fold(ClusterVersion::TRANSACTION_BATCHES, Ord::max)

@@ -346,7 +346,7 @@ fn outcomes_have_these_bytes() {
     check_outcome(&outcome(OutcomeResult::Limit(true)), b"\x01\x06\x17\x01");
     check_outcome(&outcome(OutcomeResult::Replication(true)), b"\x01\x06\x18\x01");
     check_outcome(&outcome(OutcomeResult::Journal(true)), b"\x01\x06\x19\x01");
-    check_outcome(&outcome(OutcomeResult::LeaseClosing(vec![(base::GroupId(2), 9)])), b"\x01\x06\x1a\x01\x02\x09");
+    check_outcome(&outcome(OutcomeResult::LeaseClosing(vec![(GroupId(2), 9)])), b"\x01\x06\x1a\x01\x02\x09");
     check_outcome(&outcome(OutcomeResult::LeaseSeal(true)), b"\x01\x06\x12\x01");
     let op = |revision, result| OpOutcome { revision: Revision(revision), result };
     let txn = TxnResult {

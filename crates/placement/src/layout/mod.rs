@@ -17,6 +17,7 @@ mod zones;
 
 use base::NodeId;
 
+pub(crate) use crate::topology::is_serving;
 use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
 pub use new_partitions::Obstacle;
 pub(crate) use new_partitions::place_targets;
@@ -35,11 +36,6 @@ pub(crate) fn marginal_cost(count: usize, weight: u32) -> u64 {
 /// Whether a node has left the cluster or is about to, so that nothing may depend on it.
 pub(crate) fn is_removed(topology: &Topology, node: NodeId) -> bool {
     topology.nodes.get(&node).is_none_or(|record| record.intent == Intent::Remove)
-}
-
-/// Whether a node may keep its replicas and its vote.
-pub(crate) fn is_serving(record: &NodeRecord) -> bool {
-    record.intent == Intent::Serve && !record.is_dead
 }
 
 /// The number of voters that each partition should have; `None` for one on every node.

@@ -23,7 +23,6 @@ use std::time::Duration;
 use base::planted::{Defect, planted};
 use base::{GroupId, NodeId, ReplicaId};
 
-use crate::layout::is_serving;
 use crate::split::PartitionSplit;
 use crate::table::Table;
 pub use auto::Auto;
@@ -168,6 +167,11 @@ impl NodeRecord {
         let intent = if member.is_voter { Intent::Serve } else { Intent::Learn };
         Self { intent, has_started: member.is_voter, ..Self::default() }
     }
+}
+
+/// Whether a node may keep its replicas and its vote.
+pub(crate) fn is_serving(record: &NodeRecord) -> bool {
+    record.intent == Intent::Serve && !record.is_dead
 }
 
 impl Topology {

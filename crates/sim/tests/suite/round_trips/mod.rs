@@ -1,8 +1,8 @@
 //! The latency of requests in round trips between nodes, with three replicas of twelve ranges.
 //!
 //! A figure is the mean over every pair of a node and a range. An idle cluster serves one sample at a time. A busy one
-//! has sixteen writers, and serves one sample at each node, which shortens the run. `sample` has the requests, which are
-//! those of `cargo xtask bench distance`.
+//! has sixteen writers, and serves one sample at each node, which shortens the run. `sample` has the requests, which
+//! are those of `cargo xtask bench distance`.
 
 mod sample;
 mod zones;
