@@ -521,7 +521,7 @@ impl Replica {
     /// replica that knows of one with a higher priority lets that one campaign first.
     pub(crate) fn start_election_timer(&mut self, since: Instant) {
         let timeout_us = micros(self.config.election_timeout);
-        let courtesy_us = if self.config.leader_priority < self.preferred { timeout_us } else { 0 };
+        let courtesy_us = if self.priority() < self.preferred { timeout_us } else { 0 };
         let jitter_us = self.random.below(timeout_us.max(1));
         let waits_us = timeout_us.saturating_add(courtesy_us).saturating_add(jitter_us);
         self.election_deadline = Instant(since.0.saturating_add(waits_us));

@@ -40,7 +40,9 @@ impl Orders {
         let ballot = group.replica.ballot();
         if !stays(me) && self.transferred.get(&id) != Some(&ballot) {
             let is_eligible = |node| stays(node) && turn.peers.is_alive(now, node);
+            let outlying = &turn.leader_order.outlying;
             let successor = (group.successor(Index(1), |node| Some(node) == preferred && is_eligible(node)))
+                .or_else(|| group.successor(Index(1), |node| !outlying.contains(&node) && is_eligible(node)))
                 .or_else(|| group.successor(Index(1), is_eligible));
             if let Some(successor) = successor {
                 if group.replica.transfer_leadership(now, successor).is_ok() {

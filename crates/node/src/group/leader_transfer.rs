@@ -1,5 +1,7 @@
 //! Chooses the target of a leadership transfer.
 
+use std::collections::BTreeSet;
+
 use base::{Index, NodeId, ReplicaId};
 use kernel::Status;
 
@@ -20,10 +22,12 @@ impl Group {
         successor.map(|(replica, ..)| replica)
     }
 
-    /// The replica on the node `to`, or else the live and connected voter with the longest log.
+    /// The replica on the node `to`, or else the live and connected voter with the longest log. Among equals, one
+    /// in the leader zones is chosen.
     pub(crate) fn transfer_target(
         &self,
         to: Option<NodeId>,
+        outlying: &BTreeSet<NodeId>,
         is_connected: impl Fn(NodeId) -> bool,
     ) -> Option<ReplicaId> {
         let Status { membership, peers, .. } = self.replica.status();
@@ -31,10 +35,11 @@ impl Group {
             return membership.nodes.iter().find(|(_, node)| **node == to).map(|(replica, _)| *replica);
         }
         let is_connected = |replica| membership.nodes.get(replica).is_some_and(|node| is_connected(*node));
+        let is_preferred = |replica| membership.nodes.get(&replica).is_some_and(|node| !outlying.contains(node));
         peers
             .iter()
             .filter(|(replica, _, alive)| *alive && is_connected(replica) && self.can_lead(*replica))
-            .max_by_key(|(_, matched, _)| *matched)
+            .max_by_key(|(replica, matched, _)| (*matched, is_preferred(*replica)))
             .map(|(replica, ..)| *replica)
     }
 

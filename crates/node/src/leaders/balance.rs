@@ -45,6 +45,8 @@ pub(crate) struct Balance {
     /// The reach for which this node has given up group 0. Its leader priority counts again once it has a higher one.
     yielded_at: Option<u64>,
     backoff: Backoff,
+    /// Delays the return of group 0 to the leader zones, whose links may break again.
+    return_backoff: Backoff,
     reports: BTreeMap<NodeId, Report>,
     tenures: BTreeMap<GroupId, Tenure>,
     /// The peers that may be better leaders of a partition.
@@ -74,6 +76,9 @@ struct Tenure {
     ballot: Ballot,
     /// The earliest time for a transfer.
     transfer_at: Instant,
+    /// When the two backoffs of group 0 end.
+    yield_at: Instant,
+    return_at: Instant,
     /// A successor must have the log up to here. It is the sample before the last, so a stalled voter falls behind it
     /// within two election timeouts, however few writes there are.
     required: Index,
@@ -136,8 +141,8 @@ impl Balance {
         }
         if let Some(meta) = turn.groups.get_mut(GroupId::META) {
             // A priority would take back a group that this node has to give up.
-            let has_yielded = self.yielded_at.is_some() || turn.leader_order.outlying.contains(&turn.config.id);
-            meta.replica.suspend_leader_priority(has_yielded || self.condition == Condition::Stalled);
+            let is_unwanted = self.yielded_at.is_some() || turn.leader_order.outlying.contains(&turn.config.id);
+            meta.replica.suspend_leader_priority(is_unwanted || self.condition == Condition::Stalled);
         }
     }
 
@@ -154,8 +159,8 @@ impl Balance {
         for id in &movable_groups(turn, balances_group_0) {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
             group.replica.set_distant_voters(!turn.leader_order.outlying.is_empty());
-            let backoff = if *id == GroupId::META { self.backoff.length(now) } else { Duration::ZERO };
-            let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers, backoff);
+            let backoffs = [&self.backoff, &self.return_backoff];
+            let mut tenure = Tenure::renew(tenures.get(id), group, now, &turn.peers, backoffs);
             let order = turn.leader_order.of(*id, group.replica.membership());
             let rivals = rivals(*id, &order, &turn.leader_order.outlying, me, reach >= reach_max);
             self.candidates.extend(rivals.iter().filter(|node| **node != me));
@@ -163,14 +168,24 @@ impl Balance {
                 let reach = if node == me { reach } else { self.settled_reach(node, reach_max, &turn.peers)? };
                 self.cores.is_electable(node, &order).then(|| self.cores.merit(*id, meta_leader, node, reach))
             };
-            let better = successors(&rivals, me, merit);
+            let mut better = successors(&rivals, me, merit);
+            let is_return = |node| merit(node) == merit(me);
+            if *id == GroupId::META {
+                let outlying = &turn.leader_order.outlying;
+                better.retain(|node| match is_return(*node) {
+                    true => now >= tenure.return_at,
+                    // Leaving the leader zones needs no backoff, because every way back has one.
+                    false => now >= tenure.yield_at || outlying.contains(node) && !outlying.contains(&me),
+                });
+            }
             if now >= tenure.transfer_at
                 && let Some(successor) = better.into_iter().find(|node| tenure.try_transfer(group, now, *node))
             {
                 tenure.transfer_at = now + RETRY_TIMEOUTS * turn.peers.silence_max;
                 turn.groups.mark_dirty(*id);
-                // A return to the leader zones is no sign of a bad link.
-                if *id == GroupId::META && merit(successor) > merit(me) {
+                if *id == GroupId::META && is_return(successor) {
+                    self.return_backoff.double(now, turn.peers.silence_max);
+                } else if *id == GroupId::META {
                     self.yielded_at = Some(reach);
                     self.backoff.double(now, turn.peers.silence_max);
                 }
@@ -211,13 +226,16 @@ impl Backoff {
 impl Tenure {
     /// Continues the tenure `known`, or starts one if the ballot is new. A new leader keeps the group for at least an
     /// election timeout, in which it learns why its predecessor gave it up.
-    fn renew(known: Option<&Self>, group: &Group, now: Instant, peers: &Peers, backoff: Duration) -> Self {
+    fn renew(known: Option<&Self>, group: &Group, now: Instant, peers: &Peers, backoffs: [&Backoff; 2]) -> Self {
         let (ballot, last) = (group.replica.ballot(), group.replica.last_index());
         let sample = (last, now + peers.silence_max);
         match known.filter(|known| known.ballot == ballot) {
             Some(known) if now < known.sample.1 => *known,
             Some(known) => Self { required: known.sample.0, sample, ..*known },
-            None => Self { ballot, transfer_at: sample.1.max(now + backoff), required: last, sample },
+            None => {
+                let [yield_at, return_at] = backoffs.map(|backoff| now + backoff.length(now));
+                Self { ballot, transfer_at: sample.1, yield_at, return_at, required: last, sample }
+            }
         }
     }
 

@@ -38,7 +38,8 @@ pub(crate) fn transfer_leadership(turn: &mut Turn, ticket: Ticket, id: GroupId, 
     let Some(group) = turn.groups.touch(id) else {
         return turn.reply(ticket, Response::Refused(Refusal::NotLeader(None)));
     };
-    let target = group.transfer_target(to, |node| turn.peers.is_connected(node)).ok_or(Refusal::BadMembership);
+    let target = group.transfer_target(to, &turn.leader_order.outlying, |node| turn.peers.is_connected(node));
+    let target = target.ok_or(Refusal::BadMembership);
     let started = target.and_then(|target| match group.stall.is_stuck(turn.now, group.applied) {
         true => group.replica.resign(turn.now, target),
         false => group.replica.transfer_leadership(turn.now, target),

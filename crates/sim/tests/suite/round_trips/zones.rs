@@ -48,6 +48,20 @@ fn leaders_leave_their_zone_only_while_it_is_cut_off_from_some_node() {
     }
 }
 
+#[test]
+fn an_intermittent_link_does_not_keep_group_0_in_the_leader_zone() {
+    with_zones(3, 1, &|testbed| {
+        let [far, preferred, other] = [1, 2, 3].map(NodeId);
+        prefer(testbed, &["zone-1"]);
+        for round in 0..10 {
+            testbed.cut(preferred, far);
+            testbed.run(vec![Box::pin(testbed.sleep(Duration::from_secs(4)))]);
+            assert_eq!(testbed.leader(GroupId::META), other, "round {round}");
+            testbed.heal();
+        }
+    });
+}
+
 /// Whether a node is in zone 0.
 const fn is_far(node: NodeId) -> bool {
     node.0 % 3 == 1
