@@ -253,6 +253,7 @@ impl Member for SimHost {
     fn view(&self, group: GroupId) -> Result<Box<dyn View>, Error> {
         match self.is_readable(group) {
             true => Ok(self.stores.view(group)),
+            false if self.locator.borrow().is_retired(group) => Err(Failure::Rejected(Reject::Moved).into()),
             false => Err(Failure::Fault(Fault::Refused(format!("there is no readable replica of {group}"))).into()),
         }
     }
