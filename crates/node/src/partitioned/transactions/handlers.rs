@@ -386,14 +386,20 @@ impl Transactions {
     }
 }
 
-/// Whether a transaction may start under a placement table. Each participant must have a leader, or the locks in the
-/// others would block their reads until it has one. The leaders of absent partitions must have reported recently, so
-/// that it begins above their floors: one that does not is refused as late, and its outcome is unknown.
+/// A replica still follows a leader that receives nothing from this node, so only responses count.
+fn has_responsive_leader(turn: &mut Turn, group: GroupId) -> bool {
+    let Some(leader) = turn.find_leader(group) else { return false };
+    leader == turn.config.id || !turn.peers.is_unresponsive(turn.now, leader, turn.peers.silence_max)
+}
+
+/// Whether a transaction may start under a placement table. Each participant must have a responsive leader, or the
+/// locks in the others would block their reads and batches until it has one. The leaders of absent partitions must have
+/// reported recently, so that it begins above their floors: one that does not is refused as late, and its outcome is
+/// unknown.
 /// An acceptor that is no participant is awaited only briefly, because three-phase commit must survive its loss.
 fn locate(turn: &mut Turn, txn: &Txn) -> bool {
     let now = turn.now;
-    let is_leaderless = |group: &GroupId| !turn.is_absent(*group) && turn.groups.leader(*group).is_none();
-    if turn.placement.is_some() && txn.participants().iter().any(is_leaderless) {
+    if turn.placement.is_some() && !txn.participants().iter().all(|group| has_responsive_leader(turn, *group)) {
         return false;
     }
     if !txn.participants().iter().chain(txn.acceptors()).any(|group| turn.is_absent(*group)) {
