@@ -105,7 +105,8 @@ mod slow {
     #[ignore = "slow"]
     fn more_writes_than_a_leader_accepts_at_once_are_delayed_instead_of_refused() {
         run(async {
-            let cluster = Cluster::start_with(3, &["--partitions=1", "--election-timeout=5000"]).await;
+            // The leader must keep its role without followers until it has received the writes.
+            let cluster = Cluster::start_with(3, &["--partitions=1", "--election-timeout=10000"]).await;
             let at = cluster.leader().await;
             let (client, port) = (cluster.client(at), cluster.nodes[at].client_port);
             let followers = (0..3).filter(|other| *other != at);

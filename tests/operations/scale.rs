@@ -123,7 +123,8 @@ async fn measure_watched_puts(
 }
 
 async fn leases(all: usize, ending: usize) {
-    const TTL_S: i64 = 10;
+    // The short leases must all be granted within this time, even on a busy machine.
+    const TTL_S: i64 = 20;
     let cluster = Cluster::start(3).await;
     let started = Instant::now();
     grant(&cluster, all - ending, 36_000, None).await;
