@@ -254,6 +254,8 @@ defects! {
     NewReplicaServes = "E9",
     /// The planner moves a leader for any difference in load.
     LeadersChaseLoad = "E10",
+    /// The leader zones apply to the partitions, but not to group 0.
+    OracleIgnoresZones = "E11",
     /// A deposed leader continues to expire leases by its own clock.
     StaleExpiry = "K1",
     /// A new leader keeps the lease deadlines that it tracked earlier, ignoring renewals at the previous leader.
@@ -324,6 +326,10 @@ defects! {
     LeaderlessHolderKept = "V6",
     /// A new connection to a silent member makes it count as reachable.
     ConnectionEndsSuspicion = "V7",
+    /// A call keeps waiting at a holder that has lost its leader.
+    LeaderlessCallWaits = "V8",
+    /// A holder that finds no leader for one partition loses its rank in those that it leads.
+    RefusalDemotesLeader = "V9",
     /// A holder serves a linearizable read that was authorized by outdated users and roles.
     OldUsersRead = "V4",
     /// The cluster version is raised although some members have not announced support for it.
@@ -394,6 +400,18 @@ defects! {
     EndAfterOldestRequest = "T32",
     /// A holder serves the revision of a call by the grants that its own node knows.
     HolderUsesOwnGrants = "T33",
+    /// A transaction gets a revision before all its participants have named it.
+    OrderedWithoutAll = "T34",
+    /// The revision of a transaction counts as a grant of only the participant that named it last.
+    GrantToLastNamer = "T35",
+    /// A leader uses the revision of a transaction although no request that named it was confirmed.
+    OrderUnconfirmed = "T36",
+    /// The named transactions of a leader stay valid in its next ballot.
+    NamesKept = "T37",
+    /// A leader uses the revision of a transaction although it has received a higher one.
+    DescendingOrderUsed = "T38",
+    /// A leader with named transactions reports the end of its log without another request.
+    SettleIgnoresNames = "T39",
     /// A snapshot of several partitions contains values that were written after its revision.
     SavedAfterRevision = "B1",
     /// A backup that is started without `--retention` replaces the archive's retention with the default.
@@ -456,6 +474,46 @@ defects! {
     BatchDecidedInPartitions = "X28",
     /// The requests of an aborted batch all run alone, however many of them conflict.
     ReturnedRequestsPileUp = "X29",
+    /// An ordered transaction commits although its votes have different revisions.
+    RevisionsMayDiffer = "X30",
+    /// A queued record votes without regard to the earlier ones.
+    VoteIgnoresQueue = "X31",
+    /// A queued record votes as if no earlier one could abort.
+    VoteExpectsNoAbort = "X32",
+    /// A veto aborts a queued record that has voted.
+    VetoAfterVote = "X33",
+    /// A vetoed record stays in the queue, and may still vote.
+    VetoLeavesRecord = "X34",
+    /// A false compare aborts a transaction whose failure branch has operations.
+    EarlyFailureDropsWrites = "X35",
+    /// A committed record writes before the earlier conflicting ones.
+    FinishOutOfOrder = "X36",
+    /// A committed record does not wait for the earlier ones that only read its keys.
+    WritePassesReader = "X37",
+    /// An ordinary write is applied although it conflicts with a queued record.
+    PutPassesQueue = "X38",
+    /// A read does not wait for a queued record that has not voted.
+    ReadPassesUnvoted = "X39",
+    /// A read does not wait for a committed record that has yet to write.
+    ReadPassesDecided = "X40",
+    /// A store counts as complete beyond a queued record that has not voted.
+    WatchPassesUnvoted = "X41",
+    /// A response has the pairs of an early vote, although earlier records may change them.
+    EarlyPairsReturned = "X42",
+    /// The end of a lease does not wait for the queued records that may attach keys to it.
+    EndMissesQueuedKeys = "X43",
+    /// A transaction is named while another one holds locks in the partition.
+    OrderedBesideLocks = "X44",
+    /// A coordinator does not report a known revision to the participants that have not voted.
+    NoReminder = "X45",
+    /// One participant reports all revisions of a transaction as applied.
+    RevisionCountedOnce = "X46",
+    /// A leader names a transaction however many others conflict with it.
+    UnboundedQueue = "X47",
+    /// A batch is aborted after a second although all its participants have leaders.
+    BatchTimesOut = "X48",
+    /// A leader prepares a transaction for which its node has no disk space.
+    PrepareIgnoresQuota = "X49",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

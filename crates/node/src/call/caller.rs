@@ -127,7 +127,8 @@ pub(crate) async fn serve_while_led<F: Future + Unpin>(
         if let Either::Left((output, _)) = select(&mut serve, pin!(holder.pause(CHECK_INTERVAL))).await {
             return Ok(output);
         }
-        if holder.locator(|locator| locator.lacks_leader(partitions)) && needs_leader() {
+        let lacks_leader = holder.locator(|locator| locator.lacks_leader(partitions));
+        if lacks_leader && needs_leader() && !planted(Defect::LeaderlessCallWaits) {
             return Err(CallError::Holder(HolderError::Unavailable(TIMED_OUT.to_owned())));
         }
     }

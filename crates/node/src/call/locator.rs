@@ -187,7 +187,8 @@ impl Locator {
         self.failed.retain(|node| *node != holder);
         self.failed.push(holder);
         for (partition, hint) in &mut self.hints {
-            hint.has_failed |= hint.leader.node == holder && concerns(*partition);
+            let is_concerned = concerns(*partition) || planted(Defect::RefusalDemotesLeader);
+            hint.has_failed |= hint.leader.node == holder && is_concerned;
         }
     }
 

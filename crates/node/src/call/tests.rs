@@ -86,7 +86,12 @@ fn holders_that_find_no_leader_take_turns() {
 #[test]
 fn a_leader_stays_first_after_it_has_found_no_leader_for_another_partition() {
     let unavailable = CallError::Holder(HolderError::Unavailable(String::new()));
-    for (error, next) in [(unavailable, 3), (CallError::Failed(CallFailure::Lost), 2)] {
+    for (error, defect, next) in [
+        (unavailable.clone(), None, 3),
+        (CallError::Failed(CallFailure::Lost), None, 2),
+        (unavailable, Some(Defect::RefusalDemotesLeader), 2),
+    ] {
+        plant(defect);
         let caller = ScriptedCaller::new(held_by(&[2, 3]), [Err(error.clone()), Ok(RESPONSE)].map(ending_with));
         let leader = Leader { node: NodeId(3), ballot: Ballot::new(1, NodeId(3)) };
         caller.locator(|locator| locator.learn(PARTITION, leader));

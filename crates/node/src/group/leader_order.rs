@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::planted::{Defect, planted};
 use base::{GroupId, NodeId};
 use kernel::Membership;
 use placement::{Row, Topology};
@@ -19,7 +20,8 @@ pub(crate) struct LeaderOrder {
 
 impl LeaderOrder {
     pub(crate) fn new(topology: &Topology) -> Self {
-        Self { placed: placed_preferences(topology), outlying: topology.outlying_nodes() }
+        let outlying = if planted(Defect::OracleIgnoresZones) { BTreeSet::new() } else { topology.outlying_nodes() };
+        Self { placed: placed_preferences(topology), outlying }
     }
 
     /// The voters of a group, from the best leader to the worst.

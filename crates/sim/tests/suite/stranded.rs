@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use base::planted::{Defect, plant};
 use base::{GroupId, NodeId};
 use bytes::Bytes;
 use mvcc::{Command, Put, RangeRequest};
@@ -38,6 +39,13 @@ struct Cut {
 
 #[test]
 fn the_connected_nodes_serve_lists_puts_and_watches_within_five_seconds() {
+    check(1, Lost::Both, true);
+}
+
+#[test]
+#[should_panic(expected = "the list from")]
+fn a_call_that_waits_at_the_stranded_node_is_found() {
+    plant(Some(Defect::LeaderlessCallWaits));
     check(1, Lost::Both, true);
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::planted::{Defect, plant};
 use base::{GroupId, NodeId};
 use placement::Factor;
 use sim::{Config, Counter, Testbed, TestbedClient};
@@ -20,6 +21,18 @@ fn no_put_or_get_in_the_near_zones_waits_for_the_far_one() {
             prefer(testbed, &["zone-1", "zone-2"]);
             let slowest = slowest_near_request(testbed);
             assert!(slowest < FAR / 2, "{slowest:?} on {nodes} nodes");
+        });
+    }
+}
+
+#[test]
+fn an_oracle_that_stays_in_the_far_zone_is_found() {
+    for defect in [None, Some(Defect::OracleIgnoresZones)] {
+        plant(defect);
+        with_zones(3, 2, &|testbed| {
+            prefer(testbed, &["zone-1", "zone-2"]);
+            let slowest = slowest_near_request(testbed);
+            assert_eq!(slowest >= FAR, defect.is_some(), "{slowest:?} with {defect:?}");
         });
     }
 }
