@@ -17,6 +17,7 @@ use crate::support::client::{get_request, prefix_request, put_op, put_request, r
 use crate::support::cluster::Cluster;
 use crate::support::commands::{ctl, says};
 use crate::support::scenario::{TIMEOUT, eventually, run};
+use crate::support::versions::wait_for_ordered_transactions;
 
 #[test]
 fn users_see_only_their_permitted_keys() {
@@ -144,13 +145,14 @@ fn a_token_outlives_restarts_and_a_watch_ends_with_its_permission() {
 fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
     run(async {
         let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--partitions=4"]).await;
+        wait_for_ordered_transactions(&cluster).await;
         let channel = cluster.client(0).channel();
         let mut admin = Admin::new(channel.clone());
         admin.add_user("alice", Some((Type::Readwrite, "a", "z"))).await;
         admin.enable().await;
         let token = sign_in(channel.clone(), "alice").await.expect("a token");
         let root = sign_in(channel.clone(), "root").await.expect("a token");
-        // All want the same keys, so most wait for locks when the role is taken away.
+        // Several transactions are queued for the same keys when the role is taken away.
         let (written, mut revisions) = tokio::sync::mpsc::unbounded_channel();
         for writer in 0..9 {
             let (mut kv, token, written) = (cluster.client(writer % 3).kv(), token.clone(), written.clone());

@@ -108,6 +108,7 @@ check("transactions show who waits for whom", async (tab) => {
   await shows(card(tab, "Open transactions"), /No open transactions/);
   await tab.route("**/api/transactions", (route) => route.fulfill({ json: lockWait() }));
   await shows(card(tab, "Who waits for whom"), /waiter\s+holder\s+3/);
+  await shows(card(tab, "Open transactions"), /blocks 1 request[^]*3: prepared[^]*3: waiting for admission/);
 });
 
 check("only the current page of a visible tab polls", async (tab) => {

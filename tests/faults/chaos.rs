@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use test_machine::SmallDisk;
 
-use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
 use crate::support::judge::Judge;
 use crate::support::metrics::batched;
 use crate::support::netns::Namespaces;
 use crate::support::proxy::{Network, Weather};
 use crate::support::scenario::{between, eventually, run, seed, skip_for_lack_of};
+use crate::support::versions::wait_for_ordered_transactions;
 
 /// How long a write may take before another is tried: longer than an election.
 const ATTEMPT: Duration = Duration::from_secs(3);
@@ -57,21 +57,13 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
             cluster.restart(at);
         }
         cluster.wait_ready().await;
+        wait_for_ordered_transactions(&cluster).await;
         let (endpoints, load_seed) = (cluster.endpoints(), prng.below(1 << 32));
         let judge = if size > 3 {
-            // The judge's transactions conflict so often that a slow machine aborts all their batches. So it takes
-            // transactions on distinct keys to show that this cluster commits batches.
-            eventually("a batch", || async {
-                let load = "bench --workload=txn --directories=64 --clients=8 --total=32 --warmup=0 --endpoints";
-                let endpoint = endpoints[0].clone();
-                // The proxies between the nodes run on this thread.
-                let ran = tokio::task::spawn_blocking(move || Cli::new(load.split(' ')).arg(endpoint).run_split());
-                let ran = ran.await.expect("a thread");
-                (batched(&cluster) > 0).then_some(()).ok_or(ran.err)
-            })
-            .await;
-            // Clients at three nodes are enough for batches, and keep the test short.
-            Judge::of_batches(&endpoints[..3], load_seed).await
+            let judge = Judge::of_contention(&endpoints, load_seed).await;
+            judge.wait_for_transfers("before the faults").await;
+            assert_eq!(batched(&cluster), 0, "a batch has started at cluster version 6");
+            judge
         } else {
             Judge::of_transactions(&endpoints, load_seed).await
         };
@@ -93,7 +85,7 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
                 cluster.restart(killed);
             }
             if let Some(network) = network.as_ref().filter(|_| round % 2 == 1) {
-                // The leader of group 0 coordinates the batches.
+                // The leader of group 0 orders the transactions.
                 let leader = cluster.leader().await;
                 (0..size).filter(|other| *other != leader).for_each(|other| network.cut_both_ways(leader, other));
                 works(&cluster, (leader + 1) % size).await;
@@ -101,6 +93,7 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
             }
             all_work(&cluster).await;
         }
+        judge.wait_for_transfers("after the faults").await;
         judge.verdict().await;
     });
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use base::ClusterVersion;
 use futures_util::future::{join_all, select_all};
 use futures_util::{SinkExt as _, StreamExt as _};
 use h2::RecvStream;
@@ -21,10 +22,13 @@ use crate::support::edge::{Edge, metric};
 use crate::support::json_client::{Http, WebSocket, base64};
 use crate::support::metrics::batched;
 use crate::support::raw_grpc::{body_bytes, connect, framed, open, read, request, status};
+use crate::support::releases::{start_with_release, upgrade_all_but};
 use crate::support::scenario::{TIMEOUT, eventually, run};
+use crate::support::versions::wait_for_ordered_transactions;
 use crate::support::watch::{Stream, from, prefix, revisions};
 
 const LIMITED: &str = "--memory-limit=256MiB";
+const LIMITED_PARTITIONS: [&str; 3] = [LIMITED, "--partitions=2", "--partition-rule==keys"];
 const BATCHES: &str = "etcd_disk_backend_commit_duration_seconds_count";
 const MB: usize = 1_000_000;
 
@@ -335,43 +339,47 @@ fn a_stream_continues_in_small_chunks_while_stalled_ones_fill_the_budget() {
     });
 }
 
+/// Counts 160 MB in 40 concurrent transactions with little memory, and replaces them in 40 more. Returns how many of
+/// the latter ran in batches.
+async fn read_and_replace_large_values(cluster: &Cluster) -> u64 {
+    let client = cluster.client(0).with_timeout(TIMEOUT);
+    fill(&client, 160).await;
+    let keys: Vec<_> = (0..160).map(|number| format!("big/{number:02}")).collect();
+    let before = cluster.peak_resident_bytes(0);
+    let transact = async |verb: &str, op: fn(&str) -> RequestOp| {
+        let txn = |keys: &[String]| {
+            let success = keys.iter().flat_map(|key| [op(key), put_op(&format!("{key}/{verb}"), "")]).collect();
+            client.txn(TxnRequest { success, ..Default::default() })
+        };
+        for result in join_all(keys.chunks(4).map(txn)).await {
+            result.expect("a transaction");
+        }
+    };
+    let count = |key: &str| RequestOp {
+        request: Some(Request::RequestRange(RangeRequest { count_only: true, ..get_request(key) })),
+    };
+    transact("read", count).await;
+    let growth = cluster.peak_resident_bytes(0).saturating_sub(before);
+    assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
+
+    let (before, mut watch) = (batched(cluster), Stream::open(&client).await);
+    watch.created(prefix("big/")).await;
+    transact("replace", |key| put_op(key, "small")).await;
+    let changed: BTreeSet<_> = watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
+    assert_eq!(changed.len(), 320);
+    batched(cluster) - before
+}
+
 mod slow {
     use super::*;
 
     #[test]
     #[ignore = "slow"]
-    fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
+    fn the_values_that_concurrent_transactions_read_do_not_add_up() {
         run(async {
-            let cluster = Cluster::start_with(1, &[LIMITED, "--partitions=2", "--partition-rule==keys"]).await;
-            let client = cluster.client(0).with_timeout(TIMEOUT);
-            fill(&client, 160).await;
-            let keys: Vec<_> = (0..160).map(|number| format!("big/{number:02}")).collect();
-            let before = cluster.peak_resident_bytes(0);
-            let transact = async |verb: &str, op: fn(&str) -> RequestOp| {
-                let txn = |keys: &[String]| {
-                    let success = keys.iter().flat_map(|key| [op(key), put_op(&format!("{key}/{verb}"), "")]).collect();
-                    client.txn(TxnRequest { success, ..Default::default() })
-                };
-                for result in join_all(keys.chunks(4).map(txn)).await {
-                    result.expect("a transaction");
-                }
-            };
-            let count = |key: &str| RequestOp {
-                request: Some(Request::RequestRange(RangeRequest { count_only: true, ..get_request(key) })),
-            };
-            transact("read", count).await;
-            let growth = cluster.peak_resident_bytes(0).saturating_sub(before);
-            assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
-
-            // At most two of these fit in a batch.
-            let (before, mut watch) = (batched(&cluster), Stream::open(&client).await);
-            watch.created(prefix("big/")).await;
-            transact("replace", |key| put_op(key, "small")).await;
-            let changed: BTreeSet<_> =
-                watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
-            assert_eq!(changed.len(), 320);
-            let together = batched(&cluster) - before;
-            assert!(together <= 24, "{together} of 40 transactions ran in batches");
+            let cluster = Cluster::start_with(1, &LIMITED_PARTITIONS).await;
+            wait_for_ordered_transactions(&cluster).await;
+            assert_eq!(read_and_replace_large_values(&cluster).await, 0, "a batch has started at cluster version 6");
         });
     }
 
@@ -392,6 +400,22 @@ mod slow {
                 assert_eq!(client.range(first(70)).await.expect("a list").kvs.len(), 70);
             };
             assert!(beside_slow_readers(&mut bodies, lists).await > 75 * MB);
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
+        run(async {
+            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 2, &LIMITED_PARTITIONS).await;
+            upgrade_all_but(&mut cluster, 1).await;
+            // At most two of them fit in a batch.
+            let together = read_and_replace_large_values(&cluster).await;
+            assert!(together <= 24, "{together} of 40 transactions ran in batches");
         });
     }
 }

@@ -15,12 +15,14 @@ use crate::support::cluster::Cluster;
 use crate::support::commands::{restore_words, sinew};
 use crate::support::history_id::{history_id, replication_status};
 use crate::support::http;
-use crate::support::metrics::batched;
+use crate::support::metrics::{batched, committed};
+use crate::support::releases::{start_with_release, upgrade_all_but};
 use crate::support::scenario::{eventually, run};
 use crate::support::versions::wait_for_format;
 use crate::support::watch::{Stream, prefix};
 
 const PARTITIONS: usize = 8;
+const THREE_REPLICAS: [&str; 4] = ["--partitions", "8", "--replication-factor", "3"];
 
 /// Runs a command that must end with `code`, and returns its output.
 #[track_caller]
@@ -113,6 +115,10 @@ async fn compacted(watch: &mut Stream) -> i64 {
     }
 }
 
+fn has_learners(listed: &ListNodesResponse) -> bool {
+    listed.nodes.iter().any(|node| node.role() == Role::NonVoter)
+}
+
 /// A partition, its survivor, and two other voters without which group 0 keeps its majority.
 fn choose_loss(cluster: &Cluster, listed: &ListNodesResponse) -> (u32, usize, [usize; 2]) {
     let votes = |id: &u64| listed.nodes.iter().any(|node| node.id == *id && node.role() != Role::NonVoter);
@@ -134,9 +140,14 @@ async fn fill(client: &Client) -> (BTreeMap<u32, String>, i64) {
     (directories, lease)
 }
 
-/// Has a writer for each pair of keys put a rising number into both, and kills these nodes while they run in batches.
+/// Has a writer for each pair of keys put a rising number into both, and kills these nodes while `commits` rises.
 /// Returns the last number that was acknowledged to each.
-async fn kill_during_batches(cluster: &mut Cluster, pairs: &[[String; 2]], killed: &[usize]) -> Vec<u64> {
+async fn kill_during_commits(
+    cluster: &mut Cluster,
+    commits: fn(&Cluster) -> u64,
+    pairs: &[[String; 2]],
+    killed: &[usize],
+) -> Vec<u64> {
     let write = |pair: &[String; 2]| {
         let (client, pair) = (cluster.client(killed[0]), pair.clone());
         tokio::spawn(async move {
@@ -147,8 +158,8 @@ async fn kill_during_batches(cluster: &mut Cluster, pairs: &[[String; 2]], kille
             acknowledged
         })
     };
-    let (before, writers) = (batched(cluster), pairs.iter().map(write).collect::<Vec<_>>());
-    eventually("batches", || async { (batched(cluster) > before + 200).then_some(()).ok_or("too few".to_owned()) })
+    let (before, writers) = (commits(cluster), pairs.iter().map(write).collect::<Vec<_>>());
+    eventually("commits", || async { (commits(cluster) > before + 200).then_some(()).ok_or("too few".to_owned()) })
         .await;
     killed.iter().for_each(|at| cluster.kill(*at));
     let mut acknowledged = Vec::new();
@@ -162,6 +173,38 @@ fn put_both(pair: &[String; 2], number: u64) -> TxnRequest {
     TxnRequest { success: pair.iter().map(|key| put_op(key, number.to_string())).collect(), ..Default::default() }
 }
 
+/// Recovers a cluster of four nodes offline, and then some of its partitions, each after a crash amid transactions.
+async fn check_both_recoveries(mut cluster: Cluster, commits: fn(&Cluster) -> u64) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let file = folder.path().join("all.snap").display().to_string();
+    cluster.settled().await;
+    let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
+    let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
+    let pairs: Vec<_> = (0..3 * PARTITIONS).map(pair).collect();
+
+    let acknowledged = kill_during_commits(&mut cluster, commits, &pairs, &[0, 1, 2, 3]).await;
+    let [one, two, three, four] = [0, 1, 2, 3].map(|at| cluster.nodes[at].data_dir.display().to_string());
+    check(0, &["recover", &one, &two, &three, &four, "--snapshot", &file]);
+    let saved = check(0, &["get", "d", "--prefix", "--snapshot", &file]);
+    let lines: Vec<_> = saved.lines().collect();
+    let value = |key: &String| lines.chunks(2).find(|it| it[0] == key).map_or(0, |it| it[1].parse().expect("a number"));
+    for ([first, second], acknowledged) in pairs.iter().zip(acknowledged) {
+        assert!(value(first) == value(second) && value(first) >= acknowledged, "{first}, {acknowledged}:\n{saved}");
+    }
+
+    (0..4).for_each(|at| cluster.restart(at));
+    let listed = cluster.settled().await;
+    let (_, survivor, dead) = choose_loss(&cluster, &listed);
+    kill_during_commits(&mut cluster, commits, &pairs, &dead).await;
+    recover(&cluster, &dead).await;
+    // No key stays blocked, in the recovered partitions or in the others.
+    let client = cluster.client(survivor);
+    for pair in &pairs {
+        eventually("a transaction", || async { client.txn(put_both(pair, 0)).await.map_err(|it| it.to_string()) })
+            .await;
+    }
+}
+
 mod slow {
     use super::*;
 
@@ -169,10 +212,8 @@ mod slow {
     #[ignore = "slow"]
     fn a_partition_that_lost_its_majority_is_recovered_from_a_replica_that_lags() {
         run(async {
-            let mut cluster = Cluster::start_with(5, &["--partitions", "8", "--replication-factor", "3"]).await;
+            let mut cluster = Cluster::start_with(5, &THREE_REPLICAS).await;
             wait_for_format(&cluster, ClusterVersion::LATEST).await;
-            let has_learners =
-                |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
             cluster.wait_placement("group 0 has learners", has_learners).await;
             let listed = cluster.settled().await;
             let (number, survivor, dead) = choose_loss(&cluster, &listed);
@@ -218,11 +259,12 @@ mod slow {
             local_watch.created(prefix(&key(""))).await;
             let pair = [key("pair"), format!("{}pair", healthy[1])];
             let txn = TxnRequest { success: pair.iter().map(|key| put_op(key, "v")).collect(), ..Default::default() };
-            let with_short_timeout = |at| cluster.client(at).with_timeout(Duration::from_millis(300));
-            with_short_timeout(survivor).txn(txn.clone()).await.expect_err("a lost participant");
-            assert_eq!(keys(&client, &pair[1]).await, BTreeSet::new(), "the healthy partition is not locked");
-            // This node may not have noticed the loss yet. The transaction then stays open until the recovery.
-            with_short_timeout(bystander).txn(txn.clone()).await.expect_err("a lost participant");
+            // The bystander may not have noticed the loss yet. Its transaction then starts, but gets no revision.
+            for at in [survivor, bystander] {
+                let coordinator = cluster.client(at).with_timeout(Duration::from_millis(300));
+                coordinator.txn(txn.clone()).await.expect_err("a lost participant");
+                assert_eq!(keys(&client, &pair[1]).await, BTreeSet::new(), "the healthy partition is not blocked");
+            }
 
             assert!(recover(&cluster, &dead).await.contains(&number));
             for watch in [&mut remote_watch, &mut local_watch] {
@@ -306,44 +348,28 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn both_recoveries_finish_the_queued_transactions() {
+        run(async {
+            let cluster = Cluster::start_with(4, &THREE_REPLICAS).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            check_both_recoveries(cluster, committed).await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
     fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
         run(async {
-            let folder = tempfile::tempdir().expect("a temporary folder");
-            let file = folder.path().join("all.snap").display().to_string();
-            let mut cluster = Cluster::start_with(4, &["--partitions", "8", "--replication-factor", "3"]).await;
-            wait_for_format(&cluster, ClusterVersion::LATEST).await;
-            cluster.settled().await;
-            let directories: Vec<_> = directories(&cluster.client(0)).await.into_values().collect();
-            let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
-            let pairs: Vec<_> = (0..3 * PARTITIONS).map(pair).collect();
-
-            let acknowledged = kill_during_batches(&mut cluster, &pairs, &[0, 1, 2, 3]).await;
-            let [one, two, three, four] = [0, 1, 2, 3].map(|at| cluster.nodes[at].data_dir.display().to_string());
-            check(0, &["recover", &one, &two, &three, &four, "--snapshot", &file]);
-            let saved = check(0, &["get", "d", "--prefix", "--snapshot", &file]);
-            let lines: Vec<_> = saved.lines().collect();
-            let value =
-                |key: &String| lines.chunks(2).find(|it| it[0] == key).map_or(0, |it| it[1].parse().expect("a number"));
-            for ([first, second], acknowledged) in pairs.iter().zip(acknowledged) {
-                assert!(
-                    value(first) == value(second) && value(first) >= acknowledged,
-                    "{first}, {acknowledged}:\n{saved}"
-                );
-            }
-
-            (0..4).for_each(|at| cluster.restart(at));
-            let listed = cluster.settled().await;
-            let (_, survivor, dead) = choose_loss(&cluster, &listed);
-            kill_during_batches(&mut cluster, &pairs, &dead).await;
-            recover(&cluster, &dead).await;
-            // No key stays locked, in the recovered partitions or in the others.
-            let client = cluster.client(survivor);
-            for pair in &pairs {
-                eventually("a transaction", || async {
-                    client.txn(put_both(pair, 0)).await.map_err(|it| it.to_string())
-                })
-                .await;
-            }
+            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 4, &THREE_REPLICAS).await;
+            cluster.wait_placement("group 0 has learners", has_learners).await;
+            // The member of the previous release is among the lost ones, so this release does the recovery.
+            let (_, _, dead) = choose_loss(&cluster, &cluster.settled().await);
+            upgrade_all_but(&mut cluster, dead[1]).await;
+            check_both_recoveries(cluster, batched).await;
         });
     }
 }

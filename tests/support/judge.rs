@@ -3,6 +3,7 @@
 //! The load runs until the scenario finishes, so the result does not depend on the speed of the machine.
 
 use std::fs;
+use std::time::Duration;
 
 use ::check::history::{Lock, Operation, Outcome, Request, Response};
 use rustix::process::Signal;
@@ -10,12 +11,18 @@ use serde_json::Value;
 
 use crate::support::background::Background;
 use crate::support::cli::Cli;
-use crate::support::scenario::{TIMEOUT, eventually};
+use crate::support::scenario::{TIMEOUT, eventually, say};
 
 /// Longer than any scenario; it is ended by Ctrl-C.
 const DURATION: &str = "10m";
 /// A request to an unresponsive node must not hold its client until the scenario is over.
 const FAULT_TIMEOUT: &str = "2s";
+/// Without faults, a request waits longer than the server's own timeout.
+const PLANNED_TIMEOUT: &str = "30s";
+/// About four clients for each account of the bank.
+const CONTENTION: [&str; 2] = ["--clients=21", "--transactions"];
+/// Concurrent transfers conflict, so fewer than these can succeed of those that began before a step.
+const TRANSFERS_PER_STEP: usize = 4;
 /// The errors that the load provokes, by letting its leases expire and its locks pass to others.
 const PROVOKED_ERRORS: [&str; 2] = ["lease not found", "fence"];
 /// A request for a lock that waits longer may outlive its lease, which the load records as an unknown outcome.
@@ -41,15 +48,19 @@ impl Judge {
         Self::start_with(endpoints, seed, FAULT_TIMEOUT, &["--clients=6", "--transactions"]).await
     }
 
-    /// The same with so many clients for each endpoint that their transactions run in batches.
-    pub(crate) async fn of_batches(endpoints: &[String], seed: u64) -> Self {
-        let clients = format!("--clients={}", 7 * endpoints.len());
-        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &[&clients, "--transactions"]).await
-    }
-
     /// The same for a scenario without faults, in which no request is abandoned for being slow.
     pub(crate) async fn of_planned_changes(endpoints: &[String], seed: u64) -> Self {
-        Self::start_with(endpoints, seed, "30s", &["--clients=6", "--transactions"]).await
+        Self::start_with(endpoints, seed, PLANNED_TIMEOUT, &["--clients=6", "--transactions"]).await
+    }
+
+    /// Like [`Judge::of_transactions`], with so many clients that most transactions conflict.
+    pub(crate) async fn of_contention(endpoints: &[String], seed: u64) -> Self {
+        Self::start_with(endpoints, seed, FAULT_TIMEOUT, &CONTENTION).await
+    }
+
+    /// The same for a scenario without faults.
+    pub(crate) async fn of_contention_without_faults(endpoints: &[String], seed: u64) -> Self {
+        Self::start_with(endpoints, seed, PLANNED_TIMEOUT, &CONTENTION).await
     }
 
     async fn start_with(endpoints: &[String], seed: u64, timeout: &str, flags: &[&str]) -> Self {
@@ -71,8 +82,21 @@ impl Judge {
         history.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
     }
 
+    /// Waits until transfers succeed that have not begun yet.
+    pub(crate) async fn wait_for_transfers(&self, step: &str) {
+        let wanted = self.transfers() + TRANSFERS_PER_STEP;
+        eventually(&format!("transfers {step}"), || async {
+            // Reading the history holds up the proxies, which run on this thread.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let transfers = self.transfers();
+            if transfers >= wanted { Ok(()) } else { Err(format!("{transfers} of {wanted}")) }
+        })
+        .await;
+        say(&format!("{wanted} transfers {step}"));
+    }
+
     /// The number of transfers between accounts that have been acknowledged.
-    pub(crate) fn transfers(&self) -> usize {
+    fn transfers(&self) -> usize {
         let is_transfer = |operation: &&Operation| match (&operation.request, operation.response()) {
             (Request::Txn(txn), Some(Response::Txn { succeeded: true, .. })) => {
                 matches!(&txn.compares[..], [from, _] if String::from_utf8_lossy(&from.key).contains("bank"))

@@ -38,9 +38,18 @@ impl Metrics {
 
 /// The transactions that the running nodes have run in batches.
 pub(crate) fn batched(cluster: &Cluster) -> u64 {
+    total(cluster, "sinew_txn_batched_total ")
+}
+
+/// The cross-partition transactions that the running nodes have committed for their clients.
+pub(crate) fn committed(cluster: &Cluster) -> u64 {
+    total(cluster, "sinew_txn_total{outcome=\"committed\"} ")
+}
+
+fn total(cluster: &Cluster, series: &str) -> u64 {
     let count = |at: usize| {
         let (_, metrics) = http::get(cluster.nodes[at].client_port, "/metrics").ok()?;
-        metrics.lines().find_map(|line| line.strip_prefix("sinew_txn_batched_total ")?.parse::<u64>().ok())
+        metrics.lines().find_map(|line| line.strip_prefix(series)?.parse::<u64>().ok())
     };
     cluster.running().into_iter().filter_map(count).sum()
 }

@@ -59,6 +59,13 @@ pub(crate) async fn start_as(cluster: &mut Cluster, at: usize, release: Option<C
     cluster.wait_ready().await;
 }
 
+/// Upgrades all members but one, which keeps the cluster at the version of its release.
+pub(crate) async fn upgrade_all_but(cluster: &mut Cluster, kept: usize) {
+    for at in (0..cluster.nodes.len()).filter(|at| *at != kept) {
+        start_as(cluster, at, None).await;
+    }
+}
+
 /// Runs the subcommands that every release has against this one.
 pub(crate) fn check_tools(release: ClusterVersion) {
     run(async {

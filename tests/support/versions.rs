@@ -27,6 +27,11 @@ pub(crate) async fn wait_for_format(cluster: &Cluster, version: ClusterVersion) 
     eventually("all members reach the cluster version", || async { check_format(cluster, version) }).await;
 }
 
+/// Waits until transactions are ordered. A new cluster of several members uses locks for its first seconds.
+pub(crate) async fn wait_for_ordered_transactions(cluster: &Cluster) {
+    wait_for_format(cluster, ClusterVersion::LATEST).await;
+}
+
 /// Waits for the last format of the program under test, which may be an earlier release.
 pub(crate) async fn wait_for_last_format(cluster: &Cluster) {
     let printed = done(&["version"]);

@@ -6,8 +6,6 @@ use api::etcdserverpb::response_op::Response as AnyResponse;
 use api::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use api::sinew::v1::ListTransactionsRequest;
-use api::sinew::v1::partitions_client::PartitionsClient;
 use tonic::{Code, Status};
 
 use crate::support::background::Ended;
@@ -18,7 +16,8 @@ use crate::support::commands::typed;
 use crate::support::leases::fenced;
 use crate::support::partitions::SIXTEEN;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run};
+use crate::support::scenario::run;
+use crate::support::versions::wait_for_ordered_transactions;
 use crate::support::watch::{Stream, prefix};
 
 fn op(request: AnyRequest) -> RequestOp {
@@ -59,6 +58,7 @@ async fn committed_by(client: &Client, protocol: &str, request: TxnRequest) -> R
 fn a_transaction_over_partitions_does_all_or_nothing_at_one_revision() {
     run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
+        wait_for_ordered_transactions(&cluster).await;
         let (client, other) = (cluster.client(0), cluster.client(1));
         let mut watch = Stream::open(&client).await;
         watch.created(prefix("t/")).await;
@@ -146,6 +146,7 @@ fn leases_fences_and_reads_of_the_past_reach_over_partitions() {
 fn operators_see_transactions_that_are_open() {
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
+        wait_for_ordered_transactions(&cluster).await;
         let client = cluster.client(0);
         let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
         client.txn(both).await.expect("a transaction");
@@ -176,6 +177,7 @@ fn operators_see_transactions_that_are_open() {
         }
         let by_name = explain(&[received["id"].as_str().expect("its name")], "");
         assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
+        assert!(by_name.contains("ordered by revision") && !by_name.contains("failed early"), "{by_name}");
         // These change nothing, so their answers may have the revision of that one.
         for (text, what) in [
             ("\nget o/1\nget o/3\n\n\n", "read-only: all partitions"),
@@ -183,6 +185,8 @@ fn operators_see_transactions_that_are_open() {
             ("\nget o/1\n\n\n", "no cross-partition commit was needed"),
             ("value(\"o/1\") = \"other\"\n\nput o/1 3\n\n\n", "no cross-partition commit was needed"),
             ("\ndel none/ --prefix\n\n\n", "parallel commit"),
+            ("value(\"o/1\") = \"other\"\n\nput o/3 3\n\n\n", "failed early"),
+            ("value(\"o/1\") = \"other\"\n\nput o/3 3\n\nget o/1\n\n", "committed@"),
         ] {
             let output = explain(&[], text);
             assert!(output.contains(what) && !output.contains(received["id"].as_str().expect("its name")), "{output}");
@@ -197,68 +201,10 @@ fn operators_see_transactions_that_are_open() {
 }
 
 #[test]
-fn every_member_lists_waiting_transactions() {
-    run(async {
-        let cluster = Cluster::start_with(3, &SIXTEEN).await;
-        // The read of a past revision keeps them out of batches, in which they would not wait for each other.
-        let failure = vec![op(AnyRequest::RequestRange(RangeRequest { revision: 1, ..get_request("o/1") }))];
-        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], failure, ..Default::default() };
-        let mut load = tokio::task::JoinSet::new();
-        for _ in 0..8 {
-            let (client, both) = (cluster.client(0), both.clone());
-            load.spawn(async move {
-                loop {
-                    drop(client.txn(both.clone()).await);
-                }
-            });
-        }
-        // One of the three leads neither of the two partitions.
-        for client in cluster.clients() {
-            eventually("a waiter in the list", || async {
-                let listed =
-                    PartitionsClient::new(client.channel()).transactions(ListTransactionsRequest::default()).await;
-                let open = listed.map_err(|status| status.to_string())?.into_inner().transactions;
-                if open.iter().any(|txn| txn.waiting > 0) { Ok(()) } else { Err(format!("{open:?}")) }
-            })
-            .await;
-        }
-    });
-}
-
-#[test]
-fn partitions_on_different_nodes_run_batches_except_for_requests_that_name_a_protocol() {
-    run(async {
-        let cluster = Cluster::start_with(4, &[&SIXTEEN[..], &["--replication-factor=3"]].concat()).await;
-        let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
-        let client = cluster.client(0);
-        // Explains the last of many concurrent transactions.
-        let explain = async |protocol: Option<&str>| {
-            let request = || match protocol {
-                Some(protocol) => with_metadata("sinew-commit", protocol, both.clone()),
-                None => tonic::Request::new(both.clone()),
-            };
-            let send = async |_| Ok::<_, ()>(client.kv().txn(request()).await);
-            let responses = futures((0..24).map(send)).await.into_iter().flatten();
-            let last = responses.map(|response| revision(response.get_ref().header.as_ref())).max();
-            let query = ListTransactionsRequest { revision: last.ok_or("none has committed")?, ..Default::default() };
-            let found = PartitionsClient::new(client.channel()).transactions(query).await;
-            let found = found.map_err(|status| status.to_string())?.into_inner().transactions;
-            Ok::<_, String>(typed(&cluster, "explain", &[&found.first().ok_or("no record")?.id], "").output)
-        };
-        eventually("a batch", || async {
-            let output = explain(None).await?;
-            if output.contains("two-phase commit of a batch, decided in group 0") { Ok(()) } else { Err(output) }
-        })
-        .await;
-        let named = eventually("a transaction", || explain(Some("parallel"))).await;
-        assert!(named.contains("parallel commit\n"), "{named}");
-    });
-}
-
-#[test]
 fn interactive_transactions_are_serializable() {
     run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
+        wait_for_ordered_transactions(&cluster).await;
         let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
         let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
         let mut open = clients[0].begin().await.expect("a transaction");

@@ -4,3 +4,4 @@ mod cross_partition;
 mod input;
 mod interactive;
 mod slow_commit;
+mod waits;

@@ -1,15 +1,18 @@
-//! Six nodes that are 20 ms apart suffer faults and split their ranges, during and after a rolling upgrade.
+//! Six nodes that are 20 ms apart suffer faults, and split and merge their ranges, during and after a rolling upgrade.
 //!
-//! One history of `sinew check cluster` covers the whole run. Transactions that conflict may time out, but transfers
-//! must succeed during and after every fault.
+//! One history of `sinew check cluster` covers the upgrade and the faults. Requests may fail there, but transfers must
+//! succeed during and after every fault. A second history has more conflicts and no faults, and no request may fail.
 
 use std::time::Duration;
 
-use base::ClusterVersion;
+use base::{ClusterVersion, Prng};
+use tokio::sync::Mutex;
 
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
 use crate::support::judge::Judge;
+use crate::support::metrics::batched;
+use crate::support::partitions::{partition, partition_of};
 use crate::support::proxy::Network;
 use crate::support::releases::{prepare_with_release, start_as};
 use crate::support::scenario::{eventually, run, say, seed};
@@ -17,8 +20,6 @@ use crate::support::versions::{check_format, wait_for_format};
 
 const NODES: usize = 6;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
-/// Concurrent transfers conflict, so fewer than these can succeed of those that began before a step.
-const TRANSFERS_PER_STEP: usize = 4;
 
 struct Scenario {
     cluster: Cluster,
@@ -29,10 +30,10 @@ struct Scenario {
 }
 
 impl Scenario {
-    async fn start() -> Self {
-        let mut prng = seed(48);
-        let mut cluster = prepare_with_release(ClusterVersion::PREVIOUS, NODES, &["--replication-factor=3"]);
-        let network = Network::between(&mut cluster, &mut prng).await;
+    async fn start(protocol: &str, prng: &mut Prng) -> Self {
+        let flags = ["--commit-protocol", protocol, "--replication-factor=3"];
+        let mut cluster = prepare_with_release(ClusterVersion::PREVIOUS, NODES, &flags);
+        let network = Network::between(&mut cluster, prng).await;
         network.set_round_trip(ROUND_TRIP);
         for at in 0..NODES {
             cluster.restart(at);
@@ -41,38 +42,40 @@ impl Scenario {
         wait_for_format(&cluster, ClusterVersion::PREVIOUS).await;
         cluster.settled().await;
         let judge = Judge::of_transactions(&cluster.endpoints(), prng.below(1 << 32)).await;
-        let prefix = eventually("the first account", || async {
-            let found = cluster.client(0).range(prefix_request("sinew-check")).await.map_err(|it| it.to_string())?;
-            let first = String::from_utf8_lossy(&found.kvs.first().ok_or("there are no keys")?.key).into_owned();
-            first.strip_suffix("bank:0/").map(str::to_owned).ok_or(first)
-        })
-        .await;
+        let prefix = find_prefix(&cluster, None).await;
         Self { cluster, network, judge, prefix }
     }
 
-    async fn progress(&self, step: &str) {
-        let wanted = self.judge.transfers() + TRANSFERS_PER_STEP;
-        eventually(&format!("transfers {step}"), || async {
-            // Reading the history holds up the proxies, which run on this thread.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            let transfers = self.judge.transfers();
-            if transfers >= wanted { Ok(()) } else { Err(format!("{transfers} of {wanted}")) }
-        })
-        .await;
-        say(&format!("{wanted} transfers {step}"));
+    /// Checks the history so far, and starts the second load.
+    async fn end_faults(self, prng: &mut Prng) -> Self {
+        let Self { cluster, network, judge, prefix } = self;
+        let verdict = judge.verdict().await;
+        let properties = verdict["properties"].as_array().expect("a list");
+        let bank = properties.iter().find(|one| one["property"] == "bank").expect("the property");
+        assert!(bank["judged"].as_u64() > Some(0), "{verdict}");
+        say(&verdict.to_string());
+
+        cluster.settled().await;
+        let judge = Judge::of_contention_without_faults(&cluster.endpoints(), prng.below(1 << 32)).await;
+        let prefix = find_prefix(&cluster, Some(&prefix)).await;
+        Self { cluster, network, judge, prefix }
     }
 
     /// Splits one range at these keys of the load.
     async fn split(&self, keys: &[&str]) {
         let bounds: Vec<_> = keys.iter().map(|key| format!("--at={}{key}", self.prefix)).collect();
-        let mut arguments = vec!["partition", "split"];
+        let mut arguments = vec!["split"];
         arguments.extend(bounds.iter().map(String::as_str));
-        eventually("a split", || async {
-            let ran = self.cluster.command(0, &arguments).await;
-            if ran.code == Some(0) { Ok(()) } else { Err(ran.err) }
-        })
-        .await;
-        self.progress("after a split").await;
+        partition(&self.cluster, 0, &arguments).await;
+        self.judge.wait_for_transfers("after a split").await;
+    }
+
+    /// Merges the ranges that have these keys of the load.
+    async fn merge(&self, lower: &str, upper: &str) {
+        let lower = partition_of(&self.cluster, 0, &format!("{}{lower}", self.prefix)).await;
+        let upper = partition_of(&self.cluster, 0, &format!("{}{upper}", self.prefix)).await;
+        partition(&self.cluster, 0, &["merge", &lower, &upper]).await;
+        self.judge.wait_for_transfers("after a merge").await;
     }
 
     async fn upgrade(&mut self, nodes: [usize; NODES / 2]) {
@@ -80,20 +83,20 @@ impl Scenario {
         for at in nodes {
             start_as(&mut self.cluster, at, None).await;
         }
-        self.progress("after upgrades").await;
+        self.judge.wait_for_transfers("after upgrades").await;
     }
 
     /// Each fault strikes the leader of group 0, which runs the revision oracle.
     async fn suffer_faults(&mut self) {
         let leader = self.cluster.leader().await;
         self.cluster.kill(leader);
-        self.progress("without a killed leader").await;
+        self.judge.wait_for_transfers("without a killed leader").await;
         self.cluster.restart(leader);
         self.cluster.wait_ready().await;
 
         let leader = self.cluster.leader().await;
         self.cluster.pause(leader);
-        self.progress("without a paused leader").await;
+        self.judge.wait_for_transfers("without a paused leader").await;
         self.cluster.resume(leader);
         self.cluster.wait_ready().await;
 
@@ -102,10 +105,48 @@ impl Scenario {
         for offset in 2..NODES {
             self.network.cut_both_ways(leader, (leader + offset) % NODES);
         }
-        self.progress("with a leader that reaches one node").await;
+        self.judge.wait_for_transfers("with a leader that reaches one node").await;
         self.network.heal();
         self.cluster.wait_ready().await;
     }
+}
+
+/// The prefix of a load's keys. The keys of an `earlier` load may still exist.
+async fn find_prefix(cluster: &Cluster, earlier: Option<&str>) -> String {
+    eventually("the first account", || async {
+        let found = cluster.client(0).range(prefix_request("sinew-check")).await.map_err(|it| it.to_string())?;
+        let mut prefixes = found.kvs.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()?.strip_suffix("bank:0/"));
+        prefixes.find(|prefix| Some(*prefix) != earlier).map(str::to_owned).ok_or_else(|| "it is missing".to_owned())
+    })
+    .await
+}
+
+fn check(protocol: &str) {
+    // Several of these clusters at once would starve each other of CPU time.
+    static MACHINE: Mutex<()> = Mutex::const_new(());
+    let _exclusive = MACHINE.blocking_lock();
+    run(async {
+        let mut prng = seed(48);
+        let mut scenario = Scenario::start(protocol, &mut prng).await;
+        scenario.split(&["bank:2", "key:4", "lock:"]).await;
+        scenario.upgrade([0, 2, 4]).await;
+        scenario.suffer_faults().await;
+        scenario.split(&["bank:4"]).await;
+        scenario.merge("key:4", "lock:").await;
+        scenario.upgrade([1, 3, 5]).await;
+        wait_for_format(&scenario.cluster, ClusterVersion::LATEST).await;
+        scenario.split(&["lease:", "list:", "lock:"]).await;
+        scenario.suffer_faults().await;
+        scenario.split(&["bank:1"]).await;
+
+        let scenario = scenario.end_faults(&mut prng).await;
+        let batched_before = batched(&scenario.cluster);
+        scenario.split(&["bank:1", "bank:3", "key:4"]).await;
+        scenario.merge("bank:0", "bank:1").await;
+        scenario.cluster.wait_placement("ten ranges", |listed| listed.partitions.len() == 10).await;
+        scenario.judge.verdict_without_errors().await;
+        assert_eq!(batched(&scenario.cluster), batched_before, "a batch has started at cluster version 6");
+    });
 }
 
 mod soak {
@@ -113,25 +154,19 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn distant_nodes_stay_consistent_through_faults_splits_and_a_rolling_upgrade() {
-        run(async {
-            let mut scenario = Scenario::start().await;
-            scenario.split(&["bank:2", "key:4", "lock:"]).await;
-            scenario.upgrade([0, 2, 4]).await;
-            scenario.suffer_faults().await;
-            scenario.split(&["bank:4"]).await;
-            scenario.upgrade([1, 3, 5]).await;
-            wait_for_format(&scenario.cluster, ClusterVersion::LATEST).await;
-            scenario.split(&["lease:", "list:"]).await;
-            scenario.suffer_faults().await;
-            scenario.split(&["bank:1"]).await;
+    fn parallel_commit_survives_faults_splits_merges_and_a_rolling_upgrade() {
+        check("parallel");
+    }
 
-            scenario.cluster.wait_placement("eight ranges", |listed| listed.partitions.len() == 8).await;
-            let verdict = scenario.judge.verdict().await;
-            let properties = verdict["properties"].as_array().expect("a list");
-            let bank = properties.iter().find(|one| one["property"] == "bank").expect("the property");
-            assert!(bank["judged"].as_u64() > Some(0), "{verdict}");
-            say(&verdict.to_string());
-        });
+    #[test]
+    #[ignore = "soak"]
+    fn two_phase_commit_survives_faults_splits_merges_and_a_rolling_upgrade() {
+        check("two-phase");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn three_phase_commit_survives_faults_splits_merges_and_a_rolling_upgrade() {
+        check("three-phase");
     }
 }

@@ -1,5 +1,6 @@
 //! Upgrades from earlier releases, and the data that they wrote.
 
+mod batches;
 mod distant;
 mod older_releases;
 mod repairs;

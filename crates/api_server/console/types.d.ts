@@ -256,8 +256,14 @@ interface Transaction {
   attempts: number;
   waits_for: string[];
   blocks: string[];
+  blocked: number;
   blocked_writes: number;
-  parts: { partition: number; state: "unknown" | "prepared" | "committed" | "aborted"; waits_for: string[] }[];
+  parts: {
+    partition: number;
+    state: "unknown" | "prepared" | "committed" | "aborted";
+    step: string | null;
+    waits_for: string[];
+  }[];
 }
 
 interface Job {

@@ -100,6 +100,8 @@ impl ClusterVersion {
     pub const OVERLAPPING_LEASE_STEPS: Self = Self(6);
     /// The topology names the zones that are preferred for leaders.
     pub const LEADER_ZONES: Self = Self(6);
+    /// A cross-partition transaction gets its revision first, and conflicts queue in the state machine.
+    pub const ORDERED_TRANSACTIONS: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -26,7 +26,7 @@ pub use client::Client;
 pub use failure::Failure;
 pub use fan_out::for_each;
 pub use follow::Follow;
-pub use output::{Format, Style, abridged, grouped};
+pub use output::{Format, Style, abridged, describe_step, escaped, grouped, key_name};
 pub use progress_bar::{begin_step, progress_bar, set_progress, step_bar};
 pub use settings::{Globals, Settings};
 pub use sinew_client::raw::{Session, follow, server_error, transport};

@@ -1,4 +1,6 @@
-//! The output format that the user has chosen, and the formatting of numbers and lists.
+//! The output format that the user has chosen, and the formatting of numbers, keys and lists.
+
+use api::sinew::v1::transaction_part::Step;
 
 /// `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +26,36 @@ pub struct Style {
     pub hex: bool,
     /// Omit the keys (simple format only).
     pub values_only: bool,
+}
+
+/// Returns a key unchanged if it is UTF-8 without control characters, and escaped otherwise.
+pub fn escaped(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => key.escape_ascii().to_string(),
+    }
+}
+
+/// An [`escaped`] key, shortened to fit into a column or a sentence.
+pub fn key_name(key: &[u8]) -> String {
+    const COLUMNS_MAX: usize = 56;
+    let whole = escaped(key);
+    if whole.chars().count() <= COLUMNS_MAX {
+        return whole;
+    }
+    whole.chars().take(COLUMNS_MAX - 3).chain("...".chars()).collect()
+}
+
+/// The step of an ordered transaction in one partition, for people.
+pub const fn describe_step(step: Step) -> Option<&'static str> {
+    match step {
+        Step::None => None,
+        Step::Waiting => Some("waiting for admission"),
+        Step::Named => Some("named to the oracle"),
+        Step::Queued => Some("queued without a vote"),
+        Step::Voted => Some("voted"),
+        Step::Decided => Some("waiting to write"),
+    }
 }
 
 /// The first items, and the number of the others.

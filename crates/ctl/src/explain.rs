@@ -17,7 +17,7 @@ use crate::streams::Streams;
 use crate::txn;
 use crate::txn::subcommands;
 
-/// The interval and number of polls while waiting for all partitions to release their locks.
+/// The interval and number of polls while waiting for all partitions to finish.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const POLLS_MAX: usize = 25;
 
@@ -25,10 +25,11 @@ const POLLS_MAX: usize = 25;
 #[derive(Debug, Args)]
 #[command(after_help = r#"Without ID, runs a transaction from standard input (in the format of `sinew txn`) and shows
 how long each step took. The output lists these events for each partition:
-  locks      the locks were acquired
-  revision   the revision was assigned
-  vote       the partition's vote was replicated to a majority
-  free       the locks were released
+  locks      the leader admitted it, and named it to the revision oracle
+  revision   the revision was assigned, which is its place in the partition's queue
+  vote       it was replicated, and its compares no longer depended on earlier transactions
+  free       it aborted, or wrote after the earlier transactions on its keys
+Only below cluster version 6 does it lock its keys, from the first of these events to the last.
 Each time is relative to the arrival of the transaction at the partition's leader.
 
 Examples:
@@ -111,7 +112,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     Ok(())
 }
 
-/// Returns the cross-partition transaction that committed at `revision`, once it has finished in all partitions.
+/// Returns the cross-partition transaction that committed or failed early at `revision`, once it has finished.
 async fn committed_at(client: &Client, revision: i64) -> Result<Option<Transaction>, Failure> {
     let mut polls = 0;
     loop {
@@ -186,7 +187,11 @@ fn describe(txn: &Transaction) -> String {
         0 => writeln!(out, "member {:x} has no record of the coordinator's timings", txn.coordinator),
         tries => {
             let (took, rounds) = (ms(txn.took_us), txn.rounds);
-            let again = if tries == 1 { "" } else { ", earlier attempts yielded to older requests" };
+            let again = match tries {
+                1 => "",
+                _ if txn.ordered => ", earlier attempts were aborted",
+                _ => ", earlier attempts yielded to older requests",
+            };
             writeln!(
                 out,
                 "member {:x}: {took} to the decision, rounds: {rounds}, tries: {tries}{again}",
@@ -213,7 +218,13 @@ fn describe(txn: &Transaction) -> String {
             subcommands::state(part),
         );
     }
-    out + &subcommands::lock_waits(txn)
+    if txn.ordered {
+        out += "ordered by revision, with nothing locked: `locks` is its admission, and `free` its write or abort\n";
+    }
+    if txn.failed_early {
+        out += "failed early: a compare was false and the failure branch is empty, so its partitions record an abort\n";
+    }
+    out + &subcommands::waits(txn)
 }
 
 #[cfg(test)]

@@ -22,8 +22,7 @@ pub struct PartitionFlags {
     /// default, keys that share their first path component are stored together
     #[arg(long, value_name = "PREFIX=N", value_delimiter = ',', help_heading = "Cluster")]
     partition_rule: Vec<String>,
-    /// Commit protocol for cross-partition transactions outside batches: parallel, two-phase or three-phase; a request
-    /// can override it
+    /// Commit protocol for cross-partition transactions: parallel, two-phase or three-phase; a request can override it
     #[arg(long, value_name = "NAME", default_value_t, help_heading = "Cluster")]
     pub commit_protocol: CommitProtocol,
 }

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+pub(crate) use connect::escaped;
+
 /// `bytes` in double quotes; what is not printable or not UTF-8 is escaped.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
@@ -33,14 +35,6 @@ pub(crate) fn printable(text: &str) -> String {
         }
     }
     out
-}
-
-/// Returns a key unchanged if it is UTF-8 without control characters, and escaped otherwise.
-pub(crate) fn escaped(key: &[u8]) -> String {
-    match std::str::from_utf8(key) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => key.escape_ascii().to_string(),
-    }
 }
 
 fn escape(out: &mut String, character: char) {

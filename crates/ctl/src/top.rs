@@ -1,14 +1,15 @@
 //! `sinew top`: the load on the cluster, by key prefix and by client.
 
+use std::cmp::Reverse;
 use std::io::{IsTerminal as _, Write};
 use std::time::Duration;
 
-use api::sinew::v1::{Caller, ClientLoad, Prefix, TopResponse};
+use api::sinew::v1::{Caller, ClientLoad, LongWait, Prefix, TopResponse};
 use bytes::Bytes;
 use clap::Args;
 use connect::flags::duration;
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Format, Settings, for_each};
+use connect::{Client, Failure, Format, Settings, for_each, key_name as name};
 
 use crate::print::{Object, bytes, list, rate};
 use crate::quote::{escaped, printable};
@@ -16,8 +17,6 @@ use crate::status::UNREACHED;
 
 /// The minimum of `--interval`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The maximum width of a name in the text output. JSON has the full name.
-const NAME_COLUMNS: usize = 56;
 /// The number of a client's methods in the text output. JSON has all.
 const METHODS_MAX: usize = 2;
 
@@ -27,6 +26,7 @@ const METHODS_MAX: usize = 2;
 Rates cover the last ten seconds. A prefix is the first two path components of a key. Stored sizes
 are estimated once a minute from a sample of a few thousand keys. QUEUED counts the requests that are
 waiting for their turn or for a rate limit, and WAIT is the average time that a call has waited so.
+CONTENDED KEY appears if a request has recently waited a second or more for conflicting transactions.
 
 Examples:
   sinew top
@@ -101,6 +101,8 @@ struct Report {
     largest: Vec<(Bytes, u64)>,
     clients: Vec<Caller>,
     users: Vec<ClientLoad>,
+    /// The longest first.
+    long_waits: Vec<LongWait>,
 }
 
 impl Report {
@@ -133,6 +135,9 @@ impl Report {
     }
 
     fn merged(responses: Vec<TopResponse>, limit: usize) -> Self {
+        let mut long_waits: Vec<_> = responses.iter().filter_map(|response| response.long_wait.clone()).collect();
+        long_waits.sort_by_key(|wait| Reverse(wait.wait_ms));
+        long_waits.truncate(limit);
         let (members, top) = (responses.len(), connect::top::merge(responses, limit));
         let stored = top.stored.unwrap_or_default();
         Self {
@@ -148,6 +153,7 @@ impl Report {
             largest: stored.largest.into_iter().map(|found| (found.key, found.bytes)).collect(),
             clients: top.callers,
             users: top.clients,
+            long_waits,
         }
     }
 
@@ -196,6 +202,11 @@ impl Report {
             ["USER", "ADDRESS", "CALLS/S", "RECEIVED/S", "SENT/S", "QUEUED", "WAIT", "METHODS"],
             users,
         ));
+        let waits = self.long_waits.iter().map(|wait| {
+            let key = if wait.key.is_empty() { "-".to_owned() } else { printable(&name(&wait.key)) };
+            [key, wait.partition.to_string(), format!("{}ms", wait.wait_ms)]
+        });
+        text.push_str(&columns(["CONTENDED KEY", "PARTITION", "LONGEST WAIT"], waits));
         text
     }
 
@@ -239,6 +250,13 @@ impl Report {
             object.raw("wait_ms", number(load.wait_ms()));
             object.finish()
         };
+        let wait = |wait: &LongWait| {
+            let mut object = Object::new();
+            object.always_text("key", &escaped(&wait.key));
+            object.raw("partition", Some(wait.partition.to_string()));
+            object.raw("wait_ms", Some(wait.wait_ms.to_string()));
+            object.finish()
+        };
         let mut object = Object::new();
         object.raw("members", Some(self.members.to_string()));
         let silent = self.silent.iter().map(|line| serde_json::Value::from(line.as_str()).to_string());
@@ -253,6 +271,7 @@ impl Report {
         object.raw("largest_keys", array(self.largest.iter().map(large).collect()));
         object.raw("clients", array(self.clients.iter().map(client).collect()));
         object.raw("users", array(self.users.iter().map(user).collect()));
+        object.raw("long_waits", array(self.long_waits.iter().map(wait).collect()));
         let mut text = object.finish();
         text.push('\n');
         text
@@ -274,14 +293,6 @@ fn reason(failure: Failure) -> String {
 fn rounded(amount: u64) -> u64 {
     let unit = 10_u64.pow(amount.checked_ilog10().unwrap_or(0).saturating_sub(1));
     amount.saturating_add(unit / 2) / unit * unit
-}
-
-fn name(key: &[u8]) -> String {
-    let whole = escaped(key);
-    if whole.chars().count() <= NAME_COLUMNS {
-        return whole;
-    }
-    whole.chars().take(NAME_COLUMNS - 3).chain("...".chars()).collect()
 }
 
 /// A borderless table with left-aligned names and right-aligned numbers. Empty if there are no rows.
@@ -325,6 +336,7 @@ mod tests {
             reclamation_bytes_left: 0,
             scrub_bytes_left: 0,
             hash_bytes_left: 0,
+            long_wait: (prefix == "b/").then(|| LongWait { partition: 3, key: "b/\n".into(), wait_ms: 1200 }),
             reads_per_second: reads,
             writes_per_second: 0.5,
             prefixes: vec![found],
@@ -365,10 +377,14 @@ CLIENT    CALLS/S  WATCHES  CONNECTIONS
 
 USER    ADDRESS  CALLS/S  RECEIVED/S  SENT/S  QUEUED  WAIT   METHODS
 eve\\n  10.0.0.1       60       300 B  6.0 MB      12  25ms  KV/Range
+
+CONTENDED KEY  PARTITION  LONGEST WAIT
+b/\\n                   3        1200ms
 ";
         assert_eq!(report.text(), expected);
         let json: serde_json::Value = serde_json::from_str(&report.json()).expect("JSON");
         assert_eq!(json["prefixes"][0]["reads_per_second"], 120.0);
+        assert_eq!(json["long_waits"], serde_json::json!([{ "key": "b/\\n", "partition": 3, "wait_ms": 1200 }]));
         assert_eq!((&json["largest_keys"][0]["bytes"], &json["clients"][0]["watches"]), (&60_000.into(), &9.into()));
     }
 
@@ -382,6 +398,6 @@ eve\\n  10.0.0.1       60       300 B  6.0 MB      12  25ms  KV/Range
         assert_eq!(name("grün/".as_bytes()), "grün/");
         assert_eq!(name(b"\0\xff"), r"\x00\xff");
         let long = name(&[b'x'; 100]);
-        assert!(long.len() == NAME_COLUMNS && long.ends_with("x..."), "{long}");
+        assert!(long.len() == 56 && long.ends_with("x..."), "{long}");
     }
 }

@@ -1,7 +1,8 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
 //! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
-//! cross-partition transactions ([`txn`]), the ends of leases among them ([`lease_ends`]), the moves of a partition
-//! between nodes ([`moves`]), its split ([`split`]), and the agreement before a repair ([`repairs`]).
+//! cross-partition transactions with locks ([`txn`]) and without ([`txn_queue`]), the ends of leases among them
+//! ([`lease_ends`]), the moves of a partition between nodes ([`moves`]), its split ([`split`]), and the agreement
+//! before a repair ([`repairs`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
 //! simplifications are listed here.
@@ -59,6 +60,7 @@ pub mod split;
 mod trace;
 mod transitions;
 pub mod txn;
+pub mod txn_queue;
 mod world;
 
 pub use config::{Bounds, Config, Limits, Target};

@@ -48,7 +48,7 @@ impl<T: Clone> DerefMut for Shared<T> {
 }
 
 impl<T: Hash> Shared<T> {
-    fn hash128(&self) -> &Hash128 {
+    pub(crate) fn hash128(&self) -> &Hash128 {
         self.0.hash128.get_or_init(|| hash128(&self.0.value))
     }
 }

@@ -243,6 +243,7 @@ impl HostThreads<'_> {
         let (member_list, metrics, stop) = (Arc::clone(member_list), Arc::clone(metrics), self.failure.watch());
         let node_status = Arc::clone(&self.state.node_status);
         let (locator, damage) = (Arc::clone(&self.state.locator), Arc::clone(&self.state.damage));
+        let quota = Arc::clone(&self.state.quota);
         let certificates = Arc::clone(&self.state.certificates);
         let shared_topology = Arc::clone(&self.state.topology);
         let link_meter = LinkMeter::new(Arc::clone(&metrics), config.heartbeat_interval);
@@ -282,6 +283,7 @@ impl HostThreads<'_> {
                     outbox,
                     node_status,
                     damage,
+                    quota,
                     locator,
                     metrics,
                     link_meter,

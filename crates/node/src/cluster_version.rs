@@ -17,7 +17,9 @@ use bytes::Bytes;
 use kernel::{Body, Message};
 use mvcc::cross_partition::batch::is_batch;
 
-use crate::protocol::{BatchMessage, Effect, ForwardResult, LeaseReply, LeaseRequestKind, OracleMessage, PeerMessage};
+use crate::protocol::{
+    BatchMessage, Effect, ForwardResult, HolderMessage, LeaseReply, LeaseRequestKind, OracleMessage, PeerMessage,
+};
 use crate::revision_oracle::Authorization;
 use crate::turn::Turn;
 
@@ -161,6 +163,7 @@ impl PeerMessage {
             | Self::Understands(_)
             | Self::Host(_) => ClusterVersion::FIRST,
             Self::Forward { payload, .. } => forwarded_since(payload),
+            Self::Transaction(message) if is_ordered(message) => ClusterVersion::ORDERED_TRANSACTIONS,
             Self::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) => part_since(&part.operations),
             Self::ForwardReply { reply: ForwardResult::UsersChanged, .. }
             | Self::LeaseRequest { kind: LeaseRequestKind::EnsureCopy { .. } | LeaseRequestKind::WaitUntilEnded, .. }
@@ -174,7 +177,10 @@ impl PeerMessage {
                 | OracleMessage::Settle { .. }
                 | OracleMessage::Settled { .. } => ClusterVersion::PARTITIONS,
                 OracleMessage::AllocateFor { .. } | OracleMessage::Grants { .. } => ClusterVersion::GRANTS,
-                OracleMessage::AllocateAtOnce { .. }
+                OracleMessage::Request { names, .. } if !names.is_empty() => ClusterVersion::ORDERED_TRANSACTIONS,
+                OracleMessage::Ordered { .. } => ClusterVersion::ORDERED_TRANSACTIONS,
+                OracleMessage::Request { .. }
+                | OracleMessage::Confirmed { .. }
                 | OracleMessage::Unconfirmed { .. }
                 | OracleMessage::Probe { .. }
                 | OracleMessage::Promise { .. } => ClusterVersion::REQUESTER_CONFIRMS,
@@ -186,6 +192,7 @@ impl PeerMessage {
             Self::LeaseRequest {
                 kind: LeaseRequestKind::SubmitCopy { .. } | LeaseRequestKind::WaitUntilDeleted, ..
             } => ClusterVersion::OVERLAPPING_LEASE_STEPS,
+            Self::Holder(HolderMessage::Declined(_)) => ClusterVersion::ORDERED_TRANSACTIONS,
             Self::SnapshotRequest { .. } => ClusterVersion::REPAIRS,
             Self::Links { .. } => ClusterVersion::REACH_OF_ALL,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
@@ -195,6 +202,16 @@ impl PeerMessage {
             Self::Report(report) if report.measures.is_some() => ClusterVersion::KEY_RANGES,
             Self::SnapshotChunk { to: Some(_), .. } | Self::Holder(_) | Self::Report(_) => ClusterVersion::TOPOLOGY,
         }
+    }
+}
+
+/// Whether only ordered transactions have such a message.
+fn is_ordered(message: &txn::Message) -> bool {
+    match message {
+        txn::Message::Propose(_, txn::Entry::Prepare(part)) => part.is_ordered(),
+        txn::Message::Response(_, _, txn::Response::Prepared(vote)) => vote.kind != txn::VoteKind::Locking,
+        txn::Message::Remind(..) => true,
+        txn::Message::Propose(..) | txn::Message::Inquire(..) | txn::Message::Response(..) => false,
     }
 }
 
@@ -213,6 +230,7 @@ fn part_since(operations: &Bytes) -> ClusterVersion {
 /// The cluster version of a payload's mark, and the payload without it.
 fn split_mark(payload: &Bytes) -> (ClusterVersion, Bytes) {
     match Authorization::split(payload) {
+        (Some(mark), rest) if mark.unchecked_bytes() > 0 => (ClusterVersion::ORDERED_TRANSACTIONS, rest),
         (Some(mark), rest) if mark.has_names() => (ClusterVersion::UNRELATED_AUTH_CHANGES, rest),
         (Some(_), rest) => (ClusterVersion::PARTITIONS, rest),
         (None, rest) => (ClusterVersion::FIRST, rest),

@@ -78,7 +78,8 @@ pub use partitioned::TxnCounts;
 pub use protocol::{
     BatchMessage, BatchResult, CommittedCommand, Condition, Effect, Event, ForwardResult, KeyStatus, LeaseReply,
     LeaseRequestKind, LeaseTimes, PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact,
-    TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, Uncertainty, Usage,
+    TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, TxnWait, Uncertainty,
+    Usage,
 };
 pub use snapshot::SnapshotCounts;
 pub use snapshot::repair::{AppliedIndexes, ReplicaHealth, applied_index, better_leader, is_approved, last_copy};

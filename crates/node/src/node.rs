@@ -635,6 +635,18 @@ impl Node {
         self.turn.budget.share()
     }
 
+    /// Sets the bytes that the host would certainly admit. The leaders on this node decline transactions beyond that.
+    pub fn set_spare_bytes(&mut self, bytes: u64) {
+        if let Some(partitioned) = &mut self.partitioned {
+            partitioned.transactions.space.limit(bytes);
+        }
+    }
+
+    /// The spare bytes that transactions have used since the last call. The host counts them towards its quota.
+    pub fn take_admitted_bytes(&mut self) -> u64 {
+        self.partitioned.as_mut().map_or(0, |partitioned| partitioned.transactions.space.take_admitted_bytes())
+    }
+
     /// Checks every invariant that the state of one node can show, and panics if one is violated.
     pub fn check(&self) {
         self.turn.groups.check(self.turn.config.version_max);

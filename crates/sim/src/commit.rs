@@ -1,5 +1,5 @@
-//! Compares the commit protocols under the same faults: the latency of transactions without a fault, and how long their
-//! locks are held when the coordinator or a partition fails.
+//! Compares the commit protocols under the same faults: the latency of transactions without a fault, and how long they
+//! block their keys when the coordinator or a partition fails.
 //!
 //! Invariant: until the fault, the runs of a seed differ only in the commit protocol.
 
@@ -9,14 +9,15 @@ use base::{GroupId, NodeId};
 use txn::CommitProtocol;
 
 use crate::compare::median;
-use crate::config::{Config, Profile};
-use crate::fault::Fault;
+use crate::config::{Config, Profile, Releases};
+use crate::fault::{CommitStep, Fault};
 use crate::history::{ClientReply, ClientRequest};
 use crate::plan::{PlannedFault, plan};
 use crate::report::{Report, Verdict};
 use crate::routes::Routes;
 use crate::run::run;
 use crate::timeline::{Locked, SpanKind};
+use crate::workload::{Intent, KEYS_MAX, PlannedOperation, key_bytes};
 use crate::world::START_US;
 
 /// The number of partitions: enough that most transactions span several.
@@ -30,11 +31,11 @@ const VICTIM: NodeId = NodeId(2);
 /// The fault under which commit protocols are compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CommitFault {
-    /// The coordinator crashes after the first partition has received the transaction.
+    /// The coordinator crashes after all partitions have received the transaction.
     CoordinatorBefore,
     /// The coordinator crashes after the first partition has received the outcome.
     CoordinatorAfter,
-    /// The coordinator is paused after the first partition has received the transaction. Its connections stay open.
+    /// The coordinator is paused after all partitions have received the transaction. Its connections stay open.
     CoordinatorFrozen,
     /// The partition that stores the decision, if the protocol has one, loses its majority.
     DecisionSilent,
@@ -80,16 +81,12 @@ impl CommitFault {
     }
 
     fn fault(self) -> Fault {
-        let crash = |is_pause, is_decided| Fault::CrashInCommit {
-            node: VICTIM,
-            is_pause,
-            is_decided,
-            down_us: Self::DURATION_US,
-        };
+        let crash =
+            |is_pause, after| Fault::CrashInCommit { node: VICTIM, is_pause, after, down_us: Self::DURATION_US };
         match self {
-            Self::CoordinatorBefore => crash(false, false),
-            Self::CoordinatorAfter => crash(false, true),
-            Self::CoordinatorFrozen => crash(true, false),
+            Self::CoordinatorBefore => crash(false, CommitStep::LastPrepare),
+            Self::CoordinatorAfter => crash(false, CommitStep::Outcome),
+            Self::CoordinatorFrozen => crash(true, CommitStep::LastPrepare),
             Self::DecisionSilent | Self::ParticipantSilent => {
                 Fault::Silence { group: self.silent().expect("a partition"), for_us: Self::DURATION_US }
             }
@@ -117,8 +114,7 @@ impl CommitFault {
         }
     }
 
-    /// How long the fault kept a transaction's locks in a partition that could have released them. `None` if the fault
-    /// did not affect them.
+    /// How long the fault kept a transaction open in a healthy partition. `None` if the fault did not affect it.
     fn kept(self, lock: &Locked, moment: u64) -> Option<u64> {
         let until = lock.until.unwrap_or(u64::MAX).min(moment + Self::DURATION_US);
         let is_hit = match self.silent() {
@@ -142,7 +138,7 @@ pub struct CommitRow {
     pub runs: u64,
     /// The median latency of cross-partition transactions before the fault.
     pub latency_us: Option<u64>,
-    /// The longest time for which the fault kept locks in healthy partitions, as the median over the runs.
+    /// The longest time for which the fault kept a record open in a healthy partition, as the median over the runs.
     pub locked_us: Option<u64>,
     /// Cross-partition transactions that completed during the fault, as the mean over the runs.
     pub done: f64,
@@ -196,12 +192,31 @@ impl CommitRow {
 }
 
 fn config(fault: CommitFault, protocol: CommitProtocol, seed: u64) -> Config {
-    let usual = Config::new(seed).with_profile(Profile::Calm).with_partitions(PARTITIONS);
+    let usual = Config { releases: Releases::CURRENT, ..Config::new(seed) }
+        .with_profile(Profile::Calm)
+        .with_partitions(PARTITIONS);
     let config = Config { nodes: 3, duration: DURATION, distributes_keys: true, commit: Some(protocol), ..usual };
     let mut plan = plan(&config);
     plan.shape.replies_lost = 0;
     plan.faults.push(PlannedFault { at: FAULT_US, fault: fault.fault() });
+    if fault.silent().is_some() {
+        let client = plan.operations.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
+        plan.operations.push(in_flight(&config, client));
+        plan.operations.sort_by_key(|operation| operation.at);
+    }
     Config { plan: Some(plan), ..config }
+}
+
+/// A transaction over the first and the last partition that begins with the fault. One that begins after the lost
+/// partition's leader has stepped down gets no revision, and blocks nothing under any protocol.
+fn in_flight(config: &Config, client: u64) -> PlannedOperation {
+    let map = config.map();
+    let [first, second] = [1, PARTITIONS.into()].map(|group| {
+        let key = (0..KEYS_MAX).find(|key| map.partition_of(key_bytes(*key).as_bytes()).group() == GroupId(group));
+        key.expect("the keys are spread over all partitions")
+    });
+    let intent = Intent::PutBoth { first, second };
+    PlannedOperation { at: FAULT_US, client, node: VICTIM, timeout_us: CommitFault::DURATION_US, intent }
 }
 
 /// The cross-partition writes, each with its invocation time, return time and reply.

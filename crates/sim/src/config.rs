@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use base::{Defect, GroupId, NodeId};
+use base::{ClusterVersion, Defect, GroupId, NodeId};
 use kernel::Protocol;
 use node::LeaderPolicy;
 use placement::{Factor, PartitionCount, PartitionMap, Rule, Split, Topology};
@@ -147,6 +147,24 @@ impl fmt::Display for Profile {
     }
 }
 
+/// The releases that the members run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Releases {
+    /// The current one. In a quarter of the seeds, some members run an older one until a fault restarts them.
+    Drawn,
+    /// All members support exactly this cluster version, also after a restart.
+    Only(ClusterVersion),
+    /// Some members run the previous release, and are restarted with the current one under load.
+    Upgraded,
+}
+
+impl Releases {
+    /// The last release whose transactions take locks and run in batches.
+    pub const LOCKING: Self = Self::Only(ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS.0 - 1));
+    /// The current release on all members.
+    pub const CURRENT: Self = Self::Only(ClusterVersion::LATEST);
+}
+
 /// A job whose workers are among the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobWork {
@@ -195,6 +213,8 @@ pub struct Config {
     pub is_timed: bool,
     /// The commit protocol of cross-partition transactions. `None` rotates through all protocols.
     pub commit: Option<CommitProtocol>,
+    /// The releases of the members.
+    pub releases: Releases,
     /// The consensus protocol.
     pub protocol: Protocol,
     /// Which faults to choose from.
@@ -239,6 +259,7 @@ impl Config {
             has_users: false,
             is_timed: false,
             commit: None,
+            releases: Releases::Drawn,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
             duration: Duration::from_secs(30),

@@ -129,6 +129,22 @@ counters! {
     CrossPartitionWrites = "transactions over partitions",
     /// Prepares of batches with several transactions.
     BatchPrepares = "prepares of batches",
+    /// Prepares that took locks, as they do below cluster version 6.
+    LockingPrepares = "prepares with locks",
+    /// Upgraded members that began to order transactions while one with locks was open.
+    UpgradesInTransactions = "upgrades with an open transaction",
+    /// Prepares that waited for earlier records in the state machine.
+    QueuedPrepares = "prepares that waited in a queue",
+    /// Committed records that waited for earlier ones before they wrote.
+    QueuedCommits = "commits that waited in a queue",
+    /// Ends of leases that waited for earlier records.
+    QueuedLeaseEnds = "ends of leases that waited in a queue",
+    /// Writes to one partition that conflicted with a record, and committed as transactions.
+    QueuedWrites = "writes repeated as transactions",
+    /// Votes that lacked pairs of the response.
+    IncompleteVotes = "incomplete votes",
+    /// Votes whose false compare ended a transaction at once.
+    EarlyFailures = "transactions that failed early",
     /// Revisions from the revision oracle that were checked when a partition's leader used them.
     RevisionsChecked = "revisions of the clock judged",
     /// Serializable reads served.

@@ -30,6 +30,17 @@ pub struct Weather {
     pub reorder: u64,
 }
 
+/// The last message that a failing coordinator sends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CommitStep {
+    /// A prepare. An ordered transaction gets no revision unless the other participants have it too.
+    FirstPrepare,
+    /// The prepare for the last participant. The earlier ones are delivered too.
+    LastPrepare,
+    /// The outcome, to one participant.
+    Outcome,
+}
+
 /// A fault. Durations are in microseconds, and a fault with a duration ends by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -227,8 +238,8 @@ pub enum Fault {
         node: NodeId,
         /// Whether the process is paused instead, with its connections open.
         is_pause: bool,
-        /// Whether that message is the outcome of the transaction, rather than its prepare request.
-        is_decided: bool,
+        /// Which message that is.
+        after: CommitStep,
         /// The time until it restarts.
         down_us: u64,
     },
@@ -533,8 +544,12 @@ impl fmt::Display for Fault {
             Self::Stall { node, for_us } => write!(f, "{name} {node} for {}", Ms(*for_us)),
             Self::Deafen { for_us } => write!(f, "{name} for {}", Ms(*for_us)),
             Self::Silence { group, for_us } => write!(f, "{name} {group} for {}", Ms(*for_us)),
-            Self::CrashInCommit { node, is_pause, is_decided, down_us } => {
-                let phase = if *is_decided { "decided" } else { "prepared" };
+            Self::CrashInCommit { node, is_pause, after, down_us } => {
+                let phase = match after {
+                    CommitStep::FirstPrepare => "prepared",
+                    CommitStep::LastPrepare => "prepared everywhere",
+                    CommitStep::Outcome => "decided",
+                };
                 let how = if *is_pause { "paused" } else { "down" };
                 write!(f, "{name} {node} that is {phase} {how} {}", Ms(*down_us))
             }

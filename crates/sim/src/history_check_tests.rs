@@ -55,7 +55,7 @@ fn settled(history: &[Operation], also: &[Operation]) -> ByGroup<Settled> {
     let mut settled = Settled::default();
     for operation in history.iter().chain(also) {
         if let (ClientRequest::Write(command), ClientReply::Outcome(outcome)) = (&operation.request, &operation.reply) {
-            settled.add(operation.called_at, command.encode(), outcome.clone()).expect("nothing was read");
+            settled.add(operation.called_at, command.encode(), outcome.clone(), &[]).expect("nothing was read");
         }
     }
     [settled].into_iter().collect()

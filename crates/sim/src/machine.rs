@@ -24,6 +24,7 @@ use storage::{Disk, KnownPeers, MemDisk, Starts, Wal, WalReader};
 
 use crate::clock::Clock;
 use crate::config::Config;
+use crate::fault::CommitStep;
 use crate::groups::ByGroup;
 use crate::identity::{Holdings, Identity};
 use crate::ledger::{EntryKey, Ledger};
@@ -217,8 +218,7 @@ pub(crate) struct DiskCopy {
 pub(crate) struct CrashInCommit {
     /// If set, the process is paused instead, for the duration of the plan's fault with this index.
     pub(crate) pause: Option<usize>,
-    /// Whether the trigger is the outcome of the transaction, rather than its prepare request.
-    pub(crate) is_decided: bool,
+    pub(crate) after: CommitStep,
     pub(crate) down_us: u64,
 }
 
@@ -589,7 +589,7 @@ impl Machine {
     /// The highest cluster version that this machine's release supports.
     pub(crate) fn understands(&self, shape: &Shape) -> ClusterVersion {
         let is_old = self.founder && self.id.0.is_multiple_of(2) && self.life <= 1;
-        shape.upgrades_from.filter(|_| is_old).unwrap_or(ClusterVersion::LATEST)
+        shape.upgrades_from.filter(|_| is_old).unwrap_or(shape.version_max)
     }
 
     fn node_config(&self, config: &Config, shape: &Shape, topology: Arc<Topology>, random: u64) -> NodeConfig {

@@ -27,6 +27,8 @@ pub(crate) struct LinkState {
     pub(crate) cuts: u32,
     /// Clogs in force.
     pub(crate) clogs: u32,
+    /// The size of all messages so far.
+    pub(crate) sent_bytes: u64,
     /// The weather without faults.
     fair: Weather,
     /// Active weather faults. The last one applies.
@@ -66,6 +68,7 @@ impl Network {
                 epoch: 0,
                 cuts: 0,
                 clogs: 0,
+                sent_bytes: 0,
                 fair,
                 weathers: Vec::new(),
                 held: Vec::new(),
@@ -181,6 +184,7 @@ impl Network {
     pub(crate) fn send(&mut self, prng: &mut Prng, now: u64, link: Link, frame: &Bytes, repeatable: bool) -> Delivery {
         let weather = self.weather(link);
         let state = self.link_mut(link);
+        state.sent_bytes += frame.len() as u64;
         if repeatable {
             if state.old.len() == REMEMBERED {
                 state.old.pop_front();

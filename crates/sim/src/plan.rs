@@ -11,9 +11,9 @@ use base::threshold::Thresholds;
 use base::{ClusterVersion, GroupId, NodeId, Prng};
 use node::revision_oracle::WINDOW;
 
-use crate::config::{Config, Profile};
+use crate::config::{Config, Profile, Releases};
 use crate::elastic::{self, MoveStep, Task};
-use crate::fault::{Fault, FaultKind, Link, Weather, links_between};
+use crate::fault::{CommitStep, Fault, FaultKind, Link, Weather, links_between};
 use crate::growth;
 use crate::random::{between, log_uniform, percent, pick, shuffle, stream};
 use crate::workload::{self, PlannedOperation};
@@ -62,6 +62,8 @@ pub struct Shape {
     pub replies_lost: u64,
     /// The cluster version of the older release that every second initial member runs until it restarts, if any.
     pub upgrades_from: Option<ClusterVersion>,
+    /// The cluster version of all other members.
+    pub version_max: ClusterVersion,
     /// The number of revisions that the revision oracle reserves with each log entry.
     pub window: u64,
     /// Size thresholds of the store and the node.
@@ -89,10 +91,12 @@ const NEWCOMERS_MAX: u64 = 4;
 #[must_use]
 pub fn plan(config: &Config) -> Plan {
     let upgrades_from = draw_old_release(config);
+    let version_max = if let Releases::Only(version) = config.releases { version } else { ClusterVersion::LATEST };
     let window = *pick(&mut stream(config.seed, 9), &[8, 100, WINDOW]);
     let thresholds = draw_thresholds(config);
     let stored_scale = *pick(&mut stream(config.seed, 65), &[0, 0, 8, 64]);
-    let shape = Shape { upgrades_from, window, thresholds, stored_scale, ..draw_shape(&mut stream(config.seed, 1)) };
+    let drawn = draw_shape(&mut stream(config.seed, 1));
+    let shape = Shape { upgrades_from, version_max, window, thresholds, stored_scale, ..drawn };
     let faults = Draw::new(config).faults();
     let operations = workload::operations(config);
     Plan { shape, faults, operations }
@@ -121,7 +125,11 @@ fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
         ClusterVersion::FIRST
     };
     let releases: Vec<_> = (oldest.0..=ClusterVersion::PREVIOUS.0).map(ClusterVersion).collect();
-    percent(prng, 25).then(|| *pick(prng, &releases))
+    match config.releases {
+        Releases::Drawn => percent(prng, 25).then(|| *pick(prng, &releases)),
+        Releases::Only(_) => None,
+        Releases::Upgraded => Some(ClusterVersion::PREVIOUS),
+    }
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
@@ -144,6 +152,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         sweep_events: *pick(prng, &[1, 10, 1000]),
         replies_lost: *pick(prng, &[0, 0, 5, 30]),
         upgrades_from: None,
+        version_max: ClusterVersion::LATEST,
         window: WINDOW,
         thresholds: Thresholds::production(),
     }
@@ -259,8 +268,21 @@ impl<'a> Draw<'a> {
         }
         faults.extend(self.held_cut());
         faults.extend(self.damaged_states());
+        if self.config.releases == Releases::Upgraded {
+            faults.extend(self.upgrade());
+        }
         faults.sort_by_key(|planned| planned.at);
         faults
+    }
+
+    /// Restarts the members of the older release in the first half of the faults.
+    fn upgrade(&self) -> Vec<PlannedFault> {
+        let prng = &mut stream(self.config.seed, 110);
+        let restart = |node| PlannedFault {
+            at: between(prng, WARM_UP_US, WARM_UP_US.midpoint(self.end)),
+            fault: Fault::Crash { node: NodeId(node), power: false, down_us: log_uniform(prng, 1_000, 200_000) },
+        };
+        (2..=self.config.nodes).step_by(2).map(restart).collect()
     }
 
     /// In a fifth of the runs with cuts, some links stay broken until the healing.
@@ -419,8 +441,13 @@ impl<'a> Draw<'a> {
                 });
             }
             FaultKind::CrashInCommit => {
-                let (is_pause, is_decided) = (percent(prng, 30), percent(prng, 50));
-                push(Fault::CrashInCommit { node, is_pause, is_decided, down_us });
+                let is_pause = percent(prng, 30);
+                let after = match prng.below(100) {
+                    0..50 => CommitStep::Outcome,
+                    50..75 => CommitStep::FirstPrepare,
+                    _ => CommitStep::LastPrepare,
+                };
+                push(Fault::CrashInCommit { node, is_pause, after, down_us });
             }
             FaultKind::CrashInMove => push(Fault::CrashInMove { step: *pick(prng, MoveStep::ALL), down_us }),
             FaultKind::Administer | FaultKind::Grow | FaultKind::DisruptSplit | FaultKind::DamageState => {

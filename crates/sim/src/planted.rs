@@ -8,7 +8,7 @@ use std::time::Duration;
 use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
 
-use crate::config::{Config, Profile};
+use crate::config::{Config, Profile, Releases};
 use crate::fault::{Fault, Weather};
 use crate::plan::{Plan, PlannedFault, WARM_UP_US, plan};
 use crate::workload::{Intent, PlannedOperation};
@@ -81,7 +81,7 @@ impl Hunt {
             Defect::AbsentPartitionEnded,
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
-            b'T' => (2, false),
+            b'T' => (2, defect == Defect::SettleIgnoresNames),
             b'G' | b'A' => (2, true),
             b'X' | b'N' | b'F' | b'E' | b'I' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
@@ -96,6 +96,18 @@ impl Hunt {
         let config = if defect.id().starts_with('I') { config.with_import() } else { config };
         let config = if defect.id().starts_with('G') { config.splitting_under_load() } else { config };
         let config = if defect.id().starts_with('A') { config.restricted_under_load() } else { config };
+        let config = match defect {
+            Defect::RevisionBeforeLocks | Defect::ReadLocksUntilVote | Defect::BatchIgnoresAuthIndex => {
+                Config { releases: Releases::LOCKING, ..config }
+            }
+            Defect::SettleIgnoresNames
+            | Defect::VoteIgnoresQueue
+            | Defect::FinishOutOfOrder
+            | Defect::PutPassesQueue
+            | Defect::ReadPassesUnvoted
+            | Defect::RevisionCountedOnce => Config { releases: Releases::CURRENT, ..config.with_conflicts() },
+            _ => config,
+        };
         match aim {
             Aim::Profile(profile) => config.with_profile(profile),
             _ => {
@@ -109,6 +121,13 @@ impl Hunt {
 }
 
 impl Config {
+    /// Switches to a short run in which many transactions on the same keys are open at once.
+    #[must_use]
+    pub fn with_conflicts(self) -> Self {
+        let config = self.with_mostly_transactions();
+        Self { duration: Duration::from_secs(6), clients: 12, operations_per_second: 60, ..config }
+    }
+
     /// A short run in which many writes and batches are in flight while they become forbidden.
     fn restricted_under_load(self) -> Self {
         let config = self.with_mostly_transactions().with_users();
@@ -281,6 +300,12 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ReadLocksUntilVote, By::Raft, On::Network, 120),
         hunt(D::LoneAbort, By::Raft, On::Crash, 40),
         hunt(D::ReadPastPrepared, By::Raft, On::Network, 20),
+        hunt(D::SettleIgnoresNames, By::Raft, On::Network, 40),
+        hunt(D::VoteIgnoresQueue, By::Raft, On::Network, 40),
+        hunt(D::FinishOutOfOrder, By::Raft, On::Network, 40),
+        hunt(D::PutPassesQueue, By::Raft, On::Network, 40),
+        hunt(D::ReadPassesUnvoted, By::Raft, On::Network, 40),
+        hunt(D::RevisionCountedOnce, By::Raft, On::Network, 40),
         hunt(D::CopyWithoutNote, By::Raft, On::Network, 40),
         hunt(D::EndForgotten, By::Raft, On::Network, 200),
         hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),

@@ -3,12 +3,15 @@
 //! Invariant: a revision belongs to one command, and exceeds every revision that had been reported when the command
 //! reached its node. This is checked even for commands that are never decided, so a faulty oracle is detected before a
 //! client could notice. A read's revision is at least the highest one reported before it.
+//!
+//! An ordered transaction owns one consecutive revision for each participant. Each uses the last of them, once.
 
 use std::collections::BTreeMap;
 
 use base::{Ballot, GroupId, Index, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::BatchPart;
+use txn::{Txn, TxnId};
 
 use crate::trace::hash_bytes;
 
@@ -21,10 +24,20 @@ pub(crate) struct LogPosition {
     pub(crate) origin: Ballot,
 }
 
+/// What a revision was issued for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Owner {
+    Command(LogPosition),
+    /// An ordered transaction with this revision.
+    Transaction(TxnId, Revision),
+}
+
 /// The revisions that were assigned to commands and reported to clients.
 #[derive(Default)]
 pub(crate) struct Revisions {
-    assigned: BTreeMap<Revision, LogPosition>,
+    assigned: BTreeMap<Revision, Owner>,
+    /// The prepare of each ordered transaction in each partition.
+    prepares: BTreeMap<(Revision, GroupId), LogPosition>,
     /// The highest revision reported so far.
     reported: Revision,
     /// By command hash: the highest reported revision when the first such command arrived.
@@ -70,11 +83,29 @@ impl Revisions {
         }
     }
 
-    /// Checks the revision of an internal command that a leader appends.
-    pub(crate) fn assign_internal(&mut self, revision: Revision, position: LogPosition) -> Result<(), String> {
-        let first = *self.assigned.entry(revision).or_insert(position);
+    /// Checks that no other command has the revision of one that a leader appends. `ordered` is its transaction, if it
+    /// is the prepare of an ordered one.
+    pub(crate) fn assign_internal(
+        &mut self,
+        revision: Revision,
+        position: LogPosition,
+        ordered: Option<&Txn>,
+    ) -> Result<(), String> {
+        let Some(txn) = ordered else { return self.claim(revision, Owner::Command(position)) };
+        for issued in (0..=revision.0).rev().take(txn.participants().len()) {
+            self.claim(Revision(issued), Owner::Transaction(txn.id, revision))?;
+        }
+        let first = *self.prepares.entry((revision, position.group)).or_insert(position);
         if first != position {
-            return Err(format!("revision {revision} is assigned to both {position:?} and {first:?}"));
+            return Err(format!("{} uses revision {revision} at both {position:?} and {first:?}", txn.id));
+        }
+        Ok(())
+    }
+
+    fn claim(&mut self, revision: Revision, owner: Owner) -> Result<(), String> {
+        let first = *self.assigned.entry(revision).or_insert(owner);
+        if first != owner {
+            return Err(format!("revision {revision} is assigned to both {owner:?} and {first:?}"));
         }
         Ok(())
     }
@@ -87,13 +118,19 @@ impl Revisions {
         batch: &BatchPart,
     ) -> Result<(), String> {
         let mut padding = (1..i64::from(batch.size)).filter(|_| batch.is_padded);
-        padding.try_for_each(|offset| self.assign_internal(Revision(revision.0 + offset), position))?;
-        batch.requests.iter().try_for_each(|(_, part)| self.assign(revision, position, part))
+        padding.try_for_each(|offset| self.assign_internal(Revision(revision.0 + offset), position, None))?;
+        batch.requests.iter().try_for_each(|(_, part)| self.assign(revision, position, None, part))
     }
 
     /// Checks the revision of a client's command that a leader appends.
-    pub(crate) fn assign(&mut self, revision: Revision, position: LogPosition, command: &Bytes) -> Result<(), String> {
-        self.assign_internal(revision, position)?;
+    pub(crate) fn assign(
+        &mut self,
+        revision: Revision,
+        position: LogPosition,
+        ordered: Option<&Txn>,
+        command: &Bytes,
+    ) -> Result<(), String> {
+        self.assign_internal(revision, position, ordered)?;
         match self.commands.get(&hash_bytes(command)) {
             Some(reported) if revision > *reported => Ok(()),
             Some(reported) => {
@@ -110,24 +147,41 @@ mod tests {
 
     use super::*;
 
+    fn position(group: u64, index: u64) -> LogPosition {
+        LogPosition { group: GroupId(group), index: Index(index), origin: Ballot::new(1, NodeId(1)) }
+    }
+
+    #[test]
+    fn only_the_participants_of_one_transaction_share_a_revision() {
+        let [one, other] = [1, 2].map(|number| {
+            let id = TxnId { node: NodeId(1), number };
+            Txn::new(id, Revision(1), [GroupId(1), GroupId(2)], txn::CommitProtocol::Parallel, &[]).unwrap()
+        });
+        let check = |revision, second, ordered| {
+            let mut revisions = Revisions::default();
+            revisions.assign_internal(Revision(5), position(1, 1), Some(&one)).unwrap();
+            revisions.assign_internal(Revision(revision), second, ordered).is_ok()
+        };
+        assert!(check(5, position(2, 1), Some(&one)));
+        assert!(check(3, position(2, 1), None));
+        assert!(!check(5, position(1, 2), Some(&one)), "twice in one partition");
+        assert!(!check(5, position(2, 1), Some(&other)), "another transaction");
+        assert!(!check(4, position(2, 1), None), "the first participant reports this revision");
+    }
+
     #[test]
     fn a_revision_that_is_given_twice_or_too_low_is_found() {
         let mut revisions = Revisions::default();
-        let position = |group, index| LogPosition {
-            group: GroupId(group),
-            index: Index(index),
-            origin: Ballot::new(1, NodeId(1)),
-        };
         let (one, two) = (Bytes::from_static(b"one"), Bytes::from_static(b"two"));
-        assert!(revisions.assign(Revision(2), position(1, 1), &one).is_err(), "never requested");
+        assert!(revisions.assign(Revision(2), position(1, 1), None, &one).is_err(), "never requested");
         revisions.on_command(&one);
         revisions.report(Revision(7));
         revisions.on_command(&two);
-        assert_eq!(revisions.assign(Revision(3), position(1, 2), &one), Ok(()), "it came before 7 was known");
-        assert_eq!(revisions.assign(Revision(3), position(1, 2), &one), Ok(()), "the same again");
-        assert!(revisions.assign(Revision(3), position(2, 2), &one).is_err(), "another command");
-        assert!(revisions.assign(Revision(7), position(1, 3), &two).is_err(), "not above what was known");
-        assert_eq!(revisions.assign(Revision(8), position(1, 3), &two), Ok(()));
+        assert_eq!(revisions.assign(Revision(3), position(1, 2), None, &one), Ok(()), "it came before 7 was known");
+        assert_eq!(revisions.assign(Revision(3), position(1, 2), None, &one), Ok(()), "the same again");
+        assert!(revisions.assign(Revision(3), position(2, 2), None, &one).is_err(), "another command");
+        assert!(revisions.assign(Revision(7), position(1, 3), None, &two).is_err(), "not above what was known");
+        assert_eq!(revisions.assign(Revision(8), position(1, 3), None, &two), Ok(()));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Index, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Command, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
+use mvcc::{Command, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject, TxnStep};
 use txn::{Entry, TxnId};
 
 use crate::groups::ByGroup;
@@ -31,6 +31,8 @@ struct Effect {
     payload: Bytes,
     /// The revision that the revision oracle assigned to it.
     stamp: Option<Revision>,
+    /// The lowest revision at which it has let a transaction write.
+    written: Option<Revision>,
     outcome: Outcome,
 }
 
@@ -57,7 +59,7 @@ pub(crate) struct Settled {
     read_at: Revision,
     /// The same for reads of some keys, after which only open transactions may still commit at or below it.
     keys_read_at: Revision,
-    /// The cross-partition transactions that were committed in this group.
+    /// The cross-partition transactions that have written in this group.
     committed: BTreeSet<TxnId>,
 }
 
@@ -88,31 +90,36 @@ impl Settled {
         number == Some(self.effects.len())
     }
 
-    /// Records the next applied command. Fails if a read has already settled its revision.
-    pub(crate) fn add(&mut self, at: u64, payload: Bytes, mut outcome: Outcome) -> Result<(), String> {
+    /// Records the next applied command, with its steps. Fails if a read has already settled its revision.
+    pub(crate) fn add(
+        &mut self,
+        at: u64,
+        payload: Bytes,
+        mut outcome: Outcome,
+        steps: &[TxnStep],
+    ) -> Result<(), String> {
         // The history has the result that the client gets.
         if matches!(outcome.result, OutcomeResult::LeaseClosing(_)) {
             outcome.result = OutcomeResult::LeaseRevoke;
         }
         let (payload, stamp) = unstamped(payload);
         // A repeated commit has no effect.
-        let committed = committed_by(&payload).filter(|(id, _)| self.committed.insert(*id));
-        let read_at = if committed.is_some() { self.read_at } else { self.read_at() };
-        let stamp = stamp.or(committed.map(|(_, revision)| revision));
-        self.effects.push(Effect { at, payload, stamp, outcome });
-        match stamp.filter(|stamp| *stamp <= read_at) {
-            Some(stamp) => {
-                Err(format!("a command with revision {stamp} is applied after a read at revision {read_at}"))
+        let written = written_by(steps).filter(|(id, _)| self.committed.insert(*id));
+        let written = written.map(|(_, revision)| revision).min();
+        self.effects.push(Effect { at, payload, stamp, written, outcome });
+        for (revision, read_at) in [(stamp, self.read_at()), (written, self.read_at)] {
+            if let Some(late) = revision.filter(|revision| *revision <= read_at) {
+                return Err(format!("a command with revision {late} is applied after a read at revision {read_at}"));
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
     /// Records a read at `revision` of the state after `number` commands. Fails if it misses a command.
     pub(crate) fn read(&mut self, number: Option<usize>, revision: Revision) -> Result<(), String> {
         self.read_at = self.read_at.max(revision);
         let rest = &self.effects[number.unwrap_or(self.effects.len())..];
-        match rest.iter().filter_map(|effect| effect.stamp).find(|stamp| *stamp <= revision) {
+        match rest.iter().flat_map(|effect| [effect.stamp, effect.written]).flatten().find(|stamp| *stamp <= revision) {
             Some(stamp) => Err(format!("is read at revision {revision} without the command at {stamp}")),
             None => Ok(()),
         }
@@ -121,14 +128,8 @@ impl Settled {
     /// Like [`Self::read`], for a read that may pass open transactions. The history check judges their writes.
     pub(crate) fn read_keys(&mut self, number: Option<usize>, revision: Revision) -> Result<(), String> {
         self.keys_read_at = self.keys_read_at.max(revision);
-        let is_missed = |effect: &&Effect| {
-            effect.stamp.is_some_and(|stamp| stamp <= revision) && committed_by(&effect.payload).is_none()
-        };
-        match self.effects[number.unwrap_or(self.effects.len())..]
-            .iter()
-            .find(is_missed)
-            .and_then(|effect| effect.stamp)
-        {
+        let rest = &self.effects[number.unwrap_or(self.effects.len())..];
+        match rest.iter().filter_map(|effect| effect.stamp).find(|stamp| *stamp <= revision) {
             Some(stamp) => Err(format!("has keys read at revision {revision} without the command at {stamp}")),
             None => Ok(()),
         }
@@ -200,7 +201,7 @@ impl Settled {
         unmatched: &mut BTreeMap<Bytes, Vec<usize>>,
     ) -> Result<(), String> {
         let mut moment = 0;
-        for Effect { at, payload, stamp, outcome } in &self.effects {
+        for Effect { at, payload, stamp, outcome, .. } in &self.effects {
             match Command::decode(payload.clone()) {
                 // Proposed by the operator or the leader, not by a client.
                 Ok(
@@ -216,7 +217,7 @@ impl Settled {
                 // The copier of a merge takes a revision.
                 Ok(Command::Txn(txn)) if txn == mvcc::Txn::default() => continue,
                 // It had no effect, and its procedure may have proposed it again.
-                _ if outcome.result == OutcomeResult::Rejected(Reject::Moved) => continue,
+                _ if matches!(outcome.result, OutcomeResult::Rejected(Reject::Moved | Reject::Conflict)) => continue,
                 _ if matches!(outcome.result, OutcomeResult::Rejected(reject) if is_forbidden(reject)) => continue,
                 _ if stamp.is_some() && outcome.result == OutcomeResult::Rejected(Reject::LeaseNotFound) => continue,
                 // Transactions have their own ledger.
@@ -237,7 +238,7 @@ impl Settled {
                 // Proposed by the leader itself.
                 continue;
             }
-            let positions = unmatched.get_mut(payload).map(|positions| take(positions, history, *at, outcome));
+            let positions = unmatched.get_mut(payload).map(|positions| take(positions, history, *at, Some(outcome)));
             let Some(position) = positions.flatten() else {
                 return Err(format!("a command applied at {at} matches no pending request: {outcome:?}"));
             };
@@ -275,12 +276,15 @@ pub(crate) fn resolve(
     }
     groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut unmatched))?;
     for Committed { command, outcome, at } in transactions.committed()? {
-        let positions = unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, &outcome));
+        let positions =
+            unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, outcome.as_ref()));
         let Some(position) = positions.flatten() else {
             return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
         };
         let (operation, known) = &mut history[position];
-        if operation.reply == ClientReply::Unknown {
+        if operation.reply == ClientReply::Unknown
+            && let Some(outcome) = outcome
+        {
             operation.reply = ClientReply::Outcome(outcome);
             *known = Some((operation.called_at * 1000, at * 1000));
             operation.connection = u64::MAX - position as u64;
@@ -318,15 +322,14 @@ pub(crate) fn unstamped(payload: Bytes) -> (Bytes, Option<Revision>) {
     }
 }
 
-/// The transaction that is committed by this command, and its revision.
-fn committed_by(payload: &Bytes) -> Option<(TxnId, Revision)> {
-    match Command::decode(payload.clone()) {
-        Ok(Command::Transaction(entry)) => match *entry {
-            Entry::Finish(txn, txn::Outcome::Committed { revision, .. }) => Some((txn.id, revision)),
-            _ => None,
-        },
-        _ => None,
-    }
+/// The transactions that have written by the end of these steps, with their revisions. An ordered one may write long
+/// after its commit, in the step of another.
+fn written_by(steps: &[TxnStep]) -> impl Iterator<Item = (TxnId, Revision)> {
+    let records = steps.iter().flat_map(|step| step.record.iter().chain(&step.advanced));
+    records.filter_map(|record| match record.outcome()? {
+        txn::Outcome::Committed { revision, .. } => Some((record.txn.id, *revision)),
+        txn::Outcome::Aborted => None,
+    })
 }
 
 /// Removes and returns the operation that produced this outcome: one that received it, or else one without a response.
@@ -335,12 +338,13 @@ fn take(
     positions: &mut Vec<usize>,
     history: &[(Operation, Option<Moment>)],
     at: u64,
-    outcome: &Outcome,
+    outcome: Option<&Outcome>,
 ) -> Option<usize> {
-    // With several partitions, the revision in the response to a lease command comes from a read barrier.
-    let is_about_lease = matches!(outcome.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);
-    let is_same =
-        |reply: &Outcome| reply.result == outcome.result && (is_about_lease || reply.revision == outcome.revision);
+    let is_same = |reply: &Outcome| {
+        // With several partitions, the revision in the response to a lease command comes from a read barrier.
+        let is_about_lease = matches!(reply.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);
+        outcome.is_some_and(|it| reply.result == it.result && (is_about_lease || reply.revision == it.revision))
+    };
     let has_reply =
         |position: &usize| matches!(&history[*position].0.reply, ClientReply::Outcome(reply) if is_same(reply));
     let open =
@@ -367,7 +371,7 @@ mod tests {
         let mut settled = Settled::default();
         let add = |settled: &mut Settled, revision| {
             let (payload, outcome) = put(revision);
-            settled.add(0, payload, outcome)
+            settled.add(0, payload, outcome, &[])
         };
         assert_eq!(add(&mut settled, 5), Ok(()));
         assert_eq!(settled.read(Some(1), Revision(7)), Ok(()));

@@ -11,7 +11,7 @@ use std::time::Duration;
 use base::threshold::Coverage;
 use kernel::Protocol;
 
-use crate::config::{Config, Profile};
+use crate::config::{Config, Profile, Releases};
 use crate::counters::Counters;
 use crate::fault::FaultKind;
 use crate::plan::WARM_UP_US;
@@ -82,7 +82,13 @@ impl Config {
             55..95 => (4, 3),
             _ => (16, 6),
         };
+        let releases = match stream(seed, 111).below(8) {
+            0 if partitions > 1 => Releases::LOCKING,
+            1 if partitions > 1 && profile != Profile::Calm => Releases::Upgraded,
+            _ => Releases::Drawn,
+        };
         let usual = Self {
+            releases,
             protocol,
             duration: duration / share,
             read_levels: stream(seed, 15).below(2) == 0,

@@ -45,18 +45,18 @@ pub struct Cut {
     pub until: u64,
 }
 
-/// The locks of a transaction over several partitions, in one of them.
+/// The period for which a transaction was open in one partition, so that conflicting requests had to wait.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Locked {
     /// The node that received the client's request.
     pub coordinator: NodeId,
-    /// All partitions that prepared.
+    /// All its partitions.
     pub participants: Vec<GroupId>,
-    /// The one in which these locks are.
+    /// The one in which it was open.
     pub group: GroupId,
-    /// When the first node had applied them.
+    /// When the first node had applied its prepare.
     pub from: u64,
-    /// When the first node had applied their end.
+    /// When the first node had applied its end.
     pub until: Option<u64>,
 }
 

@@ -8,41 +8,77 @@ use std::collections::BTreeMap;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::batch::{BatchPart, is_batch, replay};
-use mvcc::cross_partition::{Evaluation, build_response};
+use mvcc::cross_partition::{Evaluation, build_response, decide};
 use mvcc::{Command, Outcome, TxnStep};
-use txn::{Entry, Outcome as End, Response, TxnId};
+use txn::{Entry, Outcome as End, Record, TxnId, Vote, VoteKind};
 
+use crate::counters::{Counter, Counters};
 use crate::leases::is_end;
 use crate::timeline::Locked;
+
+/// One transaction in a partition that has applied its prepare.
+struct PartState {
+    operations: Bytes,
+    is_ordered: bool,
+    /// The vote that lacked pairs, if there was one.
+    early_vote: Option<Vote>,
+    /// The vote that no longer changes.
+    vote: Option<Vote>,
+    opened_at: u64,
+    closed_at: Option<u64>,
+}
 
 /// One transaction.
 #[derive(Default)]
 struct TxnState {
-    /// Each partition's operations and their evaluation.
-    parts: BTreeMap<GroupId, (Bytes, Bytes)>,
+    participants: Vec<GroupId>,
+    parts: BTreeMap<GroupId, PartState>,
     /// The outcome, and when it was first applied.
     end: Option<(End, u64)>,
-    /// Since when it holds locks in each partition, and until when.
-    locked: BTreeMap<GroupId, (u64, Option<u64>)>,
 }
 
 impl TxnState {
+    /// Compares a record with those of the other replicas and partitions.
+    fn on_record(&mut self, group: GroupId, record: &Record, at: u64) -> Result<(), String> {
+        let id = record.txn.id;
+        if let Some(part) = self.parts.get_mut(&group) {
+            if record.outcome().is_some() {
+                part.closed_at.get_or_insert(at);
+            }
+            if let Some(vote) = &record.vote {
+                let known = if vote.kind == VoteKind::Incomplete { &mut part.early_vote } else { &mut part.vote };
+                let first = known.get_or_insert_with(|| vote.clone());
+                if first != vote {
+                    return Err(format!("{id} has {vote:?} in {group}, but {first:?} on another node"));
+                }
+            }
+        }
+        let Some(end) = record.decided() else { return Ok(()) };
+        let (first, _) = self.end.get_or_insert_with(|| (end.clone(), at));
+        if *first != end {
+            return Err(format!("{id} ends with {end:?} in {group}, and with {first:?} elsewhere"));
+        }
+        Ok(())
+    }
+
     /// Whether this is an internal transaction that ends leases.
     fn ends_leases(&self) -> bool {
-        self.parts.values().any(|(operations, _)| is_end(operations))
+        self.parts.values().any(|part| is_end(&part.operations))
     }
 
     /// The requests that a commit at `revision` has applied: one, unless this is a batch.
     fn requests(&self, revision: Revision) -> Result<Vec<Request>, String> {
-        let votes = self.parts.values().map(|(_, evaluation)| evaluation);
-        if !self.parts.values().any(|(operations, _)| is_batch(operations)) {
-            let parts = self.parts.iter().map(|(group, (operations, _))| (*group, operations.clone())).collect();
+        let votes = self.parts.values().map(|part| part.vote.as_ref().or(part.early_vote.as_ref()));
+        let votes: Vec<_> = votes.collect::<Option<_>>().ok_or("a partition has not voted")?;
+        let votes = votes.into_iter().map(|vote| &vote.evaluation);
+        if !self.parts.values().any(|part| is_batch(&part.operations)) {
+            let parts = self.parts.iter().map(|(group, part)| (*group, part.operations.clone())).collect();
             let evaluations: Result<_, _> = votes.cloned().map(Evaluation::decode).collect();
             return Ok(vec![Request { parts, evaluations: evaluations.map_err(|error| error.to_string())?, revision }]);
         }
         let replayed = replay(votes, revision).ok_or("a partition has refused the batch")?;
         let mut slots = vec![Parts::new(); replayed.len()];
-        for (group, (operations, _)) in &self.parts {
+        for (group, PartState { operations, .. }) in &self.parts {
             for (slot, part) in BatchPart::decode(operations.clone()).map_err(|error| error.to_string())?.requests {
                 slots[usize::from(slot)].insert(*group, part);
             }
@@ -75,7 +111,8 @@ pub(crate) struct Transactions {
 /// A transaction that was committed.
 pub(crate) struct Committed {
     pub(crate) command: Command,
-    pub(crate) outcome: Outcome,
+    /// `None` if a partition was lost before it could complete its vote. No client has a response then.
+    pub(crate) outcome: Option<Outcome>,
     /// When its first partition had applied that.
     pub(crate) at: u64,
 }
@@ -88,47 +125,55 @@ impl Transactions {
 
     /// A replica of a partition has taken a step.
     pub(crate) fn step(&mut self, group: GroupId, step: &TxnStep, at: u64) -> Result<(), String> {
-        let Some(txn) = step.entry.txn() else { return Ok(()) };
-        let state = self.states.entry(txn.id).or_default();
-        if let (Entry::Prepare(part), Some(Response::Prepared(vote))) = (&step.entry, &step.response) {
-            let found = (part.operations.clone(), vote.evaluation.clone());
-            state.locked.entry(group).or_insert((at, None));
-            let first = state.parts.entry(group).or_insert_with(|| found.clone());
-            if *first != found {
-                return Err(format!("{} evaluates to {found:?} in {group}, but to {first:?} on another node", txn.id));
+        let Some(record) = &step.record else { return Ok(()) };
+        if let Entry::Prepare(prepare) = &step.entry
+            && (record.vote.is_some() || record.outcome().is_none())
+        {
+            let id = prepare.txn.id;
+            let state = self.states.entry(id).or_default();
+            prepare.txn.participants().clone_into(&mut state.participants);
+            let part = state.parts.entry(group).or_insert_with(|| PartState {
+                operations: prepare.operations.clone(),
+                is_ordered: prepare.is_ordered(),
+                early_vote: None,
+                vote: None,
+                opened_at: at,
+                closed_at: None,
+            });
+            if part.operations != prepare.operations {
+                return Err(format!("{id} has prepared {:?} and {:?} in {group}", part.operations, prepare.operations));
             }
         }
-        if let (Entry::Finish(..), Some(Response::Closed(Some(end)))) = (&step.entry, &step.response) {
-            if let Some((_, until)) = state.locked.get_mut(&group) {
-                until.get_or_insert(at);
-            }
-            let (first, _) = state.end.get_or_insert_with(|| (end.clone(), at));
-            if first != end {
-                return Err(format!("{} ends with {end:?} in {group}, and with {first:?} elsewhere", txn.id));
-            }
+        for record in step.advanced.iter().chain([record]) {
+            self.states.entry(record.txn.id).or_default().on_record(group, record, at)?;
         }
         Ok(())
     }
 
-    /// Whether a transaction holds locks in this partition.
-    pub(crate) fn holds_locks_in(&self, group: GroupId) -> bool {
-        self.states.values().any(|state| state.locked.get(&group).is_some_and(|(_, until)| until.is_none()))
+    /// Whether a transaction is open in this partition.
+    pub(crate) fn has_open_in(&self, group: GroupId) -> bool {
+        self.states.values().any(|state| state.parts.get(&group).is_some_and(|part| part.closed_at.is_none()))
     }
 
-    /// All locks that were held.
+    /// Whether a transaction that is not ordered is open in any partition.
+    pub(crate) fn has_locking(&self) -> bool {
+        let mut parts = self.states.values().flat_map(|state| state.parts.values());
+        parts.any(|part| !part.is_ordered && part.closed_at.is_none())
+    }
+
+    /// The periods for which all records were open.
     pub(crate) fn locks(&self) -> Vec<Locked> {
-        let of_one = |(id, state): (&TxnId, &TxnState)| {
-            let (coordinator, participants) = (id.node, state.locked.keys().copied().collect::<Vec<_>>());
-            let lock = |(group, (from, until)): (&GroupId, &(u64, Option<u64>))| Locked {
-                coordinator,
-                participants: participants.clone(),
+        let mut locks = Vec::new();
+        for (id, state) in &self.states {
+            locks.extend(state.parts.iter().map(|(group, part)| Locked {
+                coordinator: id.node,
+                participants: state.participants.clone(),
                 group: *group,
-                from: *from,
-                until: *until,
-            };
-            state.locked.iter().map(lock).collect::<Vec<_>>()
-        };
-        self.states.iter().flat_map(of_one).collect()
+                from: part.opened_at,
+                until: part.closed_at,
+            }));
+        }
+        locks
     }
 
     /// All that were committed, in the order in which that was applied.
@@ -140,8 +185,9 @@ impl Transactions {
                 continue;
             }
             let invalid = |reason| format!("{id} is committed at {revision}, but {reason}");
+            let is_complete = state.parts.values().all(|part| part.vote.is_some());
             for request in state.requests(*revision).map_err(invalid)? {
-                let (command, outcome) = self.outcome(&request).map_err(invalid)?;
+                let (command, outcome) = self.outcome(&request, is_complete).map_err(invalid)?;
                 committed.push(Committed { command, outcome, at: *at });
             }
         }
@@ -149,11 +195,30 @@ impl Transactions {
         Ok(committed)
     }
 
-    fn outcome(&self, request: &Request) -> Result<(Command, Outcome), String> {
+    fn outcome(&self, request: &Request, is_complete: bool) -> Result<(Command, Option<Outcome>), String> {
         let Request { parts, evaluations, revision } = request;
         let command =
             self.commands.get(parts).ok_or("no client requested it, or not all of its partitions prepared")?;
-        let outcome = build_response(command, evaluations, *revision).map_err(|fault| fault.to_string())?;
-        Ok((command.clone(), outcome))
+        let outcome = is_complete.then(|| build_response(command, evaluations, *revision));
+        Ok((command.clone(), outcome.transpose().map_err(|fault| fault.to_string())?))
+    }
+}
+
+/// Counts the paths that a step has taken on the first replica that applies it.
+pub(crate) fn count_step(step: &TxnStep, counters: &mut Counters) {
+    let is_blocked = step.record.as_ref().is_some_and(|record| record.is_blocked());
+    match &step.entry {
+        Entry::Prepare(part) if !part.is_ordered() => counters.count(Counter::LockingPrepares),
+        Entry::Prepare(part) if is_blocked && is_end(&part.operations) => counters.count(Counter::QueuedLeaseEnds),
+        Entry::Prepare(_) if is_blocked => counters.count(Counter::QueuedPrepares),
+        Entry::Finish(..) if is_blocked => counters.count(Counter::QueuedCommits),
+        _ => {}
+    }
+    for vote in step.advanced.iter().filter_map(|record| record.vote.as_ref()) {
+        match vote.kind {
+            VoteKind::Incomplete => counters.count(Counter::IncompleteVotes),
+            VoteKind::Abort if decide(std::iter::once(vote)).is_some() => counters.count(Counter::EarlyFailures),
+            VoteKind::Abort | VoteKind::Locking | VoteKind::Complete => {}
+        }
     }
 }

@@ -120,6 +120,13 @@ pub enum Intent {
         /// Whether the node's local, possibly stale state is read.
         serializable: bool,
     },
+    /// Write key 0 and another key in one transaction, without a compare.
+    PutHot {
+        /// The other key.
+        other: u64,
+        /// Whether the response has the previous pair of key 0.
+        prev_kv: bool,
+    },
     /// Write two keys in one transaction, if the first is absent or not.
     PutBoth {
         /// One key.
@@ -170,6 +177,8 @@ pub enum Intent {
 pub(crate) const KEYS_MAX: u64 = 40;
 /// The prefix of those keys.
 pub(crate) const VALUES: &str = "k";
+/// The clients that write one of those keys at the same time.
+const BURSTING_CLIENTS: u64 = 3;
 /// Keys that hold lists.
 pub(crate) const LISTS: u64 = 4;
 /// The key prefix of lists.
@@ -229,6 +238,9 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
     }
     all.extend(leases(config, end));
     all.extend(locks(config, end));
+    if config.mostly_transactions && config.is_ever_partitioned() {
+        all.extend(bursts(config, end));
+    }
     all.sort_by_key(|operation| operation.at);
     all
 }
@@ -277,6 +289,23 @@ fn locks(config: &Config, end: u64) -> Vec<PlannedOperation> {
             all.push(PlannedOperation { at, client, node, timeout_us, intent });
             at += if percent(&mut prng, 8) { 7_000_000 } else { between(&mut prng, 50_000, 800_000) };
         }
+    }
+    all
+}
+
+/// Simultaneous blind transactions on one key. They vote at once, so their decisions can arrive in any order.
+fn bursts(config: &Config, end: u64) -> Vec<PlannedOperation> {
+    let mut prng = stream(config.seed, 112);
+    let mut all = Vec::new();
+    let first = config.clients + LEASING_CLIENTS.min(config.clients) + LOCKING_CLIENTS.min(config.clients);
+    let mut at = between(&mut prng, 100_000, 1_500_000);
+    while at < end {
+        for client in first..first + BURSTING_CLIENTS.min(config.clients) {
+            let intent = Intent::PutHot { other: 1 + prng.below(KEYS_MAX - 1), prev_kv: percent(&mut prng, 50) };
+            let node = NodeId(between(&mut prng, 1, config.nodes));
+            all.push(PlannedOperation { at, client, node, timeout_us: 1_500_000, intent });
+        }
+        at += between(&mut prng, 100_000, 1_000_000);
     }
     all
 }

@@ -41,9 +41,9 @@ pub enum Ack {
 pub enum CommitProtocol {
     /// One round of log entries.
     Parallel,
-    /// Two rounds. Only the loss of the deciding partition keeps keys locked in others.
+    /// Two rounds. Only the loss of the deciding partition keeps keys blocked in others.
     TwoPhase,
-    /// Two rounds. The loss of any one partition keeps no keys locked in others.
+    /// Two rounds. The loss of any one partition keeps no keys blocked in others.
     ThreePhase,
 }
 

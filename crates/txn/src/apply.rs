@@ -3,21 +3,26 @@
 //! Invariant: any entry may be repeated at any time, even after its transaction has ended and been forgotten, without
 //! changing anything that was already reported.
 
+use std::sync::Arc;
+
 use base::planted::{Defect, planted};
 use base::{Fault, Revision};
+use bytes::Bytes;
 
-use crate::entry::{Entry, Prepare, Response};
-use crate::record::{Attempt, Decision, Outcome, Progress, Record, Store, Vote};
+use crate::entry::{Entry, Isolation, Prepare, Response};
+use crate::record::{Attempt, Decision, Outcome, Position, Progress, Record, Store, Vote, VoteKind};
 use crate::transaction::{Txn, TxnId};
 
 /// Applies one entry. `revision` is used only by [`Entry::Prepare`].
+///
+/// An ordered record is only queued or marked as committed, without a response. The caller lets it vote and write.
 ///
 /// # Errors
 /// The state cannot be read, or contradicts the entry.
 pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result<Option<Response>, Fault> {
     match entry {
-        Entry::Prepare(part) => prepare(store, part, revision).map(Some),
-        Entry::Finish(txn, outcome) => finish(store, txn, outcome).map(Some),
+        Entry::Prepare(part) => prepare(store, part, revision),
+        Entry::Finish(txn, outcome) => finish(store, txn, outcome),
         Entry::Veto(txn) => veto(store, txn).map(Some),
         Entry::Promise(txn, attempt) => promise(store, txn, *attempt).map(Some),
         Entry::Accept(txn, attempt, outcome, is_late) => accept(store, txn, *attempt, outcome, *is_late).map(Some),
@@ -42,41 +47,71 @@ pub(crate) fn is_late(floor: Revision, txn: &Txn) -> bool {
     txn.begin <= floor && !planted(Defect::NoFloor)
 }
 
-fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<Response, Fault> {
+fn prepare(store: &mut dyn Store, part: &Prepare, revision: Revision) -> Result<Option<Response>, Fault> {
+    if let Some(record) = open_record(store, part.txn.id)? {
+        return Ok(record.vote.clone().map(Response::Prepared));
+    }
     if let Some(response) = known_vote(store, &part.txn)? {
-        return Ok(response);
+        return Ok(Some(response));
     }
-    let mut vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
-    if planted(Defect::RetryKeepsReads) {
-        crate::planted::reuse_first_reads(store, &part.txn, &mut vote)?;
-    }
-    let progress = Progress::Open { footprint: part.footprint.clone(), operations: part.operations.clone() };
-    let record = Record { txn: part.txn.clone(), vote: Some(vote.clone()), progress };
-    store.set_record(record);
-    Ok(Response::Prepared(vote))
+    let (vote, position) = match part.isolation {
+        Isolation::Ordered { fails_early } => (None, Some(Position { revision, fails_early, branch: None })),
+        Isolation::Locking => {
+            let mut vote = Vote { revision, evaluation: store.evaluate(&part.operations)?, kind: VoteKind::Locking };
+            if planted(Defect::RetryKeepsReads) {
+                crate::planted::reuse_first_reads(store, &part.txn, &mut vote)?;
+            }
+            (Some(vote), None)
+        }
+    };
+    let progress = Progress::Open { footprint: part.footprint.clone(), operations: part.operations.clone(), position };
+    store.set_record(Record { txn: part.txn.clone(), vote: vote.clone(), progress });
+    Ok(vote.map(Response::Prepared))
 }
 
-fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Response, Fault> {
+fn open_record(store: &dyn Store, id: TxnId) -> Result<Option<Arc<Record>>, Fault> {
+    if store.is_open(id) { store.record(id) } else { Ok(None) }
+}
+
+fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Option<Response>, Fault> {
     match (store.record(txn.id)?, outcome) {
-        (Some(record), _) => match &record.progress {
-            Progress::Open { operations, .. } => {
-                if let Outcome::Committed { revision, branch } = outcome {
-                    store.write(operations, branch, *revision)?;
-                }
-                let progress = Progress::Closed(outcome.clone());
-                store.set_record(Record { txn: record.txn.clone(), vote: record.vote.clone(), progress });
-            }
-            // An outcome that was decided after the decision records were forgotten may be wrong, and is ignored.
-            Progress::Closed(ended) => return Ok(Response::Closed(Some(ended.clone()))),
-        },
-        (None, _) if is_late(store.floor(), txn) => return Ok(Response::Closed(None)),
+        // An outcome that was decided after the decision records were forgotten may be wrong, and is ignored.
+        (Some(record), _) if record.decided().is_some() => {
+            return Ok(record.outcome().map(|ended| Response::Closed(Some(ended.clone()))));
+        }
+        (Some(record), Outcome::Aborted) => store.set_record(record.closed(Outcome::Aborted)),
+        (Some(record), Outcome::Committed { revision, branch }) if record.vote.is_some() => {
+            return commit(store, &record, *revision, branch);
+        }
+        (None, _) if is_late(store.floor(), txn) => return Ok(Some(Response::Closed(None))),
         (None, Outcome::Aborted) => keep_out(store, txn),
-        (None, Outcome::Committed { .. }) => {
+        (_, Outcome::Committed { .. }) => {
             let detail = format!("{} is to be committed, and has not prepared here", txn.id);
             return Err(Fault::Corrupt { place: "the records of transactions".into(), detail });
         }
     }
-    Ok(Response::Closed(Some(outcome.clone())))
+    Ok(Some(Response::Closed(Some(Outcome::Aborted))))
+}
+
+/// Commits an open record. One that holds locks writes at once.
+fn commit(
+    store: &mut dyn Store,
+    record: &Record,
+    revision: Revision,
+    branch: &Bytes,
+) -> Result<Option<Response>, Fault> {
+    if let Progress::Open { operations, position: None, .. } = &record.progress {
+        store.write(operations, branch, revision)?;
+        let outcome = Outcome::Committed { revision, branch: branch.clone() };
+        store.set_record(record.closed(outcome.clone()));
+        return Ok(Some(Response::Closed(Some(outcome))));
+    }
+    let mut record = record.clone();
+    if let Progress::Open { position: Some(position), .. } = &mut record.progress {
+        position.branch = Some(branch.clone());
+    }
+    store.set_record(record);
+    Ok(None)
 }
 
 /// Writes an aborted record, so that a late [`Entry::Prepare`] is refused.
@@ -86,6 +121,12 @@ fn keep_out(store: &mut dyn Store, txn: &Txn) {
 }
 
 fn veto(store: &mut dyn Store, txn: &Txn) -> Result<Response, Fault> {
+    if let Some(record) = open_record(store, txn.id)?
+        && (record.vote.is_none() || planted(Defect::VetoAfterVote))
+        && !planted(Defect::VetoLeavesRecord)
+    {
+        keep_out(store, txn);
+    }
     if let Some(response) = known_vote(store, txn)? {
         return Ok(response);
     }
@@ -136,7 +177,7 @@ fn accept(
 }
 
 fn forget(store: &mut dyn Store, ids: &[TxnId]) {
-    // An open transaction holds locks, and must not be forgotten.
+    // An open transaction may still write, and must not be forgotten.
     let begins = ids.iter().filter_map(|id| if store.is_open(*id) { None } else { store.remove(*id) });
     if let Some(begin) = begins.max() {
         store.set_floor(begin.max(store.floor()));

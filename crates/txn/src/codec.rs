@@ -7,9 +7,9 @@ use base::codec::put_slice;
 use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
 
-use crate::entry::{Entry, Message, Prepare, Response};
+use crate::entry::{Entry, Isolation, Message, Prepare, Response};
 use crate::footprint::{Footprint, Span};
-use crate::record::{Attempt, Decision, Outcome, Progress, Record, Vote};
+use crate::record::{Attempt, Decision, Outcome, Position, Progress, Record, Vote, VoteKind};
 use crate::transaction::{Age, CommitProtocol, Groups, Txn, TxnId};
 
 /// The first byte of every top-level value.
@@ -51,23 +51,30 @@ whole! {
 codec!(struct TxnId { node, number });
 codec!(struct Age { begin: read_revision, id });
 codec!(struct Attempt { round, by });
-codec!(struct Vote { revision: read_revision, evaluation });
 codec!(struct Footprint { shared, exclusive });
-codec!(struct Prepare { txn, footprint, operations });
+codec!(struct Position { revision: read_revision, fails_early, branch });
 codec!(struct Record { txn, vote, progress });
 codec!(struct Decision { txn, promised, accepted, is_late });
 codec!(enum Entry {
-    1 => Prepare(part),
     2 => Finish(txn, outcome),
     3 => Veto(txn),
     4 => Promise(txn, attempt),
     5 => Accept(txn, attempt, outcome, is_late),
     6 => Forget(ids),
+} put(out) {
+    Self::Prepare(Prepare { txn, footprint, operations, isolation }) => match isolation {
+        Isolation::Locking => put!(out, 1u8, txn, footprint, operations),
+        Isolation::Ordered { fails_early } => put!(out, 7u8, fails_early, txn, footprint, operations),
+    },
+} read(reader) {
+    1 => read_prepare(Isolation::Locking, reader)?,
+    7 => read_prepare(Isolation::Ordered { fails_early: reader.read("Prepare.fails_early")? }, reader)?,
 });
 codec!(enum Message {
     1 => Propose(group, entry),
     2 => Inquire(group, txn),
     3 => Response(group, id, response),
+    4 => Remind(group, txn, revision: read_revision),
 });
 codec!(enum Response {
     1 => Prepared(vote),
@@ -82,8 +89,13 @@ codec!(enum Outcome {
     2 => Aborted,
 });
 codec!(enum Progress {
-    1 => Open { footprint, operations },
     2 => Closed(outcome),
+} put(out) {
+    Self::Open { footprint, operations, position: None } => put!(out, 1u8, footprint, operations),
+    Self::Open { footprint, operations, position: Some(position) } => put!(out, 3u8, position, footprint, operations),
+} read(reader) {
+    1 => read_open(None, reader)?,
+    3 => read_open(Some(reader.read("Open.position")?), reader)?,
 });
 codec!(enum Span {
     1 => Key(key),
@@ -94,6 +106,40 @@ codec!(enum CommitProtocol {
     2 => TwoPhase,
     3 => ThreePhase,
 });
+
+/// The kinds of an ordered vote. Their tags are negative, which the revision that begins a locking vote never is.
+const VOTE_TAGS: [(Revision, VoteKind); 3] =
+    [(Revision(-1), VoteKind::Complete), (Revision(-2), VoteKind::Incomplete), (Revision(-3), VoteKind::Abort)];
+
+impl Code for Vote {
+    fn put(&self, out: &mut Vec<u8>) {
+        if let Some((tag, _)) = VOTE_TAGS.iter().find(|(_, kind)| *kind == self.kind) {
+            tag.put(out);
+        }
+        put!(out, self.revision, self.evaluation);
+    }
+
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let what = "Vote.revision";
+        let first: Revision = reader.read(what)?;
+        let (kind, revision) = match VOTE_TAGS.iter().find(|(tag, _)| *tag == first) {
+            Some((_, kind)) => (*kind, read_revision(reader, what)?),
+            None if first.0 >= 0 => (VoteKind::Locking, first),
+            None => return Err(reader.error(what)),
+        };
+        Ok(Self { revision, evaluation: reader.read("Vote.evaluation")?, kind })
+    }
+}
+
+fn read_prepare(isolation: Isolation, reader: &mut Reader) -> Result<Entry, DecodeError> {
+    let (txn, footprint, operations) = reader.read("Prepare")?;
+    Ok(Entry::Prepare(Prepare { txn, footprint, operations, isolation }))
+}
+
+fn read_open(position: Option<Position>, reader: &mut Reader) -> Result<Progress, DecodeError> {
+    let (footprint, operations) = reader.read("Open")?;
+    Ok(Progress::Open { footprint, operations, position })
+}
 
 impl Code for Txn {
     fn put(&self, out: &mut Vec<u8>) {
@@ -136,7 +182,12 @@ mod tests {
     fn prepare() -> Prepare {
         let shared = vec![Span::Range("a".into(), Some("c".into())), Span::Range("x".into(), None)];
         let footprint = Footprint { shared, exclusive: vec![Span::Key("b".into())] };
-        Prepare { txn: txn(CommitProtocol::TwoPhase), footprint, operations: "do".into() }
+        Prepare {
+            txn: txn(CommitProtocol::TwoPhase),
+            footprint,
+            operations: "do".into(),
+            isolation: Isolation::Locking,
+        }
     }
 
     fn committed() -> Outcome {
@@ -154,11 +205,12 @@ mod tests {
             Entry::Promise(txn(), ATTEMPT),
             Entry::Accept(txn(), ATTEMPT, committed(), true),
             Entry::Forget(vec![txn().id]),
+            Entry::Prepare(Prepare { isolation: Isolation::Ordered { fails_early: true }, ..prepare() }),
         ]
     }
 
     fn messages() -> Vec<Message> {
-        let vote = Vote { revision: Revision(8), evaluation: "found".into() };
+        let vote = Vote { revision: Revision(8), evaluation: "found".into(), kind: VoteKind::Locking };
         let promised = Response::Promised { attempt: ATTEMPT, accepted: Some((ATTEMPT, committed())), is_late: false };
         let responses = [
             Response::Prepared(vote),
@@ -170,14 +222,33 @@ mod tests {
         ];
         let responses = responses.into_iter().map(|response| Message::Response(GroupId(2), TxnId::default(), response));
         let entries = entries().into_iter().map(|entry| Message::Propose(GroupId(2), entry));
-        responses.chain(entries).chain([Message::Inquire(GroupId(1), txn(CommitProtocol::Parallel))]).collect()
+        responses
+            .chain(entries)
+            .chain([Message::Inquire(GroupId(1), txn(CommitProtocol::Parallel)), reminder()])
+            .collect()
+    }
+
+    fn reminder() -> Message {
+        Message::Remind(GroupId(2), txn(CommitProtocol::Parallel), Revision(8))
+    }
+
+    fn queued() -> Record {
+        let vote = Some(Vote { revision: Revision(8), evaluation: "e".into(), kind: VoteKind::Incomplete });
+        let position = Some(Position { revision: Revision(8), fails_early: true, branch: Some("b".into()) });
+        let progress = Progress::Open { footprint: Footprint::default(), operations: "o".into(), position };
+        Record { txn: txn(CommitProtocol::Parallel), vote, progress }
     }
 
     fn records() -> Vec<Record> {
-        let vote = Some(Vote { revision: Revision(8), evaluation: Bytes::new() });
-        let Prepare { txn, footprint, operations } = prepare();
+        let vote = Some(Vote { revision: Revision(8), evaluation: Bytes::new(), kind: VoteKind::Locking });
+        let Prepare { txn, footprint, operations, .. } = prepare();
         vec![
-            Record { txn: txn.clone(), vote: vote.clone(), progress: Progress::Open { footprint, operations } },
+            Record {
+                txn: txn.clone(),
+                vote: vote.clone(),
+                progress: Progress::Open { footprint, operations, position: None },
+            },
+            queued(),
             Record { txn: txn.clone(), vote, progress: Progress::Closed(committed()) },
             Record { txn, vote: None, progress: Progress::Closed(Outcome::Aborted) },
         ]
@@ -223,6 +294,15 @@ mod tests {
             1, // late
         ];
         assert_eq!(entries()[4].encode(), accept);
+    }
+
+    #[test]
+    fn ordered_transactions_have_golden_bytes() {
+        let txn: &[u8] = &[1, 7, 10, 10, 1, 7, 2, 1, 2, 0];
+        assert_eq!(entries()[6].encode(), [&[1, 7, 1], &entries()[0].encode()[2..]].concat());
+        assert_eq!(reminder().encode(), [&[1, 4, 2], txn, &[16]].concat());
+        let vote = [1, 3, 16, 1, b'e'];
+        assert_eq!(queued().encode(), [&[1], txn, &vote, &[3, 16, 1, 1, 1, b'b', 0, 0, 1, b'o']].concat());
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Drives one transaction to completion, as its coordinator or as recovery for a failed one.
 //!
 //! Invariant: an outcome either follows from the votes of all participants, or was accepted by a quorum of the decision
-//! records in one attempt, or is the abort of a three-phase coordinator that has proposed nothing to them. So any node
-//! may end any transaction at any time, concurrently with its coordinator and with other nodes, and all reach the same
-//! outcome. Timeouts decide only when recovery runs.
+//! records in one attempt, or is the abort of a three-phase coordinator that has proposed nothing to them, or follows
+//! from one [`VoteKind::Abort`]. So any node may end any transaction at any time, concurrently with its coordinator and
+//! with other nodes, and all reach the same outcome. Timeouts decide only when recovery runs.
 //!
 //! ```text
 //!  coordinator   prepare everywhere ─ all votes ─────────────────────────────► decided ─► finish everywhere ─► over
@@ -18,12 +18,12 @@ mod planted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::GroupId;
 use base::planted::{Defect, planted};
+use base::{GroupId, Revision};
 use bytes::Bytes;
 
 use crate::entry::{Entry, Message, Prepare, Response, To};
-use crate::record::{Attempt, Outcome, Vote};
+use crate::record::{Attempt, Outcome, Vote, VoteKind};
 use crate::transaction::{CommitProtocol, Txn, TxnId};
 
 /// Chooses the branch for [`Store::write`](crate::Store::write) from the votes of all participants, or `None` to abort.
@@ -44,7 +44,7 @@ pub enum Verdict {
 pub enum Effect {
     /// Send this message.
     Send(To, Message),
-    /// Respond to the client.
+    /// Respond to the client. After a commit, this waits until all votes are complete.
     Decided(Verdict),
     /// All participants have finished: the transaction may be forgotten.
     Over,
@@ -74,6 +74,8 @@ pub struct Coordinator {
     by: TxnId,
     votes: BTreeMap<GroupId, Vote>,
     phase: Phase,
+    /// It has committed, and its client waits for [incomplete](VoteKind::Incomplete) votes.
+    awaits_pairs: bool,
 }
 
 impl Coordinator {
@@ -90,7 +92,7 @@ impl Coordinator {
     /// Starts recovery of another coordinator's transaction. `by` must never have been used before.
     pub fn recover(txn: Txn, by: TxnId, effects: &mut Vec<Effect>) -> Self {
         let phase = Phase::Outbid(Attempt::FIRST);
-        let mut coordinator = Self { txn, by, votes: BTreeMap::new(), phase };
+        let mut coordinator = Self { txn, by, votes: BTreeMap::new(), phase, awaits_pairs: false };
         coordinator.end(effects);
         coordinator
     }
@@ -103,7 +105,7 @@ impl Coordinator {
     }
 
     fn with(txn: Txn, by: TxnId, phase: Phase, effects: &mut Vec<Effect>) -> Self {
-        let coordinator = Self { txn, by, votes: BTreeMap::new(), phase };
+        let coordinator = Self { txn, by, votes: BTreeMap::new(), phase, awaits_pairs: false };
         coordinator.send(effects);
         coordinator
     }
@@ -165,8 +167,16 @@ impl Coordinator {
     /// Resends the requests that have no response. A preempted coordinator starts a new attempt; differing backoffs let
     /// one of several succeed. A coordinator that could not learn the outcome decides it.
     pub fn repeat(&mut self, effects: &mut Vec<Effect>) {
-        match self.phase {
-            Phase::Outbid(_) | Phase::Finishing { outcome: None, .. } => self.end(effects),
+        let ordered = self.votes.values().find(|vote| vote.kind != VoteKind::Locking);
+        match (&self.phase, ordered) {
+            (Phase::Outbid(_) | Phase::Finishing { outcome: None, .. }, _) => self.end(effects),
+            // The oracle issues a revision only when all participants name the transaction, and a voter no longer does.
+            (Phase::Preparing(parts), Some(vote)) if !planted(Defect::NoReminder) => {
+                for &group in parts.keys().filter(|group| !self.votes.contains_key(group)) {
+                    let reminder = Message::Remind(group, self.txn.clone(), vote.revision);
+                    effects.push(Effect::Send(To::Leader(group), reminder));
+                }
+            }
             _ => self.send(effects),
         }
     }
@@ -209,10 +219,22 @@ impl Coordinator {
         effects: &mut Vec<Effect>,
     ) {
         let txn = &self.txn;
+        let kind = self.votes.get(&group).map(|vote| vote.kind);
         match (&mut self.phase, response) {
+            (_, Response::Prepared(vote)) if kind == Some(VoteKind::Incomplete) => {
+                self.votes.insert(group, vote);
+                self.maybe_report_commit(effects);
+            }
+            // A delayed copy may be incomplete.
+            (_, Response::Prepared(_)) if kind == Some(VoteKind::Complete) => {}
+            (Phase::Preparing(_) | Phase::Vetoing, Response::Prepared(vote)) if vote.kind == VoteKind::Abort => {
+                self.votes.insert(group, vote);
+                self.decided(Outcome::Aborted, false, effects);
+            }
             (Phase::Preparing(_) | Phase::Vetoing, Response::Prepared(vote)) => {
                 self.votes.insert(group, vote);
-                if self.votes.len() == txn.participants().len() {
+                // With two revisions, a missing vote may wait for a record that waits for this transaction elsewhere.
+                if self.votes.len() == txn.participants().len() || commit_revision(&self.votes).is_none() {
                     self.on_votes(outcome(&self.votes, choose_branch), false, effects);
                 }
             }
@@ -244,11 +266,20 @@ impl Coordinator {
                 Phase::Promising { attempt, .. } | Phase::Accepting { attempt, .. },
                 Response::Outbid { attempt: of, promised },
             ) if of == *attempt => self.phase = Phase::Outbid(promised),
+            // The complete vote is lost. A veto returns it, and changes nothing.
+            (_, Response::Closed(Some(Outcome::Committed { .. })))
+                if self.awaits_pairs && kind == Some(VoteKind::Incomplete) =>
+            {
+                effects.push(Effect::Send(To::Leader(group), Message::Propose(group, Entry::Veto(txn.clone()))));
+            }
             (Phase::Finishing { outcome, open }, Response::Closed(ended)) => {
                 open.remove(&group);
                 let learns = outcome.is_none() && ended.is_some();
                 *outcome = outcome.take().or(ended);
                 if open.is_empty() || planted(Defect::ForgottenEarly) {
+                    if std::mem::take(&mut self.awaits_pairs) {
+                        effects.push(Effect::Decided(Verdict::Unknown));
+                    }
                     effects.push(Effect::Over);
                 } else if learns {
                     self.send(effects);
@@ -256,6 +287,20 @@ impl Coordinator {
             }
             // A stale response, or one for an earlier phase.
             _ => {}
+        }
+    }
+
+    fn lacks_pairs(&self) -> bool {
+        self.votes.values().any(|vote| vote.kind == VoteKind::Incomplete)
+    }
+
+    fn maybe_report_commit(&mut self, effects: &mut Vec<Effect>) {
+        if self.awaits_pairs
+            && !self.lacks_pairs()
+            && let Phase::Finishing { outcome: Some(outcome), .. } = &self.phase
+        {
+            self.awaits_pairs = false;
+            effects.push(Effect::Decided(Verdict::Decided(outcome.clone())));
         }
     }
 
@@ -274,7 +319,13 @@ impl Coordinator {
     /// this decision changes and proves nothing.
     fn decided(&mut self, outcome: Outcome, is_late: bool, effects: &mut Vec<Effect>) {
         assert!(!matches!(self.phase, Phase::Finishing { .. }), "{} is decided twice", self.txn.id);
-        effects.push(Effect::Decided(if is_late { Verdict::Unknown } else { Verdict::Decided(outcome.clone()) }));
+        if is_late {
+            effects.push(Effect::Decided(Verdict::Unknown));
+        } else if outcome != Outcome::Aborted && self.by == self.txn.id && self.lacks_pairs() {
+            self.awaits_pairs = true;
+        } else {
+            effects.push(Effect::Decided(Verdict::Decided(outcome.clone())));
+        }
         let open = self.txn.participants().iter().copied().collect();
         self.phase = Phase::Finishing { outcome: Some(outcome), open };
         self.send(effects);
@@ -282,7 +333,21 @@ impl Coordinator {
 }
 
 /// The outcome that the votes of all participants imply.
-fn outcome(votes: &BTreeMap<GroupId, Vote>, choose_branch: BranchRule) -> Outcome {
-    let revision = votes.values().map(|vote| vote.revision).max().unwrap_or_default();
+#[must_use]
+pub fn outcome(votes: &BTreeMap<GroupId, Vote>, choose_branch: BranchRule) -> Outcome {
+    let Some(revision) = commit_revision(votes) else { return Outcome::Aborted };
     choose_branch(votes).map_or(Outcome::Aborted, |branch| Outcome::Committed { revision, branch })
+}
+
+/// The revision at which all these votes are valid, if they permit a commit. The participants of an ordered transaction
+/// can get different revisions if a message of the oracle is lost.
+#[must_use]
+pub fn commit_revision(votes: &BTreeMap<GroupId, Vote>) -> Option<Revision> {
+    let revision = votes.values().map(|vote| vote.revision).max()?;
+    let is_valid = |vote: &Vote| match vote.kind {
+        VoteKind::Locking => true,
+        VoteKind::Complete | VoteKind::Incomplete => vote.revision == revision || planted(Defect::RevisionsMayDiffer),
+        VoteKind::Abort => false,
+    };
+    votes.values().all(is_valid).then_some(revision)
 }

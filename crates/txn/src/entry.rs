@@ -2,32 +2,55 @@
 //!
 //! Invariant: a response states a fact of a committed log. It may be lost, duplicated or delayed, but is never wrong.
 
-use base::{GroupId, NodeId};
+use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 
 use crate::footprint::Footprint;
 use crate::record::{Attempt, Outcome, Vote};
 use crate::transaction::{Txn, TxnId};
 
+/// How a transaction is isolated from those that conflict with it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Isolation {
+    /// Each leader locks its keys and then takes a revision. It commits at the highest of them.
+    Locking,
+    /// It gets its final revision first, and waits in the state machine for the conflicting ones below that. Requires
+    /// [`base::ClusterVersion::ORDERED_TRANSACTIONS`].
+    Ordered {
+        /// Its failure branch is empty, so a single false compare ends it.
+        fails_early: bool,
+    },
+}
+
 /// A participant's part of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Prepare {
     /// The transaction.
     pub txn: Txn,
-    /// What it locks here.
+    /// The keys that it uses here.
     pub footprint: Footprint,
     /// What it does here.
     pub operations: Bytes,
+    /// The same in all its parts.
+    pub isolation: Isolation,
+}
+
+impl Prepare {
+    /// Whether it uses [`Isolation::Ordered`].
+    #[must_use]
+    pub const fn is_ordered(&self) -> bool {
+        matches!(self.isolation, Isolation::Ordered { .. })
+    }
 }
 
 /// An entry of a group's log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Entry {
-    /// Votes for the transaction and locks its keys, once. The only one with a revision.
+    /// Opens the record of the transaction, once. The only one with a revision.
     Prepare(Prepare),
     /// Ends it in this participant.
     Finish(Txn, Outcome),
-    /// If it has not prepared here, it never will. Under parallel commit recovery learns the outcome that way.
+    /// If it has not voted here, it never will. Under parallel commit recovery learns the outcome that way.
     Veto(Txn),
     /// Rejects lower attempts to decide, and returns what was accepted.
     Promise(Txn, Attempt),
@@ -91,6 +114,9 @@ pub enum Message {
     Inquire(GroupId, Txn),
     /// A group's response.
     Response(GroupId, TxnId, Response),
+    /// Requests the vote on an ordered transaction for which another participant has voted at this revision. A leader
+    /// that has missed the revision vetoes.
+    Remind(GroupId, Txn, Revision),
 }
 
 impl Message {
@@ -99,7 +125,7 @@ impl Message {
     pub const fn txn(&self) -> Option<&Txn> {
         match self {
             Self::Propose(_, entry) => entry.txn(),
-            Self::Inquire(_, txn) => Some(txn),
+            Self::Inquire(_, txn) | Self::Remind(_, txn, _) => Some(txn),
             Self::Response(..) => None,
         }
     }

@@ -65,9 +65,23 @@ impl Footprint {
     /// Whether one of the two may write what the other one uses.
     #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
+        self.any_pair(other, Span::overlaps)
+    }
+
+    /// A key over which the two conflict. Of two ranges, it is the first that both cover.
+    pub(crate) fn conflicting_key(&self, other: &Self) -> Option<Bytes> {
+        let mut key = None;
+        self.any_pair(other, |one, other| {
+            key = one.overlaps(other).then(|| one.start().max(other.start()).clone());
+            key.is_some()
+        });
+        key
+    }
+
+    fn any_pair(&self, other: &Self, mut overlaps: impl FnMut(&Span, &Span) -> bool) -> bool {
         let pairs =
             [(&self.exclusive, &other.exclusive), (&self.exclusive, &other.shared), (&self.shared, &other.exclusive)];
-        pairs.into_iter().any(|(one, other)| any_overlap(one, other, Span::overlaps))
+        pairs.into_iter().any(|(one, other)| any_overlap(one, other, &mut overlaps))
     }
 
     /// Its ranges without the single keys, if it has any.
@@ -169,5 +183,7 @@ mod tests {
         assert!(!reader.conflicts(&reader));
         assert!(reader.conflicts(&writer) && writer.conflicts(&reader) && writer.conflicts(&writer));
         assert!(!other.conflicts(&writer) && !reader.conflicts(&other));
+        assert_eq!(reader.conflicting_key(&writer), Some("b".into()));
+        assert_eq!(reader.conflicting_key(&other), None);
     }
 }

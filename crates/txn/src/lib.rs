@@ -4,15 +4,18 @@
 //! it. So the loss of a node blocks no transaction for longer than an election.
 //!
 //! ```text
-//!  client ─► Coordinator ──prepare──► Participant of each partition: locks, then a revision, then the log
+//!  client ─► Coordinator ──prepare──► Participant of each partition: one revision for all, then the log
 //!                        ◄───votes─── apply: the state of each partition
 //!                        ──accept───► decision records, where the commit protocol has them
-//!  client ◄─ outcome     ──finish───► apply: writes at one revision; releases locks
+//!  client ◄─ outcome     ──finish───► apply: writes at that revision
 //! ```
+//!
+//! Conflicting transactions queue in the state machine, by revision. Below cluster version 6 they take locks instead;
+//! see [`Isolation`].
 //!
 //! - `transaction`: identifiers, ages, participants, and the three commit protocols.
 //! - `coordinator`: drives its own transaction to commit or abort, or recovers another coordinator's.
-//! - `participant`: locks and waiting requests of a partition, and what its leader appends.
+//! - `participant`: what the leader of a partition admits and appends.
 //! - `apply` and `record`: what a group keeps, as a function of its log; `memory`: that state without an engine.
 //! - `entry`, `codec`: log entries and messages, and their encoding.
 //! - `footprint`, `locks`: sets of keys, and who holds them.
@@ -20,7 +23,7 @@
 //!
 //! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from the
 //! revision oracle, through the host. The crate is in layer 1 of ARCHITECTURE.md. Not handled here: deadlines, which
-//! are the host's, and requests to a single partition, except that they queue for the same locks.
+//! are the host's, and when a queued record votes and writes, which depends on its operations.
 
 mod apply;
 mod block;
@@ -41,12 +44,13 @@ mod visibility;
 pub use apply::apply;
 pub use block::Block;
 pub use coordinator::{BranchRule, Coordinator, Verdict};
-pub use entry::{Entry, Message, Prepare, Response, To};
+pub use entry::{Entry, Isolation, Message, Prepare, Response, To};
 pub use footprint::{Footprint, Span};
 pub use id_map::IdMap;
+pub use locks::Locks;
 pub use memory::{Data, Memory};
-pub use participant::{OPEN_MAX, Participant, Role, Work};
-pub use record::{Attempt, Decision, Lookup, Outcome, Progress, Record, Status, Store, Vote};
+pub use participant::{CONFLICTS_MAX, OPEN_MAX, Participant, Role, Work};
+pub use record::{Attempt, Decision, Lookup, Outcome, Position, Progress, Record, Status, Store, Vote, VoteKind};
 pub use summary::Summary;
 pub use transaction::{Age, CommitProtocol, NotATxn, PARTICIPANTS_MAX, Txn, TxnId, UnknownProtocol};
 pub use visibility::{OpenWrites, complete_to, is_readable};

@@ -1,4 +1,4 @@
-//! A lock table, used both for held locks and for the wait queue.
+//! An index of footprints by key: of open transactions, or of requests that wait.
 //!
 //! Invariant: a conflict check examines only the holders of the request's keys and the ranges that are held. Among many
 //! waiters for one key, only those at the head of the queue are examined.
@@ -20,11 +20,17 @@ struct KeyHolders<K> {
 
 /// The keys of each `K`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Locks<K> {
+pub struct Locks<K> {
     holders: BTreeMap<K, Footprint>,
     keys: BTreeMap<Bytes, KeyHolders<K>>,
     /// The ranges of the holders that have any. Their single keys are in `keys`.
     ranges: BTreeMap<K, Footprint>,
+}
+
+impl<K: Copy + Ord> Default for Locks<K> {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl<K: Copy + Ord> Locks<K> {
@@ -33,7 +39,7 @@ impl<K: Copy + Ord> Locks<K> {
     }
 
     /// Assigns the keys to `holder`, replacing any that it had.
-    pub(crate) fn hold(&mut self, holder: K, mut footprint: Footprint) {
+    pub fn hold(&mut self, holder: K, mut footprint: Footprint) {
         self.release(holder);
         if planted(Defect::RangeLocksFirstKey) {
             crate::planted::shrink_read_ranges(&mut footprint);
@@ -50,7 +56,7 @@ impl<K: Copy + Ord> Locks<K> {
     }
 
     /// Releases the keys of `holder`, and returns them.
-    pub(crate) fn release(&mut self, holder: K) -> Footprint {
+    pub fn release(&mut self, holder: K) -> Footprint {
         let Some(footprint) = self.holders.remove(&holder) else { return Footprint::default() };
         self.ranges.remove(&holder);
         for (span, _) in footprint.spans() {
@@ -73,12 +79,12 @@ impl<K: Copy + Ord> Locks<K> {
     }
 
     /// What `holder` holds.
-    pub(crate) fn held_by(&self, holder: K) -> Option<&Footprint> {
+    pub fn held_by(&self, holder: K) -> Option<&Footprint> {
         self.holders.get(&holder)
     }
 
     /// The holders up to a bound that conflict with this request. May contain duplicates.
-    pub(crate) fn conflicts<'a>(&'a self, footprint: &'a Footprint, up_to: Bound<K>) -> impl Iterator<Item = K> + 'a {
+    pub fn conflicts<'a>(&'a self, footprint: &'a Footprint, up_to: Bound<K>) -> impl Iterator<Item = K> + 'a {
         let range: (Bound<K>, Bound<K>) = (Bound::Unbounded, up_to);
         let writers = footprint.spans().flat_map(|(span, _)| self.lines(span));
         let writers = writers.flat_map(move |line| line.exclusive.range::<K, _>(range));

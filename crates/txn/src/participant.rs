@@ -1,19 +1,14 @@
-//! One partition on one node: its locks, its wait queue, and what its leader appends to the log.
+//! One partition on one node: what its leader admits and appends to the log, and to whom it responds.
 //!
-//! Invariant: conflicting requests appear in the log in revision order. To ensure this, the leader
-//! - grants a request all its locks at once, and only then requests its revision;
-//! - holds the locks, including read locks, until the end of the transaction is *applied*, because an entry that is
-//!   only appended can be lost while a later one survives. Where the log rules that out, appending is enough;
-//! - appends a transaction's end after the revision requests that were in flight when it arrived, because their
-//!   revisions could be below the transaction's.
-//!
-//! A conflict never causes a rejection: requests wait, oldest first. A request that waits for a younger transaction
-//! forces it to end (wound-wait, Rosenkrantz et al. 1978), so deadlocks cannot persist. This includes single-partition
-//! requests: they hold no locks, but others queue behind them.
+//! Invariant: a partition never has transactions of both kinds of [`Isolation`](crate::Isolation) at once, because one
+//! with locks may commit above a revision that an ordered one has yet to append. `ordered` and `locking` have the rules
+//! of each kind. Under both, requests that cannot be admitted wait, oldest first.
 //!
 //! Only the leader's volatile state is lost with its node. Every replica has the records of the prepared transactions,
 //! and reads wait for them; see [`crate::is_readable`]. A replica builds the lock table from them when it is elected.
 
+mod locking;
+mod ordered;
 mod planted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +18,7 @@ use std::sync::Arc;
 use base::limits::REQUESTS_IN_FLIGHT_MAX;
 use base::planted::{Defect, DefectState, planted};
 use base::{Ballot, Fault, GroupId, NodeId, Revision};
+use bytes::Bytes;
 
 use crate::apply::is_late;
 use crate::entry::{Entry, Message, Prepare, Response, To};
@@ -30,10 +26,11 @@ use crate::footprint::Footprint;
 use crate::locks::Locks;
 use crate::record::{Attempt, Lookup, Progress, Record, Status, Store};
 use crate::transaction::{Age, Txn, TxnId};
+pub use ordered::CONFLICTS_MAX;
 
-/// Maximum transactions that hold locks in one partition. Further ones wait.
+/// Maximum open transactions in one partition. Further ones wait.
 pub const OPEN_MAX: usize = 10_000;
-/// Maximum requests that wait for locks in one partition. Further prepares are dropped, and their coordinators retry.
+/// Maximum requests of one partition that are not applied. Further prepares are dropped, and their coordinators retry.
 const WAITING_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
 
 /// This node's role in the partition's group.
@@ -85,6 +82,10 @@ pub enum Effect<W> {
     Append(Entry),
     /// Send this.
     Send(To, Message),
+    /// If this ordered transaction still waits for its revision, name it to the oracle again.
+    NameAgain(TxnId),
+    /// Its revision has been issued. Veto it if that has not arrived by the response to a new request to the oracle.
+    ExpectRevision(TxnId),
 }
 
 /// The kind of response that a node is waiting for.
@@ -96,7 +97,7 @@ enum Query {
     End,
 }
 
-/// A transaction that holds locks.
+/// A transaction that has been admitted, and has not finished.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Holder {
     /// Its prepare is not applied yet. Only a leader has such holders.
@@ -145,7 +146,13 @@ type QueuePosition = (Age, TxnId);
 pub struct Participant<W> {
     group: GroupId,
     role: Role,
-    /// Empty on a follower.
+    /// The kind of its transactions, or of the last one.
+    is_ordered: bool,
+    /// The open records that [wait](Record::is_blocked) in the state machine.
+    blocked: BTreeSet<TxnId>,
+    /// See [`Participant::mark_stalled`].
+    stalled: BTreeSet<TxnId>,
+    /// The keys of the holders. Empty on a follower.
     locks: Locks<TxnId>,
     holders: BTreeMap<TxnId, Holder>,
     /// The holders that have prepared, by revision.
@@ -168,6 +175,9 @@ impl<W> Participant<W> {
         let mut participant = Self {
             group,
             role: Role::Follower,
+            is_ordered: false,
+            blocked: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             locks: Locks::new(),
             holders: BTreeMap::new(),
             prepared: BTreeSet::new(),
@@ -208,7 +218,7 @@ impl<W> Participant<W> {
         writes.collect()
     }
 
-    /// Whether this leader holds locks for a transaction.
+    /// Whether this leader has admitted a transaction, and not released its keys.
     #[must_use]
     pub fn holds_locks(&self, id: TxnId) -> bool {
         self.locks.held_by(id).is_some()
@@ -230,6 +240,7 @@ impl<W> Participant<W> {
                 requesters
             }
             Message::Inquire(_, txn) => (txn, Query::End),
+            Message::Remind(_, txn, _) => (txn, Query::Vote),
             Message::Response(..) => return,
         };
         let (id, status) = (txn.id, known.status(txn.id));
@@ -244,8 +255,11 @@ impl<W> Participant<W> {
             // Only the state machine still has the vote. A veto returns it, changes nothing, and needs no locks.
             self.requesters.insert((id, query, from));
             effects.push(Effect::Append(Entry::Veto(txn.clone())));
+        } else if let Message::Remind(_, txn, revision) = message {
+            self.requesters.insert((id, query, from));
+            self.on_reminder(txn, revision, effects);
         } else if let Message::Propose(_, entry) = message
-            && (query != Query::Vote || self.waiting.len() < WAITING_MAX)
+            && (self.unapplied() < WAITING_MAX || !matches!(entry, Entry::Prepare(_)))
         {
             self.requesters.insert((id, query, from));
             self.take(entry, effects);
@@ -254,15 +268,40 @@ impl<W> Participant<W> {
 
     fn take(&mut self, entry: Entry, effects: &mut Vec<Effect<W>>) {
         match entry {
-            Entry::Prepare(part) => {
-                let name = (part.txn.age, part.txn.id);
-                if !self.holders.contains_key(&part.txn.id) && !self.waiting.contains_key(&name) {
-                    self.wait(name, Waiting::new(Work::Prepare(part)));
-                }
-            }
+            Entry::Prepare(part) => self.take_prepare(part, effects),
+            Entry::Finish(txn, _) if self.record(txn.id).is_some_and(|record| record.decided().is_some()) => {}
             Entry::Finish(..) if self.ends.iter().all(|(end, _)| *end != entry) => self.ends.push((entry, None)),
             Entry::Finish(..) | Entry::Forget(_) => {}
             Entry::Veto(_) | Entry::Promise(..) | Entry::Accept(..) => effects.push(Effect::Append(entry)),
+        }
+    }
+
+    fn take_prepare(&mut self, part: Prepare, effects: &mut Vec<Effect<W>>) {
+        let id = part.txn.id;
+        let position = (part.txn.age, id);
+        if self.is_named(id) {
+            effects.push(Effect::NameAgain(id));
+        }
+        if self.holders.contains_key(&id) || self.waiting.contains_key(&position) {
+            return;
+        }
+        if self.is_idle() || part.is_ordered() && planted(Defect::OrderedBesideLocks) {
+            self.is_ordered = part.is_ordered();
+        }
+        match (self.is_ordered, part.is_ordered()) {
+            // It restarts as an ordered transaction. If it waited, the two kinds could deadlock.
+            (true, false) => effects.push(Effect::Append(Entry::Veto(part.txn))),
+            // Its coordinator resends it.
+            (false, true) => {}
+            (true, true) | (false, false) => self.wait(position, Waiting::new(Work::Prepare(part))),
+        }
+    }
+
+    /// The open record of a transaction.
+    fn record(&self, id: TxnId) -> Option<&Record> {
+        match self.holders.get(&id)? {
+            Holder::Prepared(_, record) => Some(record),
+            Holder::Admitted(_) => None,
         }
     }
 
@@ -296,15 +335,6 @@ impl<W> Participant<W> {
         }
     }
 
-    /// Releases the locks of a prepared transaction whose end this leader has appended. The host calls this only for a
-    /// log in which no later entry of this leader can be committed without that one. A waiter is then applied after the
-    /// end or not at all, and its revision is higher because it is requested after the outcome is known.
-    pub fn end_appended(&mut self, id: TxnId) {
-        if matches!(self.holders.get(&id), Some(Holder::Prepared(..))) {
-            self.unlock(id);
-        }
-    }
-
     /// Handles an applied entry and its result. `known` is the state after it. Called on every replica, not only on the
     /// leader.
     pub fn applied(
@@ -314,7 +344,7 @@ impl<W> Participant<W> {
         known: &dyn Lookup,
         effects: &mut Vec<Effect<W>>,
     ) {
-        let (Some((txn, query)), Some(response)) = (query(entry), response) else { return };
+        let Some((txn, query)) = query(entry) else { return };
         let status = known.status(txn.id);
         match status {
             Status::Open(record) => self.on_prepared(record),
@@ -322,7 +352,9 @@ impl<W> Participant<W> {
             Status::Absent if matches!(entry, Entry::Prepare(_)) => self.release(txn.id),
             Status::Absent => {}
         }
-        self.respond(txn.id, query, response, effects);
+        if let Some(response) = response {
+            self.respond(txn.id, query, response, effects);
+        }
         if query != Query::Vote
             && let Some(vote) = known_vote(known, status, txn)
         {
@@ -342,10 +374,19 @@ impl<W> Participant<W> {
     /// Makes the transaction of an open record a holder.
     fn on_prepared(&mut self, record: &Arc<Record>) {
         let id = record.txn.id;
-        if let Some(vote) = &record.vote
-            && self.prepared.insert((vote.revision, id))
-        {
-            self.holders.insert(id, Holder::Prepared(vote.revision, Arc::clone(record)));
+        let Some(revision) = record.open_at() else { return };
+        self.is_ordered = record.position().is_some();
+        self.holders.insert(id, Holder::Prepared(revision, Arc::clone(record)));
+        if record.is_blocked() {
+            self.blocked.insert(id);
+        } else {
+            self.blocked.remove(&id);
+        }
+        // The state machine may change the keys of an ordered record.
+        if self.is_ordered && self.locks.held_by(id) != record.footprint() {
+            self.unlock(id);
+        }
+        if self.prepared.insert((revision, id)) || self.is_ordered {
             self.lock_prepared(id);
         }
     }
@@ -376,10 +417,22 @@ impl<W> Participant<W> {
         if let Some(Holder::Prepared(revision, _)) = self.holders.remove(&id) {
             self.prepared.remove(&(revision, id));
         }
+        self.blocked.remove(&id);
+        self.stalled.remove(&id);
         self.unlock(id);
-        if self.holders.len() + 1 == OPEN_MAX {
+        if self.open_count() + 1 == OPEN_MAX {
             self.due.extend(self.waiting.keys());
         }
+    }
+
+    /// What counts towards [`OPEN_MAX`]. Two partitions that were full of different names would wait for each other.
+    fn open_count(&self) -> usize {
+        if self.is_ordered { self.prepared.len() } else { self.holders.len() }
+    }
+
+    /// The requests that wait for their admission, their revision or the log.
+    fn unapplied(&self) -> usize {
+        self.waiting.len() + self.holders.len() - self.prepared.len()
     }
 
     fn unlock(&mut self, id: TxnId) {
@@ -405,6 +458,10 @@ impl<W> Participant<W> {
     pub fn append_ends(&mut self, requests: Option<RangeInclusive<u64>>, effects: &mut Vec<Effect<W>>) {
         let is_due = |(_, awaited): &mut (Entry, Option<u64>)| {
             let Some(requests) = &requests else { return true };
+            // The revision of an ordered transaction is in this log already.
+            if self.is_ordered {
+                return true;
+            }
             let newest = if planted(Defect::EndAfterOldestRequest) { requests.start() } else { requests.end() };
             *awaited.get_or_insert(*newest) < *requests.start() || planted(Defect::EndOvertakesRevisions)
         };
@@ -436,10 +493,6 @@ impl<W> Participant<W> {
         begun
     }
 
-    fn is_locked(&self, footprint: &Footprint) -> bool {
-        self.locks.conflicts(footprint, Bound::Unbounded).next().is_some()
-    }
-
     /// Grants a request its locks if possible.
     fn maybe_admit(&mut self, position: QueuePosition, effects: &mut Vec<Effect<W>>) {
         if planted(Defect::RevisionBeforeLocks) {
@@ -454,10 +507,10 @@ impl<W> Participant<W> {
     fn admit(&mut self, position: QueuePosition) -> Option<Work<W>> {
         let work = &self.waiting.get(&position)?.work;
         let footprint = work.footprint();
-        let is_free = !self.is_locked(footprint);
+        let is_free = || if self.is_ordered { self.may_queue(work) } else { !self.is_locked(footprint) };
         let is_next = self.queue.conflicts(footprint, Bound::Excluded(position)).next().is_none();
-        let has_capacity = matches!(work, Work::Write(..)) || self.holders.len() < OPEN_MAX;
-        if !(is_free && is_next && has_capacity) {
+        let has_capacity = matches!(work, Work::Write(..)) || self.open_count() < OPEN_MAX;
+        if !(is_next && has_capacity && is_free()) {
             return None;
         }
         let work = self.leave(position)?.work;
@@ -472,42 +525,16 @@ impl<W> Participant<W> {
         self.holders.insert(part.txn.id, Holder::Admitted(Box::new(part.txn.clone())));
     }
 
-    /// The transactions that block older requests. The host ends them by recovery after a timeout, since most conflicts
-    /// resolve by themselves.
-    #[must_use]
-    pub fn wounded(&self) -> Vec<Txn> {
-        if planted(Defect::NoWound) {
-            return Vec::new();
-        }
-        let mut wounded = BTreeSet::new();
-        for ((age, _), waiting) in &self.waiting {
-            if planted(Defect::WritesDoNotWound) && matches!(waiting.work, Work::Write(..)) {
-                continue;
-            }
-            let in_the_way = self.locks.conflicts(waiting.work.footprint(), Bound::Unbounded);
-            wounded.extend(in_the_way.map(|id| self.holders[&id].txn()).filter(|txn| txn.age > *age));
-        }
-        // A request that waits because of `OPEN_MAX` is blocked by every holder.
-        let youngest = self.holders.values().map(Holder::txn).max_by_key(|txn| txn.age);
-        if let (Some(youngest), Some(((oldest, _), _))) = (youngest, self.waiting.first_key_value())
-            && self.holders.len() >= OPEN_MAX
-            && youngest.age > *oldest
-        {
-            wounded.insert(youngest);
-        }
-        wounded.into_iter().cloned().collect()
-    }
-
-    /// Requests that wait for locks.
+    /// Requests that wait for their admission.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Whether a request could not be granted its locks, and still waits.
+    /// Whether a request or a record waits for another one.
     #[must_use]
     pub fn is_contended(&self) -> bool {
-        self.queue.len() > 0
+        self.queue.len() > 0 || !self.blocked.is_empty()
     }
 
     /// Whether ends of transactions are yet to be appended.
@@ -516,29 +543,43 @@ impl<W> Participant<W> {
         !self.ends.is_empty()
     }
 
-    /// The requests that wait for the locks of a transaction. `None` represents a single-partition request.
+    /// The requests that wait for a transaction. `None` represents a single-partition request.
     pub fn waiting_for(&self, id: TxnId) -> impl Iterator<Item = Option<&Txn>> {
         let held = self.locks.held_by(id);
         let needs = move |waiting: &&Waiting<W>| held.is_some_and(|held| waiting.work.footprint().conflicts(held));
-        self.waiting.values().filter(needs).map(Waiting::txn)
+        self.waiting.values().filter(needs).map(Waiting::txn).chain(self.blocked_by(id).map(Some))
     }
 
-    /// The transactions that wait for locks here.
+    /// The transactions that wait for their admission here, or for the other participants to name them.
     pub fn queued(&self) -> impl Iterator<Item = &Txn> {
-        self.waiting.values().filter_map(Waiting::txn)
+        self.waiting.values().filter_map(Waiting::txn).chain(self.named())
     }
 
-    /// The transactions that have locks which a queued one needs.
+    /// The transactions for which this one waits.
     #[must_use]
     pub fn in_the_way_of(&self, id: TxnId) -> BTreeSet<TxnId> {
         let is_meant = |waiting: &&Waiting<W>| waiting.txn().is_some_and(|txn| txn.id == id);
         let waiting = self.waiting.values().find(is_meant);
-        waiting.map_or_else(BTreeSet::new, |waiting| {
-            self.locks.conflicts(waiting.work.footprint(), Bound::Unbounded).collect()
-        })
+        waiting.map_or_else(
+            || self.blockers_of(id),
+            |waiting| self.locks.conflicts(waiting.work.footprint(), Bound::Unbounded).collect(),
+        )
     }
 
-    /// Whether no lock is held or awaited, in which case a single-partition request needs none.
+    /// The requests that wait for their admission.
+    pub fn unadmitted(&self) -> impl Iterator<Item = &Work<W>> {
+        self.waiting.values().map(|waiting| &waiting.work)
+    }
+
+    /// The key over which a waiting request conflicts with the earliest admitted transaction.
+    #[must_use]
+    pub fn contended_key(&self, footprint: &Footprint) -> Option<Bytes> {
+        let revision = |id: &TxnId| self.record(*id).and_then(Record::open_at).unwrap_or(Revision(i64::MAX));
+        let earliest = self.locks.conflicts(footprint, Bound::Unbounded).take(OPEN_MAX).min_by_key(revision)?;
+        footprint.conflicting_key(self.locks.held_by(earliest)?)
+    }
+
+    /// Whether no request is admitted or waiting.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.holders.is_empty() && self.waiting.is_empty()

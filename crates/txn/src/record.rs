@@ -1,6 +1,7 @@
 //! A group's replicated transaction state: participant records and decision records.
 //!
-//! Invariant: votes and outcomes never change, so any replica may report them at any later time.
+//! Invariant: outcomes never change, and a vote only gains its missing pairs. So any replica may report them at any
+//! later time.
 
 use std::sync::Arc;
 
@@ -10,13 +11,29 @@ use bytes::Bytes;
 use crate::footprint::Footprint;
 use crate::transaction::{Txn, TxnId};
 
-/// A participant's promise that it can commit.
+/// What a vote means to the coordinator.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum VoteKind {
+    /// The participant holds locks. The transaction commits at the highest revision of all votes.
+    Locking,
+    /// The transaction is ordered, and commits only if all votes have this revision.
+    Complete,
+    /// The same, but earlier records may still change the pairs that the response needs. The vote becomes complete when
+    /// the record writes.
+    Incomplete,
+    /// The evaluation alone determines the response, and nothing is written. The participant has aborted.
+    Abort,
+}
+
+/// A participant's result for its part.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Vote {
-    /// The revision at which it prepared. The transaction commits at the highest of all participants.
+    /// The revision at which it prepared.
     pub revision: Revision,
     /// What [`Store::evaluate`] found.
     pub evaluation: Bytes,
+    /// What it means.
+    pub kind: VoteKind,
 }
 
 /// How a transaction ended.
@@ -33,15 +50,28 @@ pub enum Outcome {
     Aborted,
 }
 
+/// The place of an [ordered](crate::Isolation::Ordered) transaction in the queue of a participant.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Position {
+    /// Its revision.
+    pub revision: Revision,
+    /// As in its prepare.
+    pub fails_early: bool,
+    /// Set once it is committed. It writes when the earlier conflicting records have finished.
+    pub branch: Option<Bytes>,
+}
+
 /// The state of a transaction in one participant.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Progress {
-    /// Prepared: its locks are held.
+    /// Prepared, and not finished.
     Open {
-        /// What it locks.
+        /// The keys that it uses.
         footprint: Footprint,
         /// What it does, as [`Store::evaluate`] and [`Store::write`] read it.
         operations: Bytes,
+        /// `None` if it holds locks instead.
+        position: Option<Position>,
     },
     /// Finished.
     Closed(Outcome),
@@ -52,7 +82,7 @@ pub enum Progress {
 pub struct Record {
     /// The transaction.
     pub txn: Txn,
-    /// `None` if it was ended before it prepared here; it can then never prepare.
+    /// `None` while its compares depend on earlier records, and for good if it was ended before it voted.
     pub vote: Option<Vote>,
     /// Whether it is open or finished.
     pub progress: Progress,
@@ -66,6 +96,53 @@ impl Record {
             Progress::Open { .. } => None,
             Progress::Closed(outcome) => Some(outcome),
         }
+    }
+
+    /// Its place in the queue, if it is ordered and open.
+    #[must_use]
+    pub const fn position(&self) -> Option<&Position> {
+        match &self.progress {
+            Progress::Open { position, .. } => position.as_ref(),
+            Progress::Closed(_) => None,
+        }
+    }
+
+    /// The keys that it uses, if it is open.
+    #[must_use]
+    pub const fn footprint(&self) -> Option<&Footprint> {
+        match &self.progress {
+            Progress::Open { footprint, .. } => Some(footprint),
+            Progress::Closed(_) => None,
+        }
+    }
+
+    /// The revision of its prepare, if it is open.
+    #[must_use]
+    pub fn open_at(&self) -> Option<Revision> {
+        match &self.progress {
+            Progress::Open { position: Some(position), .. } => Some(position.revision),
+            Progress::Open { position: None, .. } => self.vote.as_ref().map(|vote| vote.revision),
+            Progress::Closed(_) => None,
+        }
+    }
+
+    /// The outcome, including that of a committed record that has yet to write.
+    #[must_use]
+    pub fn decided(&self) -> Option<Outcome> {
+        let Some(Position { revision, branch, .. }) = self.position() else { return self.outcome().cloned() };
+        Some(Outcome::Committed { revision: *revision, branch: branch.clone()? })
+    }
+
+    /// Whether it waits for earlier records in the queue, to vote or to write.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.position().is_some_and(|position| self.vote.is_none() || position.branch.is_some())
+    }
+
+    /// The same record after it has finished.
+    #[must_use]
+    pub fn closed(&self, outcome: Outcome) -> Self {
+        Self { txn: self.txn.clone(), vote: self.vote.clone(), progress: Progress::Closed(outcome) }
     }
 }
 
@@ -106,7 +183,7 @@ pub struct Decision {
 pub enum Status<'a> {
     /// There is none yet, or it was forgotten.
     Absent,
-    /// The transaction holds locks.
+    /// The transaction has prepared.
     Open(&'a Arc<Record>),
     /// The transaction has finished. Its vote is only in the [`Store`].
     Closed {

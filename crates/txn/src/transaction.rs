@@ -39,7 +39,7 @@ impl fmt::Debug for TxnId {
     }
 }
 
-/// The wound-wait priority: lower is older. A retried transaction keeps the age of its first attempt, so it cannot
+/// The priority at a leader: lower is older. A retried transaction keeps the age of its first attempt, so it cannot
 /// starve.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Age {
@@ -112,7 +112,7 @@ pub struct Txn {
     /// The latest revision that its node knew when it began. Once a group has forgotten a transaction, it refuses every
     /// unknown transaction that began no later.
     pub begin: Revision,
-    /// Its priority in lock conflicts.
+    /// Its priority in conflicts.
     pub age: Age,
     participants: Groups,
     acceptors: Groups,
@@ -174,7 +174,7 @@ impl Txn {
         (is_one && decides).then_some(Self { id, begin, age, participants, acceptors })
     }
 
-    /// A retry of this transaction after it was wounded, with the same age.
+    /// A retry of this transaction after it was aborted, with the same age.
     #[must_use]
     pub fn again(&self, id: TxnId, begin: Revision) -> Self {
         Self { id, begin, ..self.clone() }

@@ -8,7 +8,7 @@ use base::planted::{Defect, planted};
 use bytes::Bytes;
 
 use crate::footprint::{Footprint, Span};
-use crate::record::{Progress, Record};
+use crate::record::Record;
 
 /// The keys of a partition that open transactions may still write at or below some revision.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -38,10 +38,8 @@ impl OpenWrites {
 
     /// [`Self::at`] for those of these records that are open.
     pub fn of_records<'a>(revision: Revision, records: impl IntoIterator<Item = &'a Record>) -> Self {
-        let open = records.into_iter().filter_map(|record| match &record.progress {
-            Progress::Open { footprint, .. } => Some((record.vote.as_ref()?.revision, footprint)),
-            Progress::Closed(_) => None,
-        });
+        let awaited = records.into_iter().filter(|record| !crate::planted::is_passed_by_reads(record));
+        let open = awaited.filter_map(|record| record.open_at().zip(record.footprint()));
         Self::at(revision, open)
     }
 

@@ -80,6 +80,7 @@ export function lockWait() {
     attempts: 1,
     waits_for: [],
     blocks: [],
+    blocked: 0,
     blocked_writes: 0,
   };
   return {
@@ -90,14 +91,15 @@ export function lockWait() {
         id: "holder",
         age_ms: 2400,
         blocks: ["waiter"],
-        parts: [{ partition: 3, state: "prepared", waits_for: [] }],
+        blocked: 1,
+        parts: [{ partition: 3, state: "prepared", step: null, waits_for: [] }],
       },
       {
         ...common,
         id: "waiter",
         age_ms: 900,
         waits_for: ["holder"],
-        parts: [{ partition: 3, state: "unknown", waits_for: ["holder"] }],
+        parts: [{ partition: 3, state: "unknown", step: "waiting for admission", waits_for: ["holder"] }],
       },
     ],
   };

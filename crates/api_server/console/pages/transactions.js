@@ -26,7 +26,7 @@ function content({ transactions, silent }) {
       notice("warning", `The list may be incomplete: ${silent.map(memberName).join(", ")} did not respond.`),
     figures({
       Open: number(transactions.length),
-      "Waiting for a lock": number(waiting.length),
+      "Waiting for another": number(waiting.length),
       "Blocked writes": number(transactions.reduce((sum, txn) => sum + txn.blocked_writes, 0)),
       Oldest: duration(transactions[0]?.age_ms),
     }),
@@ -67,7 +67,7 @@ function openTable(transactions) {
       "Partitions",
       (txn) =>
         txn.parts.map((part) => [
-          h("span.tag", {}, `${part.partition}: ${part.waits_for.length > 0 ? "waiting" : part.state}`),
+          h("span.tag", {}, `${part.partition}: ${part.step ?? (part.waits_for.length > 0 ? "waiting" : part.state)}`),
           " ",
         ]),
       "wide",
@@ -76,8 +76,7 @@ function openTable(transactions) {
 }
 
 /** @param {Transaction} transaction */
-function state({ waits_for, blocks, blocked_writes }) {
-  const blocked = blocks.length + blocked_writes;
+function state({ waits_for, blocked }) {
   return [
     waits_for.length > 0 ? badge("warning", "Waiting") : badge("info", "Running"),
     blocked > 0 && h("small", {}, `blocks ${counted(blocked, "request")}`),

@@ -187,7 +187,8 @@ fn limit(status: pb::LimitStatus) -> Value {
 fn transaction(txn: &pb::Transaction) -> Value {
     let part = |part: &pb::TransactionPart| {
         let state = part.state().as_str_name().to_ascii_lowercase();
-        json!({ "partition": part.partition, "state": state, "waits_for": part.waits_for })
+        let step = connect::describe_step(part.step());
+        json!({ "partition": part.partition, "state": state, "step": step, "waits_for": part.waits_for })
     };
     json!({
         "id": txn.id,
@@ -197,6 +198,7 @@ fn transaction(txn: &pb::Transaction) -> Value {
         "attempts": txn.tries,
         "waits_for": txn.parts.iter().flat_map(|part| &part.waits_for).collect::<BTreeSet<_>>(),
         "blocks": txn.parts.iter().flat_map(|part| &part.waiting).collect::<BTreeSet<_>>(),
+        "blocked": txn.waiting,
         "blocked_writes": txn.parts.iter().map(|part| part.waiting_writes).fold(0, u64::saturating_add),
         "parts": txn.parts.iter().map(part).collect::<Value>(),
     })

@@ -198,7 +198,11 @@ impl Surveyor {
         for node in &mut placement.nodes {
             members.get(&node.id).and_then(|member| member.resources).unwrap_or_default().add_to(node);
         }
-        self.peers.add_unreachable(Health::of(&self.state, &HealthRequest::default()), &mut placement.nodes).await;
+        self.peers.add_health(Health::of(&self.state, &HealthRequest::default()), &mut placement.nodes).await;
+        // All users share a survey, whichever keys they may read.
+        for wait in placement.nodes.iter_mut().filter_map(|node| node.long_wait.as_mut()) {
+            wait.key.clear();
+        }
         let routing = self.state.stores.routing.get();
         Survey {
             map: routing.map().with_splits(&cluster.topology.splits).unwrap_or_else(|_| routing.map().clone()),

@@ -43,6 +43,7 @@ impl pb::insight_server::Insight for InsightService {
             reclamation_bytes_left: self.state.maintenance.reclamation_bytes_left(),
             scrub_bytes_left: self.state.maintenance.scrubs.bytes_left(),
             hash_bytes_left: self.inspection.hash_bytes_left(),
+            long_wait: self.state.node_status.long_wait(),
             ..top_response(self.state.me.0, found, limit)
         }))
     }

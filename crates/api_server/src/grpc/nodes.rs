@@ -15,10 +15,11 @@ use member::clock::unix_ms;
 use member::errors::{self, Error};
 use member::request::health::{Health, HealthRequest};
 use member::request::{
-    Authorizer, Context, NodeClient, Partitioned, Peers, Proposal, Reports, RequestPath, TopologyEditor,
+    Authorizer, Context, NodeClient, OnLearner, Partitioned, Peers, Proposal, Reports, RequestPath, TopologyEditor,
 };
 use member::shared::member_list::Member;
 use member::state::MemberState;
+use mvcc::{Need, Right, Span};
 use placement::admin::{Cluster, Refusal};
 use placement::{JoinToken, Role, Topology};
 use tonic::{Request, Response, Status};
@@ -84,6 +85,22 @@ impl NodesService {
             |id: NodeId| async move { Some((id.0, self.peers.open(id).await.ok()?.call(RESOURCES, ()).await.ok()?)) };
         let responses = join_all(others.map(|id| tokio::time::timeout(RESOURCES_TIMEOUT, call(id)))).await;
         responses.into_iter().flatten().flatten().chain([(self.state.me.0, Resources::measure(&self.state))]).collect()
+    }
+
+    /// Removes the keys of long waits that the caller may not read. Without a quorum it removes all, because this
+    /// member may not know that a permission was revoked.
+    async fn hide_unreadable_keys(&self, context: &Context, nodes: &mut [pb::Node]) {
+        if nodes.iter().all(|node| node.long_wait.is_none()) {
+            return;
+        }
+        let confirmed = tokio::time::timeout(RESOURCES_TIMEOUT, self.node.read_point(OnLearner::Serve)).await;
+        let is_current = matches!(confirmed, Ok(Ok(())));
+        for wait in nodes.iter_mut().filter_map(|node| node.long_wait.as_mut()) {
+            let need = Need::Keys(Right::Read, Span::Key(wait.key.clone()));
+            if !is_current || self.authorizer.check(context, &[need]).is_err() {
+                wait.key.clear();
+            }
+        }
     }
 
     /// Decides a change and, unless it is a dry run, makes it.
@@ -189,14 +206,15 @@ impl pb::nodes_server::Nodes for NodesService {
 
     async fn availability(
         &self,
-        _: Request<pb::AvailabilityRequest>,
+        request: Request<pb::AvailabilityRequest>,
     ) -> Result<Response<pb::ListNodesResponse>, Status> {
         let (reports, resources) = tokio::join!(self.editor.reports(), self.resources());
         let mut listed = node_list::availability(self.list.describe(&self.editor.cluster(reports)));
         for node in &mut listed.nodes {
             resources.get(&node.id).copied().unwrap_or_default().add_to(node);
         }
-        self.peers.add_unreachable(Health::of(&self.state, &HealthRequest::default()), &mut listed.nodes).await;
+        self.peers.add_health(Health::of(&self.state, &HealthRequest::default()), &mut listed.nodes).await;
+        self.hide_unreadable_keys(&self.authorizer.context(&request), &mut listed.nodes).await;
         Ok(Response::new(listed))
     }
 

@@ -17,7 +17,7 @@ use member::errors::Error;
 use member::request::{NodeClient, Peers, RequestPath};
 use member::state::MemberState;
 use node::{TxnPartView, TxnProgress, TxnQuery, TxnView};
-use pb::transaction_part::State;
+use pb::transaction_part::{State, Step};
 use placement::Table;
 use txn::TxnId;
 
@@ -79,7 +79,7 @@ impl Transactions {
         let query = read_query(&request)?;
         let may_lack_reports = |txn: &pb::Transaction| match query {
             TxnQuery::Open => is_placed && is_partial(txn),
-            TxnQuery::CommittedAt(_) => !is_known_here || (is_placed && is_partial(txn)),
+            TxnQuery::CommittedAt(_) => !is_known_here || is_partial(txn),
             TxnQuery::Named(_) => false,
         };
         let mut partial: Vec<_> = transactions.iter_mut().filter(|txn| may_lack_reports(txn)).collect();
@@ -158,7 +158,7 @@ fn by_id(id: &str) -> pb::ListTransactionsRequest {
     pb::ListTransactionsRequest { id: id.to_owned(), revision: 0 }
 }
 
-/// Adds what other members know. A transaction that still waits for its first locks is known to leaders only.
+/// Adds what other members know. A transaction that has no record yet is known to leaders only.
 fn merge_all(known: &mut Vec<pb::Transaction>, others: Vec<pb::Transaction>) {
     let mut positions: BTreeMap<String, usize> = known.iter().map(|txn| txn.id.clone()).zip(0..).collect();
     for other in others {
@@ -173,6 +173,8 @@ fn merge_all(known: &mut Vec<pb::Transaction>, others: Vec<pb::Transaction>) {
 /// Adds what another member knows of the same transaction.
 fn merge(known: &mut pb::Transaction, other: pb::Transaction) {
     known.age_ms = known.age_ms.max(other.age_ms);
+    known.ordered |= other.ordered;
+    known.failed_early |= other.failed_early;
     if known.tries == 0 {
         (known.tries, known.rounds, known.took_us) = (other.tries, other.rounds, other.took_us);
     }
@@ -187,7 +189,8 @@ fn merge(known: &mut pb::Transaction, other: pb::Transaction) {
 /// The requests that wait for a transaction. One that waits in several partitions counts once.
 fn waiting(parts: &[pb::TransactionPart]) -> u64 {
     let transactions: BTreeSet<&String> = parts.iter().flat_map(|part| &part.waiting).collect();
-    transactions.len() as u64 + parts.iter().map(|part| part.waiting_writes).sum::<u64>()
+    let longest = parts.iter().map(|part| part.waiting.len() as u64 + part.waiting_omitted).max().unwrap_or(0);
+    longest.max(transactions.len() as u64) + parts.iter().map(|part| part.waiting_writes).sum::<u64>()
 }
 
 /// Formats a transaction's id for clients.
@@ -219,6 +222,9 @@ fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
         commit_protocol: view.txn.protocol().to_string(),
         deciding_groups: view.txn.acceptors().iter().map(|group| group.0).collect(),
         waiting: waiting(&parts),
+        ordered: view.course.is_some_and(|course| course.is_ordered)
+            || parts.iter().any(|part| part.step() != Step::None),
+        failed_early: view.course.is_some_and(|course| course.has_failed_early),
         parts,
         tries,
         rounds,
@@ -227,11 +233,16 @@ fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
 }
 
 fn part(view: TxnPartView, me: NodeId) -> pb::TransactionPart {
-    let (state, revision) = match view.progress {
-        TxnProgress::Unknown => (State::Unknown, 0),
-        TxnProgress::Prepared(revision) => (State::Prepared, revision.0),
-        TxnProgress::Committed(revision) => (State::Committed, revision.0),
-        TxnProgress::Aborted => (State::Aborted, 0),
+    let (state, step, revision) = match view.progress {
+        TxnProgress::Unknown => (State::Unknown, Step::None, 0),
+        TxnProgress::Waiting => (State::Unknown, Step::Waiting, 0),
+        TxnProgress::Named => (State::Unknown, Step::Named, 0),
+        TxnProgress::Queued(revision) => (State::Prepared, Step::Queued, revision.0),
+        TxnProgress::Voted(revision) => (State::Prepared, Step::Voted, revision.0),
+        TxnProgress::Prepared(revision) => (State::Prepared, Step::None, revision.0),
+        TxnProgress::Decided(revision) => (State::Committed, Step::Decided, revision.0),
+        TxnProgress::Committed(revision) => (State::Committed, Step::None, revision.0),
+        TxnProgress::Aborted => (State::Aborted, Step::None, 0),
     };
     let leader = if view.at_leader.is_some() { me.0 } else { 0 };
     let at_leader = view.at_leader.unwrap_or_default();
@@ -240,9 +251,11 @@ fn part(view: TxnPartView, me: NodeId) -> pb::TransactionPart {
         partition: u32::try_from(view.group.0).unwrap_or(u32::MAX),
         state: state.into(),
         revision,
+        step: step.into(),
         leader,
         waits_for: at_leader.waits_for.into_iter().map(show_id).collect(),
         waiting: at_leader.waiting.into_iter().map(show_id).collect(),
+        waiting_omitted: at_leader.waiting_omitted as u64,
         waiting_writes: at_leader.waiting_writes as u64,
         locked_us: steps.locked.map(micros),
         stamped_us: steps.stamped.map(micros),
@@ -288,6 +301,8 @@ mod tests {
         let mut known = vec![txn("a", [0, 0])];
         merge_all(&mut known, vec![txn("b", [0, 0]), txn("a", [7, 0]), txn("a", [0, 8]), txn("b", [0, 0])]);
         assert_eq!(known.iter().map(|txn| (&*txn.id, txn.waiting)).collect::<Vec<_>>(), [("a", 3), ("b", 0)]);
+        known[0].parts[1].waiting_omitted = 100;
+        assert_eq!(waiting(&known[0].parts), 103);
     }
 
     #[test]

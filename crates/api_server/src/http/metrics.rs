@@ -44,6 +44,7 @@ impl Exporter {
             topology: self.state.topology.get(),
             complete_revision: self.state.stores.freshness.complete_to().0,
             transactions: self.state.node_status.transactions(),
+            long_wait_ms: self.state.node_status.long_wait().map_or(0, |wait| wait.wait_ms),
             is_leader: status.leader == Some(me),
             applied_index: status.applied.0,
             committed_index: status.commit.0,

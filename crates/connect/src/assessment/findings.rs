@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use api::etcdserverpb::StatusResponse;
 use api::sinew::v1::partition_placement::Health;
-use api::sinew::v1::{CopyProgress, LimitStatus, Node, PartitionGrowth, ReplicationStatusResponse};
+use api::sinew::v1::{CopyProgress, LimitStatus, LongWait, Node, PartitionGrowth, ReplicationStatusResponse};
 
 use super::alarms::{self, Alarm};
 use super::{Assessment, LAG_ENTRIES_MAX};
@@ -67,6 +67,8 @@ pub enum Finding<'a> {
     CopyFailing(&'a CopyProgress),
     /// A backup or this standby is too far behind.
     CopyBehind(&'a CopyProgress),
+    /// A request has recently waited long for conflicting transactions.
+    LongWait(&'a LongWait),
     /// The disks of these members are nearly full, but have not raised an alarm.
     DiskNearlyFull(Vec<u64>),
     /// These members have used most of their storage quota, but have not raised an alarm.
@@ -102,6 +104,7 @@ impl Finding<'_> {
             Self::CopyFailing(_) => "SinewBackupFailing",
             Self::CopyBehind(copy) if copy.archive.is_empty() => "SinewStandbyBehind",
             Self::CopyBehind(_) => "SinewBackupBehind",
+            Self::LongWait(_) => "SinewLongTransactionWaits",
             Self::DiskNearlyFull(_) => "SinewDiskNearlyFull",
             Self::QuotaNearlyUsed(_) => "SinewQuotaNearlyUsed",
             Self::CertificateExpiring(_) => "SinewCertificateExpiring",
@@ -138,6 +141,9 @@ impl<'a> Diagnosis<'a> {
             found.extend((!copy.failure.is_empty()).then_some(Finding::CopyFailing(copy)));
             found.extend((!copy.problem.is_empty()).then_some(Finding::CopyBehind(copy)));
         }
+        let nodes = self.assessment.placement.into_iter().flat_map(|placement| &placement.nodes);
+        let waits = nodes.filter_map(|node| node.long_wait.as_ref());
+        found.extend(waits.max_by_key(|wait| wait.wait_ms).map(Finding::LongWait));
         found.extend(self.of_resources().into_iter().flatten());
         found.extend(managed.filter(|it| !it.waiting.is_empty()).map(|it| Finding::PlacementWaiting(&it.waiting)));
         found.extend(self.assessment.members.iter().filter_map(|member| match self.assessment.lag(member.status?) {

@@ -7,13 +7,13 @@ use std::fmt;
 
 use api::sinew::v1::node::State;
 use api::sinew::v1::partition_placement::Health;
-use api::sinew::v1::{Node, PartitionGrowth};
+use api::sinew::v1::{LongWait, Node, PartitionGrowth};
 use bytesize::ByteSize;
 use tls::certificate::date;
 
 use super::alarms::{self, Alarm};
 use super::{Diagnosis, Finding, fence_advice, lost_partition_remedy};
-use crate::output::abridged;
+use crate::output::{abridged, key_name};
 use crate::server_error::ServerError;
 
 /// How urgent a finding is, worst first.
@@ -88,6 +88,7 @@ impl<'a> Diagnosis<'a> {
                 _ => false,
             },
             PartitionsLost(_) => has_failure,
+            Finding::LongWait(_) => has(|it| matches!(it, NoLeader(_) | PartitionsLost(_))),
             Finding::UnderReplicated(_) => {
                 has_failure || is_moving || has(|it| matches!(it, Finding::PlacementWaiting(_)))
             }
@@ -143,6 +144,7 @@ impl<'a> Diagnosis<'a> {
             Finding::CopyFailing(it) if it.archive.is_empty() => format!("the import into this standby {}", it.failure),
             Finding::CopyFailing(it) => format!("the backup to {} {}", it.archive, it.failure),
             Finding::CopyBehind(it) => it.problem.clone(),
+            Finding::LongWait(wait) => long_wait(wait),
             Finding::DiskNearlyFull(ids) => format!("the disk is nearly full on {}", self.list(ids, free)),
             Finding::QuotaNearlyUsed(ids) => members(ids, "has", "have") + " used most of the storage quota",
             Finding::CertificateExpiring(ids) => format!("a certificate expires soon on {}", self.list(ids, expiry)),
@@ -166,6 +168,7 @@ impl<'a> Diagnosis<'a> {
             Finding::NoLeader(_) => "check that a majority of the voters runs, the network and the peer certificates",
             Finding::PartitionsLost(_) => lost_partition_remedy(self.assessment.placement?),
             Finding::Alarm(alarm) if self.share_of_full_disk(*alarm).is_some() => alarms::DISK_REMEDY,
+            Finding::LongWait(_) => "see `sinew top` and `sinew txn list`",
             Finding::DiskNearlyFull(_) => alarms::DISK_REMEDY,
             Finding::QuotaNearlyUsed(_) => "delete keys and compact history, or raise `--quota-backend-bytes`",
             Finding::CertificateExpiring(_) => "replace the file that the member's log names",
@@ -236,4 +239,9 @@ pub fn growth_failure(growth: &PartitionGrowth) -> String {
         (_, false) => format!("an attempt at {merge} has failed and is repeated: {reason}"),
         (_, true) => format!("{merge} has stopped after {failures} attempts: {reason}; {}", next("merge")),
     }
+}
+
+fn long_wait(LongWait { partition, key, wait_ms }: &LongWait) -> String {
+    let key = if key.is_empty() { String::new() } else { format!(" on key {}", key_name(key)) };
+    format!("a request has waited {:.1} s for transactions{key} in partition {partition}", *wait_ms as f64 / 1000.0)
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use api::etcdserverpb::StatusResponse;
 use api::sinew::v1::partition_placement::Health;
-use api::sinew::v1::{CopyProgress, LimitStatus, ListNodesResponse, PartitionGrowth, ReplicationStatusResponse};
+use api::sinew::v1::{
+    CopyProgress, LimitStatus, ListNodesResponse, LongWait, PartitionGrowth, ReplicationStatusResponse,
+};
 use connect::assessment::{Finding, Severity};
 use connect::client::AttemptError;
 
@@ -13,7 +15,7 @@ use super::tests::{member, report};
 use crate::nodes::Listing;
 
 const RULES: &str = include_str!("../../../../deploy/prometheus/sinew.rules.yaml");
-const VARIANTS: usize = 23;
+const VARIANTS: usize = 24;
 
 /// A change that causes one finding, a part of its text for people, and its whole line in the full report.
 type Case = (fn(&mut Report), &'static str, &'static str);
@@ -119,6 +121,18 @@ const CASES: &[Case] = &[
     ),
     (|it| replication(it).backups.push(copy("/a", "", "it lags")), "lags", "Trouble         it lags"),
     (|it| replication(it).standby = Some(copy("", "", "it lags")), "lags", "Trouble         it lags"),
+    (
+        |it| placement(it).nodes[1].long_wait = Some(LongWait { partition: 2, key: "a\x1b".into(), wait_ms: 1_500 }),
+        "waited 1.5 s for transactions on key a\\x1b in partition 2",
+        "Warnings        a request has waited 1.5 s for transactions on key a\\x1b in partition 2; see `sinew top` and \
+         `sinew txn list`",
+    ),
+    (
+        |it| placement(it).nodes[1].long_wait = Some(LongWait { partition: 2, key: "".into(), wait_ms: 5_000 }),
+        "waited 5.0 s for transactions in partition 2",
+        "Trouble         a request has waited 5.0 s for transactions in partition 2; see `sinew top` and \
+         `sinew txn list`",
+    ),
     (
         |it| set_disk(it, 9_000, 100_000),
         "disk is nearly full on m2 (9.0 GB free)",
@@ -246,6 +260,7 @@ fn number(finding: &Finding<'_>) -> usize {
         Finding::Standby => 21,
         Finding::BrokenLinks(..) => 22,
         Finding::Damaged(..) => 23,
+        Finding::LongWait(..) => 24,
     }
 }
 

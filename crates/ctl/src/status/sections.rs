@@ -9,6 +9,9 @@ use super::{MemberStatus, Report};
 use crate::nodes::Listing;
 use crate::quote::printable;
 
+/// After so long a wait, clients with default settings have timed out.
+const HARMFUL_WAIT_MS: u64 = 5_000;
+
 /// The lines under each title.
 pub(super) struct Sections {
     pub(super) warnings: Vec<String>,
@@ -39,6 +42,8 @@ impl Report {
                 Finding::Fenced(_) | Finding::CopyFailing(_) | Finding::CopyBehind(_) => trouble.push(text),
                 Finding::DiskNearlyFull(_) | Finding::QuotaNearlyUsed(_) => warnings.push(text),
                 Finding::CertificateExpiring(_) | Finding::BrokenLinks(_) => warnings.push(text),
+                Finding::LongWait(wait) if wait.wait_ms >= HARMFUL_WAIT_MS => trouble.push(text),
+                Finding::LongWait(_) => warnings.push(text),
                 Finding::Learner(..) => moving.push(text),
                 Finding::CatchingUp(id, lag) => {
                     moving.push(format!("{} catches up, {lag} entries behind", self.name(*id)))

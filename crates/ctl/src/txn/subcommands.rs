@@ -7,10 +7,10 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use ::txn::CommitProtocol;
-use api::sinew::v1::transaction_part::State;
+use api::sinew::v1::transaction_part::{State, Step};
 use api::sinew::v1::{ListTransactionsRequest, ListTransactionsResponse, Transaction, TransactionPart};
 use clap::Subcommand;
-use connect::{Client, Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings, describe_step};
 use serde_json::{Value, json};
 use sinew_client::Isolation;
 
@@ -44,15 +44,15 @@ pub(crate) enum TxnCommand {
         /// ID given to `txn begin --id`
         id: String,
     },
-    /// List the open cross-partition transactions and their lock waits
+    /// List the open cross-partition transactions, their steps and their waits
     List,
-    /// Show the state and lock waits of a transaction in each partition; for timings, use `sinew explain`
+    /// Show the step and the waits of a transaction in each partition; for timings, use `sinew explain`
     Show {
         /// Transaction ID, from `txn list`
         id: String,
     },
     /// Commit or abort a transaction whose coordinator has failed. The cluster does this automatically after a few
-    /// seconds
+    /// seconds. A committed transaction still writes only after the earlier ones on its keys
     Resolve {
         /// Transaction ID, from `txn list`
         id: String,
@@ -98,13 +98,15 @@ pub(crate) async fn run(
             client.resolve(id.clone()).await?;
             let mut found = one(&client, id).await?;
             for _ in 0..POLLS_MAX {
-                if found.age_ms == 0 {
+                if found.age_ms == 0 || only_waits_to_write(&found) {
                     break;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
                 found = one(&client, id).await?;
             }
-            if found.age_ms > 0 {
+            if only_waits_to_write(&found) {
+                writeln!(streams.err, "{id} is committed, and writes when the transactions ahead of it have finished")?;
+            } else if found.age_ms > 0 {
                 return Err(Failure::Request(format!(
                     "{id} is still open: a partition that it needs may have no leader; see `sinew txn show {id}`"
                 )));
@@ -117,8 +119,8 @@ pub(crate) async fn run(
         false => {
             write!(streams.out, "{}", table(&found))?;
             // Both transactions of a wait report it.
-            let waits: String = found.iter().map(lock_waits).collect();
-            let lines: BTreeSet<&str> = waits.lines().collect();
+            let all: String = found.iter().map(waits).collect();
+            let lines: BTreeSet<&str> = all.lines().collect();
             lines.iter().try_for_each(|line| writeln!(streams.out, "{line}"))?;
         }
     }
@@ -146,13 +148,20 @@ fn warned(response: ListTransactionsResponse, streams: &mut Streams<'_>) -> Resu
     Ok(response.transactions)
 }
 
+/// Whether all partitions know that it is committed, but one has yet to write. Recovery cannot hasten that.
+fn only_waits_to_write(txn: &Transaction) -> bool {
+    txn.parts.iter().all(|part| part.state() == State::Committed)
+        && txn.parts.iter().any(|part| part.step() == Step::Decided)
+}
+
 pub(crate) fn state(part: &TransactionPart) -> String {
-    match part.state() {
+    let state = match part.state() {
         State::Unknown => "unknown".to_owned(),
         State::Prepared => format!("prepared@{}", part.revision),
         State::Committed => format!("committed@{}", part.revision),
         State::Aborted => "aborted".to_owned(),
-    }
+    };
+    state + &describe_step(part.step()).map(|step| format!(" ({step})")).unwrap_or_default()
 }
 
 fn table(transactions: &[Transaction]) -> String {
@@ -174,8 +183,8 @@ pub(crate) fn is_batch(txn: &Transaction) -> bool {
     txn.deciding_groups == [0]
 }
 
-/// The lock waits of a transaction, one line for each pair of transactions and partition.
-pub(crate) fn lock_waits(txn: &Transaction) -> String {
+/// The waits of a transaction, one line for each pair of transactions and partition.
+pub(crate) fn waits(txn: &Transaction) -> String {
     let mut out = String::new();
     for part in &txn.parts {
         let (id, partition) = (&txn.id, part.partition);
@@ -185,6 +194,9 @@ pub(crate) fn lock_waits(txn: &Transaction) -> String {
         }
         for other in &part.waiting {
             let _ = writeln!(out, "{other} waits for {id} in partition {partition}");
+        }
+        if part.waiting_omitted > 0 {
+            let _ = writeln!(out, "others wait for {id} in partition {partition}: {}", part.waiting_omitted);
         }
         if part.waiting_writes > 0 {
             let _ = writeln!(out, "requests of partition {partition} alone wait for {id}: {}", part.waiting_writes);
@@ -198,10 +210,12 @@ pub(crate) fn as_json(txn: &Transaction) -> Value {
         json!({
             "partition": part.partition,
             "state": part.state().as_str_name().to_lowercase(),
+            "step": part.step().as_str_name().to_lowercase(),
             "revision": part.revision,
             "leader": part.leader,
             "waits_for": part.waits_for,
             "waiting": part.waiting,
+            "waiting_omitted": part.waiting_omitted,
             "waiting_writes": part.waiting_writes,
             "locked_us": part.locked_us,
             "stamped_us": part.stamped_us,
@@ -215,6 +229,8 @@ pub(crate) fn as_json(txn: &Transaction) -> Value {
         "age_ms": txn.age_ms,
         "commit_protocol": txn.commit_protocol,
         "deciding_groups": txn.deciding_groups,
+        "ordered": txn.ordered,
+        "failed_early": txn.failed_early,
         "waiting": txn.waiting,
         "tries": txn.tries,
         "rounds": txn.rounds,
@@ -226,6 +242,21 @@ pub(crate) fn as_json(txn: &Transaction) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transaction_needs_no_resolution_once_all_partitions_know_of_its_commit() {
+        let part = |state: State, step: Step| TransactionPart {
+            state: state.into(),
+            step: step.into(),
+            revision: 7,
+            ..Default::default()
+        };
+        let decided = part(State::Committed, Step::Decided);
+        assert_eq!(state(&decided), "committed@7 (waiting to write)");
+        let with = |other| Transaction { parts: vec![decided.clone(), other], ..Default::default() };
+        assert!(only_waits_to_write(&with(part(State::Committed, Step::None))));
+        assert!(!only_waits_to_write(&with(part(State::Prepared, Step::Voted))));
+    }
 
     #[test]
     fn transactions_are_formatted_as_a_table() {

@@ -244,7 +244,9 @@ impl State {
                         self.participant.end_appended(id);
                     }
                 }
-                Effect::Write(..) | Effect::Send(..) => unreachable!("{effect:?} does not come from `advance`"),
+                Effect::Write(..) | Effect::Send(..) | Effect::NameAgain(_) | Effect::ExpectRevision(_) => {
+                    unreachable!("{effect:?} does not come from `advance`")
+                }
             }
         }
         if has_effects {
@@ -421,5 +423,5 @@ fn prepare(txn: Txn, commands: &[Command]) -> Prepare {
     let requests = (0..).zip(parts.iter().map(Part::encode)).collect();
     let batch = BatchPart { size: u8::try_from(parts.len()).expect("few requests"), is_padded: true, requests };
     let operations = if let [only] = &parts[..] { only.encode() } else { batch.encode() };
-    Prepare { txn, footprint, operations }
+    Prepare { txn, footprint, operations, isolation: ::txn::Isolation::Locking }
 }

@@ -7,6 +7,9 @@
 //! | R3 | a write or read has a higher revision than every complete write, and no lower one than every complete read |
 //! | R4 | after a read at a revision nothing appears at or below it, in any partition, that the read did not see |
 //! | R5 | the keys of a partition have no write at the revisions at which the grants show it as idle |
+//! | R7 | a transaction gets a revision only after all its participants have received it |
+//! | R8 | without faults, all participants use the transaction's first revision, and no write needs a second request |
+//! | R9 | without faults, nothing waits for ever, except a prepare that another participant lacks |
 //!
 //! An importer allocates the revisions of its batches. A batch is a complete write once the cursor has passed it.
 
@@ -55,6 +58,11 @@ impl Ledger {
         if let Err(index) = self.requested.binary_search(&(number, count)) {
             self.requested.insert(index, (number, count));
         }
+    }
+
+    /// The number of revisions in all requests, without their copies.
+    pub(super) fn revisions_requested(&self) -> u64 {
+        self.requested.iter().map(|(_, count)| count).sum()
     }
 
     /// Records an allocation of revisions.

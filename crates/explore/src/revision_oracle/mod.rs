@@ -20,7 +20,7 @@ use world::{Budget, State};
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{for_defect, scenario, small, with_grants, without_waiting};
+pub use sets::{for_defect, scenario, small, with_grants, with_transactions, without_waiting};
 pub use world::Situation;
 
 /// The bounds of a search.
@@ -40,6 +40,10 @@ pub struct Config {
     nodes_with_grants: u64,
     /// Whether partition 1 is split into partition 2. Readers keep the old map, and writers use the new one.
     has_split: bool,
+    /// The number of transactions over groups 1 and 2.
+    transactions: u8,
+    /// Whether messages arrive in order and the budget has no faults, so that R8 and R9 apply.
+    is_faultless: bool,
     budget: Budget,
     goals: &'static [Situation],
     states_max: usize,

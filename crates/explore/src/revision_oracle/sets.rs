@@ -17,6 +17,7 @@ const NOTHING: Budget = Budget {
     calls: 0,
     repeats: 0,
     resends: 0,
+    reminders: 0,
     duplicates: 0,
     crashes: 0,
     upgrades: 0,
@@ -32,10 +33,22 @@ const BASE: Config = Config {
     confirmer: Confirmer::Leader,
     nodes_with_grants: 0,
     has_split: false,
+    transactions: 0,
+    is_faultless: false,
     budget: NOTHING,
     goals: &[],
     states_max: usize::MAX,
 };
+
+/// A search in which all nodes use grants.
+const fn search(name: &'static str, budget: Budget, goals: &'static [Situation]) -> Config {
+    Config { name, budget, goals, window: 8, requests_confirm: true, nodes_with_grants: 2, ..BASE }
+}
+
+/// The same with requesters that confirm the oracle's leader.
+const fn at_once(name: &'static str, budget: Budget, goals: &'static [Situation]) -> Config {
+    Config { confirmer: Confirmer::Requester, ..search(name, budget, goals) }
+}
 
 /// Small exhaustive searches. Together they cover every pair of: an election of either kind, a read, and two writes.
 #[must_use]
@@ -130,15 +143,6 @@ pub fn small() -> Vec<Config> {
 pub fn with_grants() -> Vec<Config> {
     use Situation::{LateResponse, NewOracle, Read, ReadByGrants, ReadImported, ReadOvertaken, ReadSealed, Written};
     let one_each = Budget { writes: 1, reads: 1, ..NOTHING };
-    let search = |name, budget, goals: &'static [Situation]| Config {
-        name,
-        budget,
-        goals,
-        window: 8,
-        requests_confirm: true,
-        nodes_with_grants: 2,
-        ..BASE
-    };
     vec![
         search("grants-clock", Budget { clock_elections: 1, ..one_each }, &[ReadByGrants, NewOracle]),
         search("grants-partition", Budget { partition_elections: 1, ..one_each }, &[ReadByGrants, ReadOvertaken]),
@@ -162,16 +166,6 @@ pub fn with_grants() -> Vec<Config> {
 #[must_use]
 pub fn without_waiting() -> Vec<Config> {
     use Situation::{HeldByGrants, NewOracle, OldOracle, Overlap, Read, ReadImported, ReadSealed, Written};
-    let search = |name, budget, goals: &'static [Situation]| Config {
-        name,
-        budget,
-        goals,
-        window: 8,
-        requests_confirm: true,
-        nodes_with_grants: 2,
-        ..BASE
-    };
-    let at_once = |name, budget, goals| Config { confirmer: Confirmer::Requester, ..search(name, budget, goals) };
     let read = Budget { writes: 1, reads: 1, ..NOTHING };
     let call = Budget { writes: 1, calls: 1, ..NOTHING };
     let writes = Budget { writes: 2, ..NOTHING };
@@ -189,10 +183,46 @@ pub fn without_waiting() -> Vec<Config> {
     ]
 }
 
+/// Small exhaustive searches of transactions that are named to the oracle, first with leaders that confirm themselves
+/// and then with requesters that do.
+#[must_use]
+pub fn with_transactions() -> Vec<Config> {
+    use Situation::{NewOracle, OldOracle, OrderedTwice, Overlap, Prepared, Read, Vetoed, WrittenLater};
+    let named = |name, budget, goals| Config { transactions: 1, ..search(name, budget, goals) };
+    let faultless = |name, budget, goals| Config { is_faultless: true, ..named(name, budget, goals) };
+    let read = Budget { reads: 1, ..NOTHING };
+    let write = Budget { writes: 1, ..NOTHING };
+    let all = [
+        named("named-network-reads", read, &[Prepared, Vetoed, Read]),
+        named("named-network-writes", write, &[Prepared, Vetoed, Overlap]),
+        named("named-network-duplicates", Budget { duplicates: 1, ..write }, &[Prepared, Vetoed]),
+        named("named-network-repeats", Budget { repeats: 1, ..read }, &[Prepared, Vetoed, Read]),
+        named("named-clock-writes", Budget { clock_elections: 1, ..write }, &[Prepared, NewOracle, OldOracle]),
+        named("named-clock-reads", Budget { clock_elections: 1, ..read }, &[Prepared, NewOracle, Read]),
+        named("named-clock-resends", Budget { clock_elections: 1, resends: 1, ..NOTHING }, &[OrderedTwice]),
+        named("named-partition-writes", Budget { partition_elections: 1, ..write }, &[Prepared, WrittenLater]),
+        named("named-partition-reads", Budget { partition_elections: 1, ..read }, &[WrittenLater, Read]),
+        faultless("faultless-reads", Budget { reads: 1, ..write }, &[Prepared, Overlap, Read]),
+        faultless("faultless-resends", Budget { resends: 1, ..write }, &[Prepared, Overlap]),
+        Config { window: 1, ..faultless("faultless-windows", write, &[Prepared]) },
+        Config { transactions: 2, ..faultless("faultless-transactions", write, &[Prepared, Overlap]) },
+        Config {
+            partitions: 2,
+            ..faultless("faultless-reminders", Budget { reminders: 2, ..NOTHING }, &[OrderedTwice])
+        },
+    ];
+    // Promises multiply the states, and have no bearing on a request that is abandoned.
+    let confirming = all.iter().filter(|config| config.budget.partition_elections + config.budget.repeats == 0);
+    let confirming = confirming.map(|config| Config { confirmer: Confirmer::Requester, ..config.clone() });
+    all.iter().cloned().chain(confirming).collect()
+}
+
 /// The search that must find a defect of the revision oracle. For defects too deep for a search, see [`scenario`].
 #[must_use]
 pub fn for_defect(defect: Defect) -> Option<Config> {
-    let named = |name| with_grants().into_iter().chain(without_waiting()).find(|config| config.name == name);
+    let named = |name| {
+        with_grants().into_iter().chain(without_waiting()).chain(with_transactions()).find(|config| config.name == name)
+    };
     let budget = match defect {
         Defect::EarlierEpochTrusted | Defect::IdleSinceEarlierEpoch => return named("grants-clock"),
         Defect::SwitchKeepsEpoch | Defect::IdleDespiteSuccessor => return named("grants-split"),
@@ -200,6 +230,8 @@ pub fn for_defect(defect: Defect) -> Option<Config> {
         Defect::GrantAtFirstRevision => return named("grants-writes"),
         Defect::DescendingResponseUsed | Defect::SettleAfterOldestRequest => return named("overlap-reads"),
         Defect::HolderUsesOwnGrants => return named("calls-partition"),
+        Defect::OrderedWithoutAll | Defect::DescendingOrderUsed => return named("named-network-writes"),
+        Defect::GrantToLastNamer | Defect::SettleIgnoresNames => return named("named-network-reads"),
         Defect::ClockWithoutProof => Budget { clock_elections: 1, writes: 1, reads: 1, ..NOTHING },
         Defect::ClockBeforeEpochStart | Defect::WindowNotDurable | Defect::WindowOfAnother => {
             Budget { clock_elections: 1, writes: 2, duplicates: 1, ..NOTHING }
@@ -313,10 +345,58 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n2 applies",
             ],
         ),
+        // Both participants name the transaction to a replaced oracle, whose successor has served a write.
+        Defect::OrderUnconfirmed => (
+            Budget { clock_elections: 1, writes: 1, ..NOTHING },
+            &[
+                "n2 leads g0",
+                "g0 decides",
+                "n2 applies",
+                "a client writes to g1 at n2",
+                "n2 requests revisions",
+                "n2 receives from n2: Allocate",
+                "a quorum has confirmed that n2 leads g0",
+                "n2 receives from n2: Time",
+                "g1 decides",
+                "n2 admits transaction 0",
+                "n2 requests revisions",
+                "n1 receives from n2: Request",
+                "n1 receives the name of transaction 0",
+                "n2 receives from n1: Ordered",
+                "g1 decides",
+            ],
+        ),
+        // The revision of the transaction arrives after another node has led the partition, and has written.
+        Defect::NamesKept => (
+            Budget { partition_elections: 2, writes: 1, ..NOTHING },
+            &[
+                "n2 admits transaction 0",
+                "n2 requests revisions",
+                "n1 receives from n2: Request",
+                "a quorum has confirmed that n1 leads g0",
+                "n2 receives from n1: Confirmed",
+                "n1 receives the name of transaction 0",
+                "n1 leads g1",
+                "g1 decides",
+                "n1 applies",
+                "a client writes to g1 at n1",
+                "n1 requests revisions",
+                "n1 receives from n1: Allocate",
+                "a quorum has confirmed that n1 leads g0",
+                "n1 receives from n1: Time",
+                "g1 decides",
+                "n2 leads g1",
+                "n2 receives from n1: Ordered",
+                "g1 decides",
+                "g1 decides",
+            ],
+        ),
         _ => return None,
     };
     let window = if defect == Defect::WindowPastReservation { 1 } else { 8 };
-    Some((Config { name: defect.id(), window, budget, ..BASE }, steps))
+    let transactions = u8::from(matches!(defect, Defect::OrderUnconfirmed | Defect::NamesKept));
+    let confirmer = if defect == Defect::OrderUnconfirmed { Confirmer::Requester } else { Confirmer::Leader };
+    Some((Config { name: defect.id(), window, confirmer, transactions, budget, ..BASE }, steps))
 }
 
 impl FromStr for Config {
@@ -337,6 +417,12 @@ impl FromStr for Config {
                 "window" => config.window = number.clamp(1, 9).into(),
                 "questions_confirm" => config.requests_confirm = number > 0,
                 "nodes_with_grants" => config.nodes_with_grants = number.into(),
+                "requesters_confirm" => {
+                    config.confirmer = if number > 0 { Confirmer::Requester } else { Confirmer::Leader };
+                }
+                "transactions" => config.transactions = number,
+                "faultless" => config.is_faultless = number > 0,
+                "reminders" => budget.reminders = number,
                 "clock_elections" => budget.clock_elections = number,
                 "partition_elections" => budget.partition_elections = number,
                 "writes" => budget.writes = number,

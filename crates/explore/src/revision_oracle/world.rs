@@ -3,13 +3,13 @@
 //! Invariant: every input may reach the oracle at any time that the consensus protocols allow, and messages may be
 //! delayed, duplicated or lost.
 
+mod actions;
 mod trace;
+mod transactions;
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::revision_oracle::{
-    Action, Allocation, Allocator, Confirmer, End, Extension, Grants, Leadership, Message, RevisionOracle, To,
-};
+use node::revision_oracle::{Action, Allocator, Confirmer, Extension, Grants, Leadership, Message, RevisionOracle};
 
 use super::Config;
 use super::importer::{self, BATCH_REVISIONS, Importer};
@@ -18,6 +18,7 @@ use super::splitter::{self, SOURCE, TARGET};
 use super::voters::membership;
 use crate::breadth::{Model, situations};
 use crate::groups::{Entry, Group, What, has_effect};
+use transactions::{Transactions, TxnStep};
 
 /// The size of each node's range of request numbers.
 const NUMBERS: u64 = 100;
@@ -67,6 +68,13 @@ struct Packet {
     ballot: Ballot,
 }
 
+impl Packet {
+    /// Without faults, packets that have this in common arrive in order. Probes really go to [`VOTER`].
+    const fn link(&self) -> (NodeId, Option<NodeId>, GroupId, bool) {
+        (self.from, self.to, self.message.group(), matches!(self.message, Message::Probe { .. }))
+    }
+}
+
 /// A read that has its revision, and is on its way to a holder.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Call {
@@ -86,6 +94,8 @@ pub(super) struct Budget {
     pub(super) calls: u8,
     pub(super) repeats: u8,
     pub(super) resends: u8,
+    /// Messages of a coordinator to a leader that already has its prepare.
+    pub(super) reminders: u8,
     pub(super) duplicates: u8,
     pub(super) crashes: u8,
     pub(super) upgrades: u8,
@@ -98,9 +108,10 @@ pub(super) struct Budget {
 pub(super) struct State {
     groups: Vec<Group<Command>>,
     nodes: Vec<Node>,
-    /// In ascending order.
+    /// In ascending order, or without faults, in that of their links.
     net: Vec<Packet>,
     calls: Vec<Call>,
+    transactions: Transactions,
     left: Budget,
     importer: Option<Importer>,
     has_split: bool,
@@ -122,6 +133,8 @@ pub(super) enum Step {
     Demote(usize, usize),
     /// A client writes to a partition, at a node that believes to lead it.
     Write(usize, usize),
+    /// A message about a transaction arrives.
+    Transaction(TxnStep),
     /// A client reads all partitions, at a node.
     Read(usize),
     /// The same at a node that calls a holder.
@@ -148,6 +161,16 @@ pub(super) enum Step {
     Confirm(usize, usize),
     /// A message arrives at a node. If the flag is set, a duplicate stays in flight.
     Deliver(usize, usize, bool),
+}
+
+impl Step {
+    /// Whether the step happens by itself, without a client, a timeout or a fault.
+    const fn is_inevitable(&self) -> bool {
+        matches!(
+            self,
+            Self::Decide(_) | Self::Apply(..) | Self::RequestRevisions(_) | Self::Confirm(..) | Self::Deliver(..)
+        )
+    }
 }
 
 situations! {
@@ -179,6 +202,12 @@ situations! {
     Overlap,
     /// A holder served a call without sending any message, at the revision of a write or later.
     HeldByGrants,
+    /// A prepare was appended with the revision of its transaction.
+    Prepared,
+    /// A leader could not use the revision of a transaction.
+    Vetoed,
+    /// Repeated names gave a transaction a second revision.
+    OrderedTwice,
 }
 
 impl Model for State {
@@ -189,13 +218,16 @@ impl Model for State {
         Self::led_by_first_and_last(config)
     }
 
-    fn steps(&self, _: &Config) -> Vec<Step> {
-        self.possible()
+    fn steps(&self, config: &Config) -> Vec<Step> {
+        self.possible(config)
     }
 
     fn after(&self, config: &Config, step: &Step) -> Result<Self, String> {
         let mut state = self.clone();
         state.take(config, step)?;
+        if config.is_faultless {
+            state.check_progress(config)?;
+        }
         Ok(state)
     }
 
@@ -209,10 +241,12 @@ impl Model for State {
 }
 
 impl State {
-    /// The first node leads the revision oracle and the last node leads the partitions; all nodes know this.
+    /// The first node leads the revision oracle and the last node leads the partitions; all nodes know this. With
+    /// transactions, the first node also leads their second participant.
     fn led_by_first_and_last(config: &Config) -> Self {
         let ids: Vec<NodeId> = (1..=config.nodes).map(NodeId).collect();
-        let led = |group: u64| Group::led_by(if group == 0 { ids[0] } else { *ids.last().expect("a node") });
+        let is_on_first = |group| group == 0 || group == 2 && config.transactions > 0;
+        let led = |group: u64| Group::led_by(if is_on_first(group) { ids[0] } else { *ids.last().expect("a node") });
         let mut groups: Vec<Group<Command>> = (0..=config.partitions).map(led).collect();
         if config.budget.upgrades > 0 {
             // One more window, so that the first reservation can end below the windows of its leader.
@@ -234,6 +268,7 @@ impl State {
             nodes,
             net: Vec::new(),
             calls: Vec::new(),
+            transactions: Transactions::default(),
             left: config.budget,
             importer,
             has_split: config.has_split,
@@ -259,7 +294,7 @@ impl State {
         let mut next = Some(Step::Read(at));
         while let Some(step) = next {
             self.take(config, &step).expect("nothing has been written");
-            next = self.possible().into_iter().find(is_of_read);
+            next = self.possible(config).into_iter().find(is_of_read);
         }
         self.situations = 0;
     }
@@ -273,6 +308,20 @@ impl State {
         }
     }
 
+    /// Whether a replica applies its log. Searches with transactions omit that while nothing can depend on it.
+    fn is_observed(&self, config: &Config, at: usize, group: usize) -> bool {
+        if config.transactions == 0 {
+            // Readers with the old map see nothing of the target.
+            return !(self.has_split && group == TARGET);
+        }
+        let node = &self.nodes[at];
+        let leader = self.groups[group].led_on_by(id_of(at));
+        if group == 0 {
+            return leader.is_some();
+        }
+        node.clock.has_reads() || leader.is_some_and(|leader| node.applied[group].1 < leader.ballot)
+    }
+
     /// The partitions in the map of the readers.
     fn known_partitions(&self) -> Vec<GroupId> {
         let end = if self.has_split { TARGET } else { self.groups.len() };
@@ -284,7 +333,7 @@ impl State {
     }
 
     /// Everything that can happen now, always in the same order.
-    fn possible(&self) -> Vec<Step> {
+    fn possible(&self, config: &Config) -> Vec<Step> {
         let mut steps = Vec::new();
         for (at, group) in self.groups.iter().enumerate() {
             if group.next_to_decide().is_some() {
@@ -300,8 +349,7 @@ impl State {
         for (at, node) in self.nodes.iter().enumerate() {
             let id = id_of(at);
             for (group, log) in self.groups.iter().enumerate() {
-                // Readers with the old map see nothing of the target.
-                if node.applied[group].0 < log.decided.len() && !(self.has_split && group == TARGET) {
+                if node.applied[group].0 < log.decided.len() && self.is_observed(config, at, group) {
                     steps.push(Step::Apply(at, group));
                 }
                 let leader = log.led_on_by(id);
@@ -312,6 +360,7 @@ impl State {
                     steps.push(Step::Write(at, group));
                 }
             }
+            steps.extend(self.transaction_steps(config, at).into_iter().map(Step::Transaction));
             let may = |left: u8, step: Step| (left > 0).then_some(step);
             steps.extend(may(self.left.reads, Step::Read(at)));
             steps.extend(may(self.left.calls, Step::Call(at)));
@@ -333,6 +382,9 @@ impl State {
             steps.extend((0..node.confirmed.len()).map(|nth| Step::Confirm(at, nth)));
         }
         for (nth, packet) in self.net.iter().enumerate() {
+            if config.is_faultless && nth > 0 && self.net[nth - 1].link() == packet.link() {
+                continue;
+            }
             for at in 0..self.nodes.len() {
                 let group = &self.groups[usize::try_from(packet.message.group().0).expect("few groups")];
                 if packet.to.map_or_else(|| group.led_on_by(id_of(at)).is_some(), |to| to == id_of(at)) {
@@ -374,6 +426,10 @@ impl State {
                 let write = state.ledger.begin_write();
                 state.nodes[node].clock.write(group_id(group), write);
                 node
+            }
+            Step::Transaction(step) => {
+                state.take_transaction_step(step, &mut actions);
+                step.node
             }
             Step::Read(node) => {
                 state.left.reads -= 1;
@@ -459,8 +515,12 @@ impl State {
                 node
             }
         };
-        state.carry_out(at, actions)?;
-        state.net.sort_unstable();
+        state.carry_out(config, at, actions)?;
+        if config.is_faultless {
+            state.net.sort_by_key(Packet::link);
+        } else {
+            state.net.sort_unstable();
+        }
         Ok(())
     }
 
@@ -551,145 +611,6 @@ impl State {
         }
         self.groups[group].decided.push(entry);
         Ok(())
-    }
-
-    /// Executes the actions of a node's oracle until there are no more.
-    fn carry_out(&mut self, at: usize, mut actions: Vec<Action<u8, u8>>) -> Result<(), String> {
-        if let Some(leader) = self.groups[0].led_on_by(id_of(at)) {
-            let node = &mut self.nodes[at];
-            node.clock.follow_log(Index(leader.log.len() as u64), Index(node.applied[0].0 as u64));
-        }
-        self.nodes[at].clock.advance(&mut actions);
-        for action in actions {
-            match action {
-                Action::Send(to, message) => self.send(at, to, message)?,
-                Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
-                    let group = &mut self.groups[usize::try_from(group.0).expect("few groups")];
-                    // Without a leader here the host gives the command back to its client.
-                    if group.led_on_by(id_of(at)).is_some() {
-                        group.append(id_of(at), Command::Write(write, revision));
-                    }
-                }
-                Action::ReportEnd { to, number, group } => {
-                    let log = &self.groups[usize::try_from(group.0).expect("few groups")];
-                    let commit = Index(self.nodes[at].applied[usize::try_from(group.0).expect("few groups")].0 as u64);
-                    if let Some(leader) = log.led_on_by(id_of(at)) {
-                        let end = End::of_log(leader.ballot, Index(leader.log.len() as u64), commit);
-                        self.send(at, To::Node(to), Message::Settled { number, group, end })?;
-                    }
-                }
-                Action::ReportPromise { to, number } => {
-                    let ballot = self.groups[0].ballot();
-                    let message = Message::Promise { number, ballot };
-                    self.net.push(Packet { from: NodeId(VOTER), to: Some(to), message, ballot });
-                }
-                Action::Readable(read, groups, revision) if groups.is_empty() => {
-                    let grants = self.nodes[at].clock.known_grants().for_holder(&self.known_partitions(), revision);
-                    self.calls.push(Call { read, revision, grants: grants.expect("searches with calls have grants") });
-                }
-                Action::Readable(read, _, revision) => {
-                    self.serve(at, read, revision).and_then(|()| self.check_idle(at))?
-                }
-            }
-        }
-        self.confirm(at);
-        let extension = self.nodes[at].clock.wants_extension(self.nodes[at].may_reserve);
-        if let Some(extension) = extension.filter(|_| self.groups[0].led_on_by(id_of(at)).is_some()) {
-            let index = self.groups[0].append(id_of(at), Command::Extension(extension));
-            self.nodes[at].clock.extending(index, extension);
-            // With a planted defect, the extension takes effect immediately.
-            return self.carry_out(at, Vec::new());
-        }
-        Ok(())
-    }
-
-    /// Asks a quorum to confirm the leaderships that the oracle needs confirmed.
-    fn confirm(&mut self, at: usize) {
-        let unconfirmed: Vec<GroupId> = self.nodes[at].clock.unconfirmed().collect();
-        for group in unconfirmed {
-            let node = &mut self.nodes[at];
-            let id = ReadId(node.next_read);
-            node.next_read += 1;
-            node.clock.confirming(group, id);
-            let log = &self.groups[usize::try_from(group.0).expect("few groups")];
-            if log.led_on_by(id_of(at)).is_some_and(|leader| leader.ballot == log.ballot()) {
-                node.confirmed.push((group, id));
-            }
-        }
-    }
-
-    fn send(&mut self, at: usize, to: To, message: Message) -> Result<(), String> {
-        match message {
-            Message::Allocate { number, count } => self.ledger.request_revisions(number, count),
-            Message::AllocateFor { number, ref shares, .. } | Message::AllocateAtOnce { number, ref shares, .. } => {
-                self.ledger.request_revisions(number, shares.iter().map(|(_, count)| count).sum())
-            }
-            Message::Time { number, before }
-            | Message::Grants { number, before, .. }
-            | Message::Unconfirmed { number, allocation: Allocation { before, .. }, .. } => {
-                self.ledger.give(number, before)?;
-                let leader = self.groups[GroupId::META.0 as usize].led_on_by(id_of(at)).map(|leader| leader.ballot);
-                let last = self.groups[0].ballot();
-                if leader == Some(last) && last.round > 1 {
-                    self.see(Situation::NewOracle);
-                }
-                if self.reservations(at).any(|(origin, _)| Some(origin) < leader) {
-                    self.see(Situation::Inherited);
-                }
-                if leader < Some(last) && self.ledger.has_given_above(before) {
-                    self.see(Situation::OldOracle);
-                }
-            }
-            Message::Settle { .. } | Message::Settled { .. } | Message::Probe { .. } | Message::Promise { .. } => {}
-        }
-        let to = match to {
-            To::Node(node) => Some(node),
-            To::Leader(_) => None,
-            // The sender also plays the part of `VOTER`.
-            To::Voters => Some(id_of(at)),
-        };
-        let ballot = self.groups[usize::try_from(message.group().0).expect("few groups")].ballot();
-        self.net.push(Packet { from: id_of(at), to, message, ballot });
-        Ok(())
-    }
-
-    /// Checks R5 for the writes that are decided. R4 shows that no others follow.
-    fn check_idle(&self, at: usize) -> Result<(), String> {
-        let grants = self.nodes[at].clock.known_grants();
-        let known = self.known_partitions();
-        let idle_since = grants.idle_since(&known);
-        for (group, log) in self.groups.iter().enumerate().skip(1) {
-            let partition = group_id(if self.has_split { SOURCE } else { group });
-            for (_, command) in importer::effective(&log.decided) {
-                if let Command::Write(_, written) | Command::Batch(written) = command
-                    && idle_since(partition) < written
-                    && written <= grants.through()
-                {
-                    return Err(format!("R5: {partition} counts as idle, but has a write at {written}"));
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn serve(&mut self, at: usize, read: u8, revision: Revision) -> Result<(), String> {
-        if importer::is_in(&self.groups[SOURCE].decided[..self.nodes[at].applied[SOURCE].0], Command::Seal) {
-            self.see(Situation::ReadSealed);
-            return Ok(());
-        }
-        self.see(Situation::Read);
-        if revision.0 > 0 && self.nodes[at].clock.is_standby() {
-            self.see(Situation::ReadImported);
-        }
-        if self.nodes[at].applied.iter().skip(1).any(|(_, top)| top.round > 1) {
-            self.see(Situation::ReadOvertaken);
-        }
-        let applied = &self.nodes[at].applied;
-        let unseen = self.groups.iter().enumerate().skip(1).flat_map(|(group, log)| {
-            let behind = log.decided.iter().enumerate().skip(applied[group].0);
-            behind.map(move |(nth, entry)| (group_id(group), entry, top(&log.decided[..nth])))
-        });
-        self.ledger.read(read, revision, unseen)
     }
 }
 

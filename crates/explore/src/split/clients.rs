@@ -279,7 +279,12 @@ impl Cluster {
         let txn = Txn::new(id, self.revision, groups.clone(), CommitProtocol::Parallel, &groups).map_err(fault)?;
         let mut evaluations = Vec::new();
         for (source, part) in parts {
-            let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+            let prepare = Prepare {
+                txn: txn.clone(),
+                footprint: part.footprint(),
+                operations: part.encode(),
+                isolation: ::txn::Isolation::Locking,
+            };
             self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
             let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
             let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);

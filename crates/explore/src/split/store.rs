@@ -2,10 +2,11 @@
 
 use std::hash::{Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
-use base::{Fault, GroupId};
+use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Batch, Change, Command, Engine, Machine, MemEngine, Outcome, Space, State, TxnStep, View};
+use mvcc::{Batch, Change, Command, Engine, GroupEngine, Machine, MemEngine, Outcome, Space, State, TxnStep, View};
 
 /// The rows of one group. A clone has its own.
 #[derive(Clone)]
@@ -26,6 +27,15 @@ impl Engine for Rows {
     fn space(&self) -> Space {
         self.space
     }
+}
+
+/// What a batch reports.
+pub(crate) struct Applied {
+    /// That of its last command.
+    pub(crate) outcome: Outcome,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) steps: Vec<TxnStep>,
+    pub(crate) revisions: Vec<Revision>,
 }
 
 /// One group.
@@ -67,15 +77,41 @@ impl Store {
 
     /// Like [`Self::apply`], with the changes that watches receive and the steps of transactions.
     pub(crate) fn execute(&mut self, command: &Command) -> Result<(Outcome, Vec<Change>, Vec<TxnStep>), String> {
+        let Applied { outcome, changes, steps, .. } = self.apply_all(std::slice::from_ref(command))?;
+        Ok((outcome, changes, steps))
+    }
+
+    /// Applies at least one command, in one batch.
+    pub(crate) fn apply_all(&mut self, commands: &[Command]) -> Result<Applied, String> {
         let mut apply = self.machine.begin(self.rows.view()).map_err(fault)?;
         apply.keep_changes();
-        let result = catch_unwind(AssertUnwindSafe(|| apply.execute(command, true)));
+        let execute = || commands.iter().try_fold(None, |_, command| apply.execute(command, true));
+        let result = catch_unwind(AssertUnwindSafe(execute));
         let result = result.map_err(|panic| fault(panic.downcast_ref::<String>().map_or("a panic", String::as_str)))?;
         let outcome = result.map_err(fault)?.expect("an outcome was requested");
         let steps = apply.take_txn_steps();
+        let revisions = apply.take_revisions();
         let (batch, changes) = apply.finish(Bytes::new());
         self.rows.write(batch).map_err(fault)?;
-        Ok((outcome, changes, steps))
+        Ok(Applied { outcome, changes, steps, revisions })
+    }
+
+    pub(crate) fn equals_reopened(&self) -> Result<bool, String> {
+        Ok(self.machine == Machine::open(&self.rows).map_err(fault)?)
+    }
+
+    /// Makes it the first state of a new group. `cluster` is group 0.
+    pub(crate) fn refound(&mut self, cluster: &Self, revision: Revision) -> Result<(), String> {
+        let mut apply = self.machine.begin(self.rows.view()).map_err(fault)?;
+        apply.refound(&*cluster.view(), revision).map_err(fault)?;
+        self.rows.write(apply.finish(Bytes::new()).0).map_err(fault)?;
+        self.reopen()
+    }
+
+    /// Copies its rows to an engine that several groups share.
+    pub(crate) fn copy_to(&self, shared: &Arc<MemEngine>) -> Result<(), String> {
+        let rows = self.rows.engine.rows().into_iter().map(|(key, row)| (key, Some(row))).collect();
+        GroupEngine::new(Arc::clone(shared), self.rows.space).write(Batch { rows }).map_err(fault)
     }
 
     /// Applies a command, and returns what it has changed about leases.
@@ -93,7 +129,7 @@ impl Store {
         mvcc::sweep(&*self.view(), usize::MAX).ok().is_none_or(|sweep| !sweep.batch.rows.is_empty())
     }
 
-    pub(super) fn sweep(&mut self) -> Result<(), String> {
+    pub(crate) fn sweep(&mut self) -> Result<(), String> {
         self.rows.write(mvcc::sweep(&*self.view(), usize::MAX).map_err(fault)?.batch).map_err(fault)
     }
 }

@@ -17,7 +17,7 @@ mod logs;
 mod nodes;
 mod sets;
 mod store;
-mod trace;
+pub(crate) mod trace;
 mod walk;
 mod world;
 

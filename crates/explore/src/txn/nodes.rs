@@ -150,6 +150,7 @@ impl State {
                 }
                 Participating::Append(entry) => self.append(node, group, Command::Txn(entry, Revision(0))),
                 Participating::Send(to, message) => self.send(node, to, message),
+                Participating::NameAgain(id) | Participating::ExpectRevision(id) => unreachable!("{id} takes locks"),
             }
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn describe(state: &State, step: &Step) -> String {
     }
 }
 
-pub(super) fn describe_entry(entry: &Entry) -> String {
+pub(crate) fn describe_entry(entry: &Entry) -> String {
     match entry {
         Entry::Prepare(part) => format!("Prepare {}", part.txn.id),
         Entry::Finish(txn, outcome) => format!("Finish {} {}", txn.id, describe_outcome(outcome)),
@@ -70,9 +70,10 @@ fn describe_outcome(outcome: &Outcome) -> String {
     }
 }
 
-fn describe_message(message: &Message) -> String {
+pub(crate) fn describe_message(message: &Message) -> String {
     match message {
         Message::Propose(group, entry) => format!("{} to {group}", describe_entry(entry)),
+        Message::Remind(group, txn, revision) => format!("Remind {group} of {} at {revision}", txn.id),
         Message::Inquire(group, txn) => format!("Inquire {} of {group}", txn.id),
         Message::Response(group, id, response) => format!("{group} responds about {id}: {response:?}"),
     }

@@ -534,8 +534,12 @@ impl State {
         let groups = parts.iter().map(|(group, _)| group_id(*group));
         let txn = Txn::new(id, begin, groups, config.protocol, &partitions).expect("some partitions");
         let txn = config.decider.into_iter().map(group_id).fold(txn, Txn::decided_in);
-        let prepare =
-            |part: &Part| Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+        let prepare = |part: &Part| Prepare {
+            txn: txn.clone(),
+            footprint: part.footprint(),
+            operations: part.encode(),
+            isolation: ::txn::Isolation::Locking,
+        };
         let parts = parts.iter().map(|(group, part)| (group_id(*group), prepare(part))).collect();
         self.coordinate(*node, id, None, |effects| Coordinator::begin(txn.clone(), parts, effects))
     }

@@ -9,6 +9,7 @@ mod repairs;
 mod revision_oracle;
 mod split;
 mod txn;
+mod txn_queue;
 
 /// The system allocator would take about a tenth of the time.
 #[global_allocator]

@@ -2,7 +2,9 @@
 //! found.
 
 use base::planted::{Defect, plant};
-use explore::revision_oracle::{follow, for_defect, run, scenario, small, voters, with_grants, without_waiting};
+use explore::revision_oracle::{
+    Config, follow, for_defect, run, scenario, small, voters, with_grants, with_transactions, without_waiting,
+};
 
 /// Fewer distinct states than this means that the searches have lost coverage.
 const STATES_MIN: usize = 100_000;
@@ -31,6 +33,26 @@ fn must_show(defect: Defect, invariants: &[&str]) {
     plant(None);
     let violation = violation.unwrap_or_else(|| panic!("{} causes no violation", defect.id()));
     assert!(invariants.iter().any(|invariant| violation.contains(invariant)), "{}: {violation}", defect.id());
+}
+
+/// Asserts that a search ends without a violation, and covers its goals. Returns the number of states.
+#[expect(clippy::print_stdout, reason = "test output")]
+fn must_exhaust(config: &Config) -> usize {
+    let start = std::time::Instant::now();
+    let report = run(config);
+    if let Some(counterexample) = &report.counterexample {
+        panic!("{config:?}:\n{counterexample}");
+    }
+    println!("{} {} {:?}", config.name, report.states, start.elapsed());
+    assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
+    report.states
+}
+
+/// Exhausts the searches with transactions whose names have this prefix.
+fn must_exhaust_transactions(prefix: &str) {
+    let searches = with_transactions().into_iter().filter(|config| config.name.starts_with(prefix));
+    let states: usize = searches.map(|config| must_exhaust(&config)).sum();
+    assert!(states > 0, "no search is named {prefix}");
 }
 
 #[test]
@@ -177,22 +199,74 @@ fn t33_holder_with_its_own_grants_is_found() {
     must_find(Defect::HolderUsesOwnGrants, &["R4:"]);
 }
 
+#[test]
+fn t34_revision_without_all_participants_is_found() {
+    must_find(Defect::OrderedWithoutAll, &["R7:"]);
+}
+
+#[test]
+fn t35_grant_to_one_participant_is_found() {
+    must_find(Defect::GrantToLastNamer, &["R4:", "R5:"]);
+}
+
+#[test]
+fn t36_revision_of_an_unconfirmed_name_is_found() {
+    must_show(Defect::OrderUnconfirmed, &["R2:", "R3:"]);
+}
+
+#[test]
+fn t37_name_kept_over_an_election_is_found() {
+    must_show(Defect::NamesKept, &["R2:"]);
+}
+
+#[test]
+fn t38_descending_revision_of_a_transaction_is_found() {
+    must_find(Defect::DescendingOrderUsed, &["R2:"]);
+}
+
+#[test]
+fn t39_end_of_a_log_with_named_transactions_is_found() {
+    must_find(Defect::SettleIgnoresNames, &["R4:"]);
+}
+
+#[test]
+fn resent_requests_cause_no_veto() {
+    must_exhaust_transactions("faultless-resends");
+}
+
 mod soak {
     use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn named_transactions_are_never_vetoed_without_faults() {
+        must_exhaust_transactions("faultless");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn named_transactions_are_safe_on_any_network() {
+        must_exhaust_transactions("named-network");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn named_transactions_are_safe_under_a_new_oracle() {
+        must_exhaust_transactions("named-clock");
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn named_transactions_are_safe_under_a_new_partition_leader() {
+        must_exhaust_transactions("named-partition");
+    }
 
     #[test]
     #[ignore = "soak"]
     fn small_searches_of_the_oracle_are_exhausted_without_a_violation() {
         let mut states = 0;
         for config in without_waiting().into_iter().chain(small()).chain(with_grants()) {
-            let start = std::time::Instant::now();
-            let report = run(&config);
-            if let Some(counterexample) = &report.counterexample {
-                panic!("{}:\n{counterexample}", config.name);
-            }
-            println!("{} {} {:?}", config.name, report.states, start.elapsed());
-            assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
-            states += report.states;
+            states += must_exhaust(&config);
         }
         assert!(states > STATES_MIN, "{states} states in all");
     }

@@ -29,6 +29,7 @@ use crate::shared::damage::Damage;
 use crate::shared::locator::SharedLocator;
 use crate::shared::mailbox::{Completion, Outbox};
 use crate::shared::node_status::NodeStatus;
+use crate::shared::quota::StorageQuota;
 
 /// How long a removed member keeps running, so that its last responses are delivered.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -85,6 +86,7 @@ pub(crate) struct NodeThread {
     pub(crate) outbox: Outbox,
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) damage: Arc<Damage>,
+    pub(crate) quota: Arc<StorageQuota>,
     pub(crate) locator: Arc<SharedLocator>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) link_meter: LinkMeter,
@@ -170,6 +172,7 @@ impl NodeThread {
 
     fn turn(&mut self, events: &mut Vec<Event>) -> Result<(), Fault> {
         let now = clock::now();
+        self.node.set_spare_bytes(if self.damage.has_unwritable() { 0 } else { self.quota.spare_bytes() });
         for event in events.drain(..) {
             match &event {
                 Event::Persisted(lsn) => {
@@ -197,6 +200,9 @@ impl NodeThread {
             self.node.handle(now, Event::Tick);
         }
         let effects = self.node.finish_turn(now);
+        if let bytes @ 1.. = self.node.take_admitted_bytes() {
+            self.quota.sizes.coming(bytes);
+        }
         let held_before = self.changes.held.len();
         for effect in effects {
             self.carry_out(now, effect);
@@ -303,12 +309,13 @@ impl NodeThread {
         self.node_status.publish_transactions(transactions);
     }
 
-    /// Publishes the replicas that lag or are stuck, and lets the latter try again.
+    /// Publishes long waits, and the replicas that lag or are stuck, and lets the latter try again.
     fn publish_progress(&mut self, now: Instant) {
         if now < self.progress_due {
             return;
         }
         self.progress_due = now + PROGRESS_INTERVAL;
+        self.node_status.publish_long_wait(self.node.long_wait(now));
         let mut lagging = self.node.lagging_replicas(now);
         lagging.retain(|group| *group == GroupId::META || self.node.topology().role(*group) == Role::Live);
         self.node_status.publish_lagging(lagging);

@@ -170,6 +170,7 @@ pub struct Gauges {
     pub topology: Arc<Topology>,
     pub complete_revision: i64,
     pub transactions: Option<node::TxnCounts>,
+    pub long_wait_ms: u64,
     pub is_leader: bool,
     pub applied_index: u64,
     pub committed_index: u64,
@@ -242,6 +243,7 @@ impl Metrics {
             self.remote_calls.write(o);
         }
         topology::render(o, &gauges.topology, |node| node == gauges.member || self.traffic.is_connected(node));
+        transactions::render_long_wait(o, gauges.long_wait_ms);
         if let Some(counts) = &gauges.transactions {
             transactions::render(o, counts);
         }

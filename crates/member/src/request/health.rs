@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::sinew::v1::LongWait;
 use base::{GroupId, Index};
 use mvcc::Space;
 use node::{AppliedIndexes, ReplicaHealth};
@@ -38,6 +39,9 @@ pub struct Health {
     /// Those of the requested replicas that have no known damage, by group.
     #[prost(btree_map = "uint64, message", tag = "5")]
     pub undamaged: BTreeMap<u64, UndamagedReplica>,
+    /// See [`NodeStatus::long_wait`](crate::shared::node_status::NodeStatus::long_wait).
+    #[prost(message, optional, tag = "6")]
+    pub long_wait: Option<LongWait>,
 }
 
 /// A replica without known damage.
@@ -77,6 +81,7 @@ impl Health {
             unreachable: node_status.unreachable().into_iter().map(|id| id.0).collect(),
             applied: applied.into_iter().map(|(group, index)| (group.0, index.0)).collect(),
             undamaged,
+            long_wait: node_status.long_wait(),
         }
     }
 

@@ -67,12 +67,7 @@ impl NodeClient {
     /// Proposes an entry in one group, and waits until this member has applied it.
     pub(crate) async fn propose(&self, group: GroupId, payload: Bytes) -> Result<Outcome, Error> {
         let refusals = &self.metrics.refusals;
-        let completion =
-            self.call(Request::Propose { group, payload }, OnLearner::Reject).await.inspect_err(|error| {
-                let is_learner = matches!(error, Error::Denied(Denial::Learner));
-                refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
-            })?;
-        match completion.ok_or_else(errors::stopped_while_deciding)? {
+        match self.call_write(Request::Propose { group, payload }).await? {
             Completion::Applied(outcome, _) => Ok(outcome),
             Completion::Node(response) => {
                 self.metrics.proposals_failed.add(u64::from(response != Response::UsersChanged));
@@ -93,8 +88,7 @@ impl NodeClient {
     /// Runs a cross-partition transaction once.
     pub(super) async fn transact(&self, transact: Transact) -> Result<Decision, Error> {
         let groups: Vec<GroupId> = transact.parts.keys().copied().collect();
-        let completion = self.call(Request::Transact(Box::new(transact)), OnLearner::Reject).await?;
-        match completion.ok_or_else(errors::stopped_while_deciding)? {
+        match self.call_write(Request::Transact(Box::new(transact))).await? {
             Completion::Node(Response::Committed { revision, evaluations }) => {
                 self.stores.freshness.acknowledged(&groups, revision);
                 Ok(Decision { committed_at: Some(revision), evaluations })
@@ -243,6 +237,15 @@ impl NodeClient {
             call_timing::applied(*took);
         }
         Ok(completion)
+    }
+
+    /// Sends a write, and counts it if it is not admitted.
+    async fn call_write(&self, request: Request) -> Result<Completion, Error> {
+        let completion = self.call(request, OnLearner::Reject).await.inspect_err(|error| {
+            let is_learner = matches!(error, Error::Denied(Denial::Learner));
+            self.metrics.refusals.count(if is_learner { Reason::Learner } else { Reason::Overloaded });
+        })?;
+        completion.ok_or_else(errors::stopped_while_deciding)
     }
 
     /// Sends a request that a learner rejects, and that is safe to repeat if the node stops.

@@ -110,13 +110,16 @@ impl Peers {
         responses.into_iter().map(|health| (NodeId(health.member_id), health)).collect()
     }
 
-    /// Adds to each of the nodes that responds which others it cannot reach. `own` is the health of this member.
-    pub async fn add_unreachable(&self, own: Health, nodes: &mut [api::sinew::v1::Node]) {
+    /// Adds to each of the nodes that responds which others it cannot reach, and its long wait, whose key the caller
+    /// must authorize. `own` is the health of this member.
+    pub async fn add_health(&self, own: Health, nodes: &mut [api::sinew::v1::Node]) {
         let others = nodes.iter().filter(|node| node.reachable && node.id != own.member_id).map(|node| NodeId(node.id));
         let mut health = self.health(others.collect()).await;
         health.insert(NodeId(own.member_id), own);
         for node in nodes {
-            node.unreachable = health.remove(&NodeId(node.id)).unwrap_or_default().unreachable;
+            let reported = health.remove(&NodeId(node.id)).unwrap_or_default();
+            node.unreachable = reported.unreachable;
+            node.long_wait = reported.long_wait;
         }
     }
 

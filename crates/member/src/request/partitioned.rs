@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{Ack, GroupId, LeaseId, Revision};
+use base::{Ack, ClusterVersion, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Identity, Need, Outcome};
 use node::member::retry_moved;
@@ -81,6 +81,11 @@ impl Host for ServerHost<'_> {
         self.member.write_limits.check_quota(partitions, space_bytes)
     }
 
+    fn leaders_check_space(&self) -> bool {
+        let state = &self.member.state;
+        state.member_list.cluster_version() >= ClusterVersion::ORDERED_TRANSACTIONS && !state.quota.is_out_of_space()
+    }
+
     fn admit_remote(&self, payload: &Bytes) -> Result<(), Error> {
         self.member.write_limits.check_remote(payload.len())
     }
@@ -91,11 +96,12 @@ impl Host for ServerHost<'_> {
 
     fn transact(
         &self,
-        _: &Command,
+        command: &Command,
         parts: BTreeMap<GroupId, TxnPart>,
     ) -> impl Future<Output = Result<Decision, Error>> {
         let protocol = self.commit_protocol.unwrap_or(self.member.state.config.commit_protocol);
-        self.member.node.transact(Transact { protocol, may_batch: self.commit_protocol.is_none(), parts })
+        let fails_early = mvcc::cross_partition::fails_early(command);
+        self.member.node.transact(Transact { protocol, may_batch: self.commit_protocol.is_none(), fails_early, parts })
     }
 
     fn lease(&self, lease: LeaseId, request: LeaseRequestKind) -> impl Future<Output = Result<bool, Error>> {

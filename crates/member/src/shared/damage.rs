@@ -120,6 +120,11 @@ impl Damage {
         Ok(())
     }
 
+    /// Whether [`Self::check_writable`] fails for any group.
+    pub(crate) fn has_unwritable(&self) -> bool {
+        self.is_restricted(|progress| !progress.unwritable.is_empty())
+    }
+
     /// What is damaged and what happens next, for the member's status.
     pub fn problem(&self) -> Option<String> {
         let (in_engine, in_log) = (self.engine.damage(), self.log.damage());

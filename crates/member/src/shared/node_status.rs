@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use api::sinew::v1::LongWait;
 use base::{GroupId, NodeId};
 use kernel::{Membership, Status};
-use node::{AppliedIndexes, TxnCounts};
+use node::{AppliedIndexes, TxnCounts, TxnWait};
 use parking_lot::Mutex;
 use placement::Report;
 
@@ -16,6 +17,8 @@ use crate::shared::leadership::Leadership;
 
 /// A member counts as unreachable after this long. A restart or an election takes less.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+/// How long a long wait is reported. Waiting requests time out, so a single sample would often miss a lasting conflict.
+const LONG_WAIT_RETENTION: Duration = Duration::from_secs(10);
 
 /// The latest published status of the meta group.
 #[derive(Debug)]
@@ -43,6 +46,8 @@ pub struct NodeStatus {
     unreachable: Mutex<BTreeMap<NodeId, Instant>>,
     /// Transaction counts, if there are several partitions.
     transactions: Mutex<Option<TxnCounts>>,
+    /// The longest recent wait, and when it was observed.
+    long_wait: Mutex<Option<(Instant, TxnWait)>>,
     /// Whether a peer has connected to this member since it started.
     was_dialled: AtomicBool,
     address_problem: Mutex<Option<String>>,
@@ -68,6 +73,7 @@ impl NodeStatus {
             stalled: Mutex::default(),
             unreachable: Mutex::default(),
             transactions,
+            long_wait: Mutex::default(),
             was_dialled: AtomicBool::new(false),
             address_problem: Mutex::default(),
         }
@@ -190,6 +196,23 @@ impl NodeStatus {
     /// The counts of cross-partition transactions.
     pub fn transactions(&self) -> Option<TxnCounts> {
         *self.transactions.lock()
+    }
+
+    pub(crate) fn publish_long_wait(&self, current: Option<TxnWait>) {
+        let mut longest = self.long_wait.lock();
+        longest.take_if(|(observed, _)| observed.elapsed() >= LONG_WAIT_RETENTION);
+        if let Some(current) = current
+            && longest.as_ref().is_none_or(|(_, longest)| longest.duration <= current.duration)
+        {
+            *longest = Some((Instant::now(), current));
+        }
+    }
+
+    /// The longest recent wait for conflicting transactions. Show its key only to users who may read it.
+    pub fn long_wait(&self) -> Option<LongWait> {
+        let (_, TxnWait { group, key, duration }) = self.long_wait.lock().clone()?;
+        let wait_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        Some(LongWait { partition: group.0, key: key.unwrap_or_default(), wait_ms })
     }
 
     /// Records that a peer has connected to this member, so that its registered address works.

@@ -133,6 +133,14 @@ impl StorageQuota {
         Ok(())
     }
 
+    /// The bytes that [`Self::admit`] accepts in any partition, without the reserve and without raising the alarm.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        if self.is_out_of_space() || self.is_disk_full() || !self.disk.log_has_space() {
+            return 0;
+        }
+        self.quota_bytes.unwrap_or(u64::MAX).saturating_sub(self.sizes.taken())
+    }
+
     /// Counts a small write against the reserve, if the alarm is raised. Returns false if it is used up.
     fn take_reserve(&self, bytes: u64) -> bool {
         !self.is_out_of_space()
@@ -190,6 +198,18 @@ mod tests {
     use placement::{Factor, Table};
 
     use super::*;
+
+    #[test]
+    fn no_bytes_are_spare_during_an_alarm_or_on_a_full_disk() {
+        let quota = StorageQuota::new(Arc::default(), Some(5000), Arc::default());
+        quota.sizes.coming(1000);
+        assert_eq!(quota.spare_bytes(), 4000);
+        quota.alarmed(&[Alarm { member: NodeId(9), kind: AlarmKind::NoSpace }]);
+        assert_eq!(quota.spare_bytes(), 0);
+        quota.alarmed(&[]);
+        quota.disk.measured(SpaceLevel::Low);
+        assert_eq!(quota.spare_bytes(), 0);
+    }
 
     #[test]
     fn with_partitions_small_writes_end_with_the_reserve() {

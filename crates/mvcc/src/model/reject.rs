@@ -158,6 +158,9 @@ pub enum Reject {
     /// The cluster is fenced for a switch to its standby.
     #[error("sinew: this cluster is fenced and accepts no writes: write to the cluster that has taken over")]
     Fenced,
+    /// A queued transaction uses these keys. The member repeats the write as a transaction, so no client gets this.
+    #[error("the write conflicts with a queued transaction")]
+    Conflict,
 }
 
 /// Why a request failed.
@@ -190,7 +193,7 @@ pub enum Class {
 
 impl Reject {
     /// Every reject, in the order of the codes they are encoded with.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 43] = [
         Self::EmptyKey,
         Self::KeyNotFound,
         Self::ValueProvided,
@@ -233,6 +236,7 @@ impl Reject {
         Self::ImportMalformed,
         Self::ImportRevisionTooLarge,
         Self::Fenced,
+        Self::Conflict,
     ];
 
     /// The status it is sent as.
@@ -275,6 +279,7 @@ impl Reject {
             | Self::ImportCursorMoved
             | Self::ImportFrozen
             | Self::Fenced
+            | Self::Conflict
             | Self::Moved => Class::FailedPrecondition,
             Self::PermissionDenied => Class::PermissionDenied,
             Self::NoSpace => Class::ResourceExhausted,
@@ -326,6 +331,7 @@ impl Reject {
             Self::ImportMalformed => 40,
             Self::ImportRevisionTooLarge => 41,
             Self::Fenced => 42,
+            Self::Conflict => 43,
         }
     }
 }
@@ -352,6 +358,6 @@ mod tests {
             assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into()), "code"), Ok(reject));
         }
         assert!(Reject::read(&mut Reader::new(vec![0].into()), "code").is_err());
-        assert!(Reject::read(&mut Reader::new(vec![43].into()), "code").is_err());
+        assert!(Reject::read(&mut Reader::new(vec![44].into()), "code").is_err());
     }
 }

@@ -66,7 +66,12 @@ fn pair_passes(compare: &Compare, kv: &KeyValue) -> bool {
         CompareTarget::Value(operand) => kv.value.cmp(operand),
         CompareTarget::Lease(operand) => kv.lease.cmp(operand),
     };
-    match compare.result {
+    order_passes(compare.result, order)
+}
+
+/// Whether a pair passes whose target has this order relative to the operand.
+pub(crate) fn order_passes(result: CompareResult, order: Ordering) -> bool {
+    match result {
         CompareResult::Equal => order == Ordering::Equal,
         CompareResult::Greater => order == Ordering::Greater,
         CompareResult::Less => order == Ordering::Less,

@@ -36,7 +36,12 @@ impl World {
         let mut votes = Vec::new();
         for (group, requests) in groups {
             let operations = BatchPart { size, is_padded: false, requests }.encode();
-            let prepare = Prepare { txn: txn.clone(), footprint: Footprint::default(), operations };
+            let prepare = Prepare {
+                txn: txn.clone(),
+                footprint: Footprint::default(),
+                operations,
+                isolation: txn::Isolation::Locking,
+            };
             self.revision += 1;
             let store = &mut self.parts[group.0 as usize - 1];
             store.apply_at(self.revision, Command::Transaction(Box::new(Entry::Prepare(prepare))));

@@ -56,7 +56,8 @@ impl World {
             let footprint = part.footprint();
             held.shared.extend(footprint.shared.iter().cloned());
             held.exclusive.extend(footprint.exclusive.iter().cloned());
-            let prepare = Prepare { txn: txn.clone(), footprint, operations: part.encode() };
+            let prepare =
+                Prepare { txn: txn.clone(), footprint, operations: part.encode(), isolation: txn::Isolation::Locking };
             self.revision += 1;
             let command = Command::Transaction(Box::new(Entry::Prepare(prepare)));
             self.parts[group.0 as usize - 1].apply_at(self.revision, command);
@@ -125,7 +126,12 @@ fn a_store_is_complete_up_to_where_a_transaction_may_still_write() {
     let part = split(&Command::Txn(whole.clone()), &|_, _| vec![group]).remove(&group).unwrap();
     let id = TxnId { node: NodeId(1), number: 7 };
     let txn = txn::Txn::new(id, Revision(1), [group], CommitProtocol::Parallel, &[group]).unwrap();
-    let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+    let prepare = Prepare {
+        txn: txn.clone(),
+        footprint: part.footprint(),
+        operations: part.encode(),
+        isolation: txn::Isolation::Locking,
+    };
     let store = &mut world.parts[store];
     store.apply_at(10, Command::Transaction(Box::new(Entry::Prepare(prepare))));
     store.apply_at(20, put("c", "1"));
@@ -151,7 +157,12 @@ fn the_changes_of_a_transaction_are_reported_before_later_writes() {
     let part = split(&Command::Txn(whole), &|_, _| vec![group]).remove(&group).unwrap();
     let id = TxnId { node: NodeId(1), number: 7 };
     let txn = txn::Txn::new(id, Revision(1), [group], CommitProtocol::Parallel, &[group]).unwrap();
-    let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+    let prepare = Prepare {
+        txn: txn.clone(),
+        footprint: part.footprint(),
+        operations: part.encode(),
+        isolation: txn::Isolation::Locking,
+    };
     let branch = choose_branches([]).unwrap().encode();
     let end = Entry::Finish(txn, txn::Outcome::Committed { revision: Revision(15), branch });
     let prepare = crate::group::stamped(10, Command::Transaction(Box::new(Entry::Prepare(prepare))));
@@ -179,7 +190,8 @@ fn parts_and_evaluations_have_these_bytes() {
     assert_eq!(mvcc::cross_partition::Part::decode(part.encode()), Ok(part.clone()));
     let id = TxnId { node: NodeId(1), number: 7 };
     let txn = txn::Txn::new(id, Revision(1), [GroupId(1)], CommitProtocol::Parallel, &[GroupId(1)]).unwrap();
-    let prepare = Prepare { txn, footprint: part.footprint(), operations: part.encode() };
+    let prepare =
+        Prepare { txn, footprint: part.footprint(), operations: part.encode(), isolation: txn::Isolation::Locking };
     world.parts[0].apply_at(3, Command::Transaction(Box::new(Entry::Prepare(prepare))));
     let found = world.found(GroupId(1), id);
     assert_eq!(found.encode().as_ref(), b"\x01\x01\0\x01\0\0\x02\0\0\x01\x01b\x04\x04\x02\0\x011\0");
@@ -240,7 +252,12 @@ fn a_lone_member_salvages_whole_transactions() {
         for step in steps.chars() {
             let at = usize::from(step.is_lowercase());
             let (store, part) = (if step == '0' { &mut first } else { &mut world.parts[at] }, &parts[&groups[at]]);
-            let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+            let prepare = Prepare {
+                txn: txn.clone(),
+                footprint: part.footprint(),
+                operations: part.encode(),
+                isolation: txn::Isolation::Locking,
+            };
             match step.to_ascii_uppercase() {
                 'P' => store.apply_at(10 + at as i64, command(Entry::Prepare(prepare))),
                 'A' | '0' => {

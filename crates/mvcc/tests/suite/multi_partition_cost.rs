@@ -171,7 +171,12 @@ fn a_remembered_count_is_not_used_across_the_keys_of_an_open_transaction() {
     let (mut cluster, counts, group) = (Cluster::new(1, 20), ListCounts::default(), GroupId(1));
     let part = split(&put("k00005a", "v"), &|_, _| vec![group]).remove(&group).unwrap();
     let txn = Txn::new(TxnId::default(), Revision(1), [group], CommitProtocol::Parallel, &[]).unwrap();
-    let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+    let prepare = Prepare {
+        txn: txn.clone(),
+        footprint: part.footprint(),
+        operations: part.encode(),
+        isolation: txn::Isolation::Locking,
+    };
     cluster.write(0, Command::Transaction(Box::new(Entry::Prepare(prepare))));
     let while_open = cluster.view(&Arc::default());
     let (revision, branch) = (Revision(cluster.revision), choose_branches([]).unwrap().encode());

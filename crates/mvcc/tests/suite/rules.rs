@@ -9,6 +9,7 @@ mod import;
 mod lease_copies;
 mod leases;
 mod members;
+mod queue;
 mod reads;
 mod refounding;
 mod splits;

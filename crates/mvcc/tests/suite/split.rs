@@ -42,7 +42,12 @@ pub(crate) fn part_of(command: &Command) -> Part {
 pub(crate) fn prepare(revision: i64, part: &Part) -> (Txn, Command) {
     let (id, groups) = (TxnId { node: NodeId(1), number: revision as u64 }, [GroupId(1), GroupId(2)]);
     let txn = Txn::new(id, Revision(1), groups, CommitProtocol::Parallel, &groups).unwrap();
-    let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+    let prepare = Prepare {
+        txn: txn.clone(),
+        footprint: part.footprint(),
+        operations: part.encode(),
+        isolation: txn::Isolation::Locking,
+    };
     (txn, stamped(revision, Command::Transaction(Box::new(Entry::Prepare(prepare)))))
 }
 

@@ -31,7 +31,12 @@ fn commands() -> [Command; 5] {
     let (group, id) = (GroupId(1), TxnId { node: NodeId(1), number: 7 });
     let part = split(&put("a", "1"), &|_, _| vec![group]).remove(&group).unwrap();
     let txn = Txn::new(id, Revision(5), [group], CommitProtocol::TwoPhase, &[group]).unwrap();
-    let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+    let prepare = Prepare {
+        txn: txn.clone(),
+        footprint: part.footprint(),
+        operations: part.encode(),
+        isolation: txn::Isolation::Locking,
+    };
     let outcome = Outcome::Committed { revision: Revision(10), branch: choose_branches([]).unwrap().encode() };
     let command = |entry| Command::Transaction(Box::new(entry));
     [

@@ -12,6 +12,7 @@ use placement::{Report, Topology};
 use super::Node;
 use crate::group::Group;
 use crate::partitioned::TxnCounts;
+use crate::protocol::TxnWait;
 use crate::remote::{Leader, Locator};
 use crate::snapshot::SnapshotCounts;
 use crate::snapshot::repair::AppliedIndexes;
@@ -158,6 +159,13 @@ impl Node {
     pub fn transaction_counts(&self) -> Option<TxnCounts> {
         let partitioned = self.partitioned.as_ref().filter(|_| self.turn.config.has_several_partitions());
         partitioned.map(|partitioned| partitioned.transactions.counts())
+    }
+
+    /// The longest wait for conflicting transactions in the partitions that this node leads, if it is long. This visits
+    /// every waiting request, so it is too expensive for every turn.
+    #[must_use]
+    pub fn long_wait(&self, now: Instant) -> Option<TxnWait> {
+        self.partitioned.as_ref()?.transactions.long_wait(now, self.turn.config.request_timeout)
     }
 
     /// The snapshot transfers in progress.

@@ -59,6 +59,7 @@ impl Partitioned {
                 self.transactions.on_finished(turn, group, &finished, &unfinished);
             }
             HolderMessage::Abandoned(id) => self.transactions.on_abandoned(turn.now, id),
+            HolderMessage::Declined(id) => self.transactions.on_declined(turn, id),
             HolderMessage::QueryEnded { group, copies } => self.lease_copies.on_query(turn.now, from, group, copies),
             HolderMessage::Ended { group, copies } => self.lease_copies.on_ended(group, &copies),
         }

@@ -13,6 +13,7 @@ use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::cross_partition::Part;
 use mvcc::cross_partition::batch::BatchPart;
 use mvcc::{Command, LeaseCheckpoint};
+use txn::TxnId;
 
 use super::oracle_timers::OracleTimers;
 use super::read_gate::{Barrier, ReadGate};
@@ -20,7 +21,8 @@ use super::transactions::Transactions;
 use crate::group::{Group, Groups, Pace, Queued, Reader};
 use crate::protocol::{Effect, Grants, KeyStatus, PeerMessage, ReplyTo, Response};
 use crate::revision_oracle::{
-    Action, Allocator, AuthIndex, Confirmer, End, Extension, Leadership, Message, RevisionOracle, To, split_authorized,
+    Action, Allocator, AuthIndex, Confirmer, End, Extension, Leadership, Message, Name, RevisionOracle, To,
+    split_authorized,
 };
 use crate::turn::Turn;
 
@@ -34,7 +36,7 @@ pub(crate) enum Write {
     Client(Queued),
     /// A command of the node itself. Nobody waits for it; it is resubmitted for as long as it is needed.
     Internal(Bytes),
-    /// A part of a transaction that holds its locks.
+    /// A part of a transaction that its leader has admitted.
     Prepare(Box<txn::Prepare>),
 }
 
@@ -43,6 +45,13 @@ impl Write {
     fn block(&self) -> Option<txn::Block> {
         let Self::Prepare(part) = self else { return None };
         BatchPart::size_of(&split_authorized(&part.operations).1).map(|size| txn::Block { id: part.txn.id, size })
+    }
+
+    /// The name under which a prepare gets its revision, if it needs one.
+    fn name(&self, group: GroupId) -> Option<Name> {
+        let Self::Prepare(part) = self else { return None };
+        let participants = part.txn.participants().len() as u64;
+        is_named(part).then_some(Name { group, id: part.txn.id, participants })
     }
 
     fn bytes(&self) -> usize {
@@ -69,6 +78,8 @@ pub(crate) struct OracleDriver {
     /// A leader or a connection has changed.
     must_resend: bool,
     timers: OracleTimers,
+    /// When [`RevisionOracle::age_names`] was last called.
+    names_aged_at: Instant,
     next_confirmation: ReadId,
     /// Payload bytes of the commands that wait for locks or for revisions.
     waiting_bytes: usize,
@@ -92,6 +103,7 @@ impl OracleDriver {
             read_pace: Pace::of_reads(),
             must_resend: false,
             timers: OracleTimers::new(first_number),
+            names_aged_at: Instant(0),
             next_confirmation: ReadId(FIRST_CONFIRMATION | first_number),
             waiting_bytes: 0,
             unapplied: BTreeMap::new(),
@@ -151,9 +163,28 @@ impl OracleDriver {
     /// Queues a command that holds its locks, for a partition that this node leads.
     pub(super) fn write(&mut self, now: Instant, group: GroupId, write: Write) {
         self.pace.wait(now);
-        match write.block() {
-            Some(block) => self.oracle.write_block(group, block, write),
-            None => self.oracle.write(group, write),
+        if let Some(name) = write.name(group) {
+            if let Some(duplicate) = self.oracle.write_named(name, write) {
+                self.release(&duplicate);
+            }
+        } else if let Some(block) = write.block() {
+            self.oracle.write_block(group, block, write);
+        } else {
+            self.oracle.write(group, write);
+        }
+    }
+
+    /// The coordinator has resent a prepare; see [`RevisionOracle::name_again`].
+    pub(super) fn name_again(&mut self, now: Instant, group: GroupId, id: TxnId) {
+        if self.oracle.name_again(group, id) {
+            self.pace.wait(now);
+        }
+    }
+
+    /// See [`RevisionOracle::expect_revision`].
+    pub(super) fn expect_revision(&mut self, now: Instant, group: GroupId, id: TxnId) {
+        if self.oracle.expect_revision(group, id) {
+            self.pace.wait(now);
         }
     }
 
@@ -218,10 +249,11 @@ impl OracleDriver {
         self.auth.observe(auth);
         let group = turn.groups.get(message.group());
         let confirms = group.is_some_and(|group| group.replica.is_confirmed_by(from, promised));
-        let number = message.number();
-        let was_in_flight = self.oracle.is_in_flight(number);
+        let awaited = message.number().filter(|number| self.oracle.is_in_flight(*number));
         self.oracle.receive(from, message, confirms, &mut self.actions);
-        if was_in_flight && !self.oracle.is_in_flight(number) {
+        if let Some(number) = awaited
+            && !self.oracle.is_in_flight(number)
+        {
             self.timers.on_response(turn.now, number);
         }
     }
@@ -339,7 +371,8 @@ impl OracleDriver {
         for number in self.timers.take_overdue(now, |number| self.oracle.is_pending(number)) {
             self.oracle.resend(number, &mut self.actions);
         }
-        if is_silent || !turn.can_reach_oracle() || self.oracle.is_standby() {
+        let is_unavailable = is_silent || !turn.can_reach_oracle() || self.oracle.is_standby();
+        if is_unavailable {
             // While the oracle is unavailable, a command waits at its source, where it is certainly not applied.
             let is_resubmitted = |write: &Write| match write {
                 Write::Client(queued) => matches!(queued.reply, ReplyTo::Remote(..)),
@@ -347,12 +380,13 @@ impl OracleDriver {
                 Write::Prepare(_) => false,
             };
             dropped.extend(self.take_writes(transactions, is_resubmitted));
-            // A prepare stays for as long as its coordinator waits. If it were dropped, the other partitions would hold
-            // their locks until the coordinator happens to resend it.
-            let is_obsolete =
-                |write: &Write| matches!(write, Write::Prepare(part) if !transactions.is_awaited(&part.txn));
-            dropped.extend(self.oracle.take_writes(is_obsolete));
         }
+        // A prepare stays for as long as its coordinator waits. If it were dropped, the other partitions would wait
+        // until the coordinator happens to resend it. A named one may get no revision even from an available oracle.
+        dropped.extend(self.oracle.take_writes(|write| {
+            let Write::Prepare(part) = write else { return false };
+            (is_unavailable || is_named(part)) && !transactions.is_awaited(&part.txn)
+        }));
         for (group, write) in dropped {
             self.release(&write);
             match write {
@@ -393,6 +427,10 @@ impl OracleDriver {
             }
             self.oracle.follow_log(meta.replica.last_index(), meta.applied);
             self.oracle.follow_voters(meta.replica.membership());
+        }
+        if self.names_aged_at + turn.config.request_timeout <= turn.now {
+            self.names_aged_at = turn.now;
+            self.oracle.age_names();
         }
         if std::mem::take(&mut self.must_resend) {
             self.oracle.restart_requests(&mut self.actions);
@@ -443,6 +481,12 @@ impl OracleDriver {
                     Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
                         let unproposed = self.append(turn, transactions, group, revision, write, is_padded);
                         returned.extend(unproposed.map(|write| (group, write)));
+                    }
+                    Action::Veto(group, write) => {
+                        self.release(&write);
+                        if let Write::Prepare(part) = write {
+                            transactions.veto(turn, group, &part);
+                        }
                     }
                     Action::ReportEnd { to, number, group } => self.report_end(turn, to, number, group),
                     Action::ReportPromise { to, number } => self.report_promise(turn, to, number),
@@ -592,6 +636,11 @@ pub(crate) fn decisions(committed: &[Committed]) -> impl Iterator<Item = (Index,
     effective.flat_map(|committed| committed.entries.iter()).map(|entry| {
         (entry.index, entry.origin, mvcc::reserves(&entry.payload).filter(|_| entry.kind == EntryKind::Command))
     })
+}
+
+/// Whether a prepare shares its revision with other partitions.
+fn is_named(part: &txn::Prepare) -> bool {
+    part.is_ordered() && part.txn.participants().len() > 1
 }
 
 /// Whether all these groups are partitions of this node.

@@ -10,6 +10,7 @@
 //! | `write` | routes a write, proposes it, and retries it if its keys have moved |
 //! | `reroute` | waits for the end of a split or the decision on a rule |
 //! | `partition_write` | writes to one partition, through the local replica or a holder |
+//! | `transaction` | writes to several partitions, or behind the transactions that are queued in one |
 //! | `lease_copies` | copies leases to the partitions of a write |
 //! | `leases` | checks permissions for the keys of a lease, and lists them |
 //! | `revocation` | revokes a lease, and waits for the deletion of its keys |
@@ -35,6 +36,7 @@ mod reroute;
 mod revocation;
 mod rules;
 mod scatter;
+mod transaction;
 mod write;
 
 #[cfg(test)]

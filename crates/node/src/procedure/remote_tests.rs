@@ -178,6 +178,36 @@ fn a_transaction_needs_the_quota_of_the_holders_and_of_no_other_member() {
 }
 
 #[test]
+fn holders_are_called_only_for_lease_copies_or_after_a_leader_has_declined() {
+    let cluster = with_leased_keys();
+    let success = keys(&cluster, "a").map(|key| Op::Put(Put { key, ..Put::default() })).into();
+    let plain = Command::Txn(Txn { success, ..Txn::default() });
+    // Member 2 holds only the first partition.
+    let check = |command: &Command| {
+        cluster.checked.take();
+        let result = run(&cluster, 2, command).map(drop);
+        (result, cluster.checked.take())
+    };
+    assert_eq!(check(&plain), (Ok(()), vec![2, 3]));
+    cluster.leaders_check_space.set(true);
+    assert_eq!(check(&plain), (Ok(()), vec![2]));
+    assert_eq!(check(&transaction(&cluster)), (Ok(()), vec![2, 3]));
+    cluster.declines.set(true);
+    assert_eq!(check(&plain), (Ok(()), vec![2, 3]));
+    cluster.full.set(Some(3));
+    assert_eq!(check(&plain), (rejected(Reject::NoSpace), vec![2, 3]));
+    assert_eq!(cluster.committed.get(), 4);
+}
+
+#[test]
+fn golden_bytes_of_a_part_whose_leader_checks_the_space() {
+    let marked = Authorization::at(Index(7)).with_unchecked_bytes(300).mark(b"\x01");
+    assert_eq!(marked, &b"\0\x07\xff\xac\x02\x01"[..]);
+    let (mark, part) = Authorization::split(&marked);
+    assert_eq!((mark.unwrap().unchecked_bytes(), &part[..]), (300, &b"\x01"[..]));
+}
+
+#[test]
 fn a_lost_query_is_repeated_and_never_makes_the_outcome_unknown() {
     let cluster = with_leased_keys();
     cluster.mute.replace([3].into());

@@ -15,7 +15,7 @@ use super::{Decision, Host, serve_query, serve_write};
 use crate::member::Failure;
 use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply, Service};
-use crate::revision_oracle::split_authorized;
+use crate::revision_oracle::{Authorization, split_authorized};
 use crate::{LeaseRequestKind, TxnPart};
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
@@ -33,6 +33,12 @@ pub(super) struct Cluster {
     pub(super) loses_copies: Cell<bool>,
     /// The member whose quota is exhausted.
     pub(super) full: Cell<Option<u64>>,
+    /// See [`Host::leaders_check_space`].
+    pub(super) leaders_check_space: Cell<bool>,
+    /// Whether the leaders decline the parts that no holder has checked.
+    pub(super) declines: Cell<bool>,
+    /// The members that have checked their quota, once for each check.
+    pub(super) checked: RefCell<Vec<u64>>,
     /// The member whose replicas leave it when it next uses one, and the error that it gets.
     pub(super) leaving: RefCell<Option<(u64, Error)>>,
     /// The number of transactions that have committed.
@@ -49,7 +55,20 @@ impl Cluster {
     pub(super) fn new() -> Self {
         let (mute, loses_writes, loses_copies, full, leaving, committed) = Default::default();
         let (base, proposals_left) = (Base::new(2, 0), Cell::new(usize::MAX));
-        Self { base, mute, loses_writes, loses_copies, full, leaving, committed, proposals_left }
+        let (leaders_check_space, declines, checked) = Default::default();
+        Self {
+            base,
+            mute,
+            loses_writes,
+            loses_copies,
+            full,
+            leaders_check_space,
+            declines,
+            checked,
+            leaving,
+            committed,
+            proposals_left,
+        }
     }
 
     /// A cluster that imports from its first revision on.
@@ -149,8 +168,13 @@ impl Host for Member<'_> {
     }
 
     fn admit_bytes(&self, _: &[GroupId], space_bytes: u64) -> Result<(), Error> {
+        self.cluster.checked.borrow_mut().push(self.id.0);
         let is_refused = space_bytes > 0 && self.cluster.full.get() == Some(self.id.0);
         if is_refused { Err(Failure::Rejected(Reject::NoSpace).into()) } else { Ok(()) }
+    }
+
+    fn leaders_check_space(&self) -> bool {
+        self.cluster.leaders_check_space.get()
     }
 
     fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
@@ -166,6 +190,9 @@ impl Host for Member<'_> {
     /// Commits, without storing keys, if each partition has the lease copies that its part needs.
     async fn transact(&self, _: &Command, parts: BTreeMap<GroupId, TxnPart>) -> Result<Decision, Error> {
         for (partition, part) in parts {
+            if self.cluster.declines.get() && Authorization::split(&part.operations).0.unwrap().unchecked_bytes() > 0 {
+                return Ok(Decision { committed_at: None, evaluations: vec![Evaluation::no_space().encode()] });
+            }
             for need in Part::decode(split_authorized(&part.operations).1).unwrap().needs() {
                 if let Need::Attached(_, id) = need
                     && self.cluster.lease(partition, id).is_none_or(|copy| copy.is_sealed)

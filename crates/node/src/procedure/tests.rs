@@ -5,10 +5,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base::codec::Code as _;
+use base::limits::{KEY_BYTES_MAX, REQUEST_BYTES_CEILING};
 use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use mvcc::{Auth, Command, Compact, CompactResult, LeaseRevoke, Outcome, OutcomeResult, Put, PutResult, Reject};
+use mvcc::cross_partition::Evaluation;
+use mvcc::{
+    Auth, Command, Compact, CompactResult, LeaseRevoke, Op, Outcome, OutcomeResult, Put, PutResult, Reject, Txn,
+};
 use placement::Table;
 
 use super::write::write;
@@ -20,7 +25,7 @@ use crate::remote::{Call, CallError, CallFailure, Caller as _, HolderError, Hold
 use crate::revision_oracle::{Authorization, authorized_at};
 use crate::{LeaseRequestKind, TxnPart};
 
-/// Two empty partitions at revision 9. Proposals get the scripted results, in order.
+/// Two empty partitions at revision 9. Proposals and transactions get the scripted results, in order.
 struct Scripted {
     base: Base,
     results: RefCell<VecDeque<Result<OutcomeResult, Error>>>,
@@ -74,7 +79,11 @@ impl Host for Member<'_, Scripted> {
     }
 
     fn admit_bytes(&self, _: &[GroupId], _: u64) -> Result<(), Error> {
-        Ok(())
+        panic!("a write to one partition is counted towards the quota twice")
+    }
+
+    fn leaders_check_space(&self) -> bool {
+        true
     }
 
     fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {
@@ -86,8 +95,19 @@ impl Host for Member<'_, Scripted> {
         Ok(Outcome { revision: Revision(1), result })
     }
 
-    async fn transact(&self, _: &Command, _: BTreeMap<GroupId, TxnPart>) -> Result<Decision, Error> {
-        panic!("no scripted command spans partitions")
+    async fn transact(&self, _: &Command, parts: BTreeMap<GroupId, TxnPart>) -> Result<Decision, Error> {
+        let marks = parts.values().map(|part| Authorization::split(&part.operations).0.unwrap().unchecked_bytes());
+        assert!(marks.eq([0]), "only a write that one partition has admitted becomes a transaction here");
+        Ok(match self.propose(GroupId(1), Bytes::new()).await?.result {
+            OutcomeResult::Rejected(reject) => {
+                // An encoded `Evaluation` whose outermost list is refused.
+                let mut refusal = vec![1, 0, 0, 1, 0, 0];
+                reject.put(&mut refusal);
+                refusal.extend([0; 3]);
+                Decision { committed_at: None, evaluations: vec![refusal.into()] }
+            }
+            _ => Decision { committed_at: Some(Revision(10)), evaluations: vec![Evaluation::default().encode()] },
+        })
     }
 
     async fn lease(&self, _: LeaseId, _: LeaseRequestKind) -> Result<bool, Error> {
@@ -124,11 +144,39 @@ const fn rejected(reject: Reject) -> Result<OutcomeResult, Error> {
 
 #[test]
 fn a_write_is_retried_after_a_rejection_but_never_after_an_error() {
-    for reject in [Reject::Moved, Reject::LeaseNotFound] {
+    for reject in [Reject::Moved, Reject::LeaseNotFound, Reject::Conflict] {
         assert_eq!(run(&put(7), Some(true), [rejected(reject), applied()]), applied());
         assert_eq!(run(&put(7), Some(true), [rejected(reject), Err(Error::Unknown)]), Err(Error::Unknown));
     }
     assert_eq!(run(&put(0), None, [Err(Error::NotApplied)]), Err(Error::NotApplied));
+}
+
+/// Runs a write that conflicts at first, and then gets these rejections. Returns how often it is proposed as it is.
+fn proposals_after_conflict(command: &Command, rejects: &[Reject]) -> usize {
+    let results = [Reject::Conflict].iter().chain(rejects).copied().map(rejected).chain([applied()]).collect();
+    let caller = ScriptedCaller::new(Holders::All(vec![NodeId(1)]), []);
+    let host = Scripted { results: RefCell::new(results), caller, has_remote_calls: false, ..member(Vec::new()) };
+    let outcome = write(&host.host(), command, None, &Authorization::at(Index(0))).now_or_never().unwrap();
+    assert_eq!(outcome.map(|outcome| outcome.result), applied());
+    host.admitted.get()
+}
+
+#[test]
+fn a_conflicting_write_queues_unless_its_prepare_exceeds_a_log_entry() {
+    let put = |number: u8, bytes: usize| {
+        let key = [b"key/".to_vec(), vec![number; KEY_BYTES_MAX - 4]].concat();
+        Put { key: key.into(), value: vec![0; bytes - KEY_BYTES_MAX].into(), ..Put::default() }
+    };
+    assert_eq!(proposals_after_conflict(&Command::Put(put(0, REQUEST_BYTES_CEILING)), &[]), 1);
+    let success = (0..32).map(|number| Op::Put(put(number, REQUEST_BYTES_CEILING / 32))).collect();
+    assert_eq!(proposals_after_conflict(&Command::Txn(Txn { success, ..Txn::default() }), &[]), 2);
+}
+
+#[test]
+fn a_conflicting_write_that_reads_too_much_to_queue_is_repeated_until_a_timeout() {
+    assert_eq!(proposals_after_conflict(&put(0), &[Reject::TooMuchToRead, Reject::Conflict]), 3);
+    let rejects = [Reject::Conflict, Reject::TooMuchToRead].into_iter().chain([Reject::Conflict; 100]);
+    assert_eq!(run(&put(0), None, rejects.map(rejected)), Err(Failure::Contention.into()));
 }
 
 #[test]

@@ -1,28 +1,27 @@
 //! A write on a cluster with several partitions: route it, propose it, and retry it if its keys have moved.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-use base::{Fault, GroupId};
+use base::GroupId;
 use bytes::Bytes;
 use futures_util::future::join;
-use mvcc::cross_partition::{Evaluation, Part, build_response, split};
-use mvcc::{
-    Command, Identity, Import, LeaseInstance, LeaseRevoke, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right,
-};
+use mvcc::{Command, Identity, Import, LeaseInstance, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
 
 use super::compaction::compact;
 use super::host::Host;
 use super::import::{finish_import, import_changes, is_standby};
-use super::lease_copies::LeaseCopies;
 use super::partition_write::write_partition;
-use super::query::{Query, Response};
 use super::reroute::Reroute;
 use super::revocation::revoke;
-use super::scatter::{current_revision, execute, scatter};
-use crate::TxnPart;
+use super::scatter::current_revision;
+use super::transaction::Transaction;
 use crate::member::{Failure, HostError};
 use crate::revision_oracle::Authorization;
 use crate::routing::{self, Route, Routing};
+
+/// How long, and how often, a conflicting write is repeated if it is too large to queue.
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Executes a validated command. It has been authorized for `identity`.
 ///
@@ -96,10 +95,45 @@ async fn attempt<H: Host>(
     // The rarer routes are boxed to keep the future of a put small.
     match route {
         Route::Group(GroupId::META) => Box::pin(write_metadata(host, command, identity, payload, routing)).await,
-        Route::Group(partition) => write_partition(host, partition, command, &payload, authorized).await,
-        Route::CrossPartition => Box::pin(transact(host, command, routing, authorized)).await,
+        Route::Group(partition) => {
+            let write = || write_partition(host, partition, command, &payload, authorized);
+            let outcome = write().await?;
+            if outcome.result != OutcomeResult::Rejected(Reject::Conflict) {
+                return Ok(outcome);
+            }
+            Box::pin(join_queue(host, Transaction::new(command, routing, authorized), write)).await
+        }
+        Route::CrossPartition => Box::pin(Transaction::new(command, routing, authorized).admit_and_run(host)).await,
         Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await,
     }
+}
+
+/// Repeats a write that conflicts with queued transactions as a transaction, which waits behind them and so cannot
+/// starve. One that is too large for that, or reads too much, is instead repeated as it is, until its keys are free.
+async fn join_queue<H: Host, W>(
+    host: &H,
+    transaction: Transaction<'_>,
+    write: impl Fn() -> W,
+) -> Result<Outcome, H::Error>
+where
+    W: Future<Output = Result<Outcome, H::Error>>,
+{
+    if transaction.fits_in_entries() {
+        // The write has been counted towards the quota, and has made its lease copies.
+        let outcome = transaction.run_admitted(host).await?;
+        if outcome.result != OutcomeResult::Rejected(Reject::TooMuchToRead) {
+            return Ok(outcome);
+        }
+    }
+    let deadline = host.now() + CONFLICT_TIMEOUT;
+    while host.now() < deadline {
+        let outcome = write().await?;
+        if outcome.result != OutcomeResult::Rejected(Reject::Conflict) {
+            return Ok(outcome);
+        }
+        host.pause(CONFLICT_BACKOFF).await;
+    }
+    Err(Failure::Contention.into())
 }
 
 /// Proposes a command in group 0. That group does not know the current revision, so a read barrier supplies it.
@@ -137,48 +171,4 @@ async fn write_metadata<H: Host>(
     }
     // The command is applied, so a failed barrier must not turn into an error.
     Ok(Outcome { revision: revision.unwrap_or_else(|_| host.known_revision()), ..outcome })
-}
-
-/// Executes a command whose keys are in several partitions: atomically, at one revision.
-async fn transact<H: Host>(
-    host: &H,
-    command: &Command,
-    routing: &Routing,
-    authorized: &Authorization,
-) -> Result<Outcome, H::Error> {
-    let parts = split(command, &|span, revision| routing.groups(&routing.reach_of(span, revision)));
-    let parts: BTreeMap<_, _> = parts.into_iter().map(|(group, part)| (group, part.routed(routing.known()))).collect();
-    let needs: Vec<_> = parts.iter().map(|(group, part)| (*group, part.needs())).collect();
-    let is_write = |need: &Need| matches!(need, Need::Keys(Right::Write, _));
-    let written: Vec<_> = needs.iter().filter(|(_, needs)| needs.iter().any(is_write)).map(|(id, _)| *id).collect();
-    let (space_bytes, copies) = (command.space_bytes(), LeaseCopies::of(needs));
-    // Only puts need disk space or leases.
-    if space_bytes > 0 {
-        execute(host, &written, &Query::Prepare { space_bytes, copies: copies.clone() }).await?;
-    }
-    copies.write(|| transact_once(host, command, &parts, authorized), || renew_at_holders(host, &copies)).await
-}
-
-async fn renew_at_holders<H: Host>(host: &H, copies: &LeaseCopies) -> Result<usize, H::Error> {
-    let expect = |response| if let Response::Renewed(existing) = response { Some(existing) } else { None };
-    Ok(scatter(host, &copies.partitions(), &Query::RenewCopies(copies.clone()), expect).await?.into_iter().sum())
-}
-
-async fn transact_once<H: Host>(
-    host: &H,
-    command: &Command,
-    parts: &BTreeMap<GroupId, Part>,
-    authorized: &Authorization,
-) -> Result<Outcome, H::Error> {
-    let encode = |part: &Part| TxnPart { footprint: part.footprint(), operations: authorized.mark(&part.encode()) };
-    let parts = parts.iter().map(|(group, part)| (*group, encode(part))).collect();
-    let decision = host.transact(command, parts).await?;
-    let corrupt = |error: base::DecodeError| Fault::Corrupt {
-        place: "the result of a partition".to_owned(),
-        detail: error.to_string(),
-    };
-    let evaluations: Result<Vec<_>, _> = decision.evaluations.into_iter().map(Evaluation::decode).collect();
-    let revision = decision.committed_at.unwrap_or_default();
-    let outcome = evaluations.map_err(corrupt).and_then(|evaluations| build_response(command, &evaluations, revision));
-    Ok(outcome.map_err(Failure::Fault)?)
 }

@@ -52,6 +52,8 @@ pub enum Message {
         /// The lease copies.
         copies: Vec<LeaseInstance>,
     },
+    /// The sender has dropped a prepare of this transaction, because it may lack the space for it.
+    Declined(TxnId),
 }
 
 codec!(enum Message {
@@ -62,4 +64,5 @@ codec!(enum Message {
     5 => Abandoned(id),
     6 => QueryEnded { group, copies },
     7 => Ended { group, copies },
+    8 => Declined(id),
 });

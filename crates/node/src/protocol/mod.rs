@@ -26,10 +26,10 @@ pub use event::{Condition, Event, KeyStatus, LeaseRequestKind, Reconfiguration, 
 pub(crate) use grants::UNNAMED;
 pub use grants::{Grants, KnownGrants};
 pub use holder_message::Message as HolderMessage;
-pub(crate) use oracle_message::LISTED_MAX;
-pub use oracle_message::{Allocation, End, Message as OracleMessage, NewGrants};
+pub use oracle_message::{Allocation, Confirmer, End, Message as OracleMessage, Name, NewGrants, Order};
+pub(crate) use oracle_message::{LISTED_MAX, NAMES_MAX};
 pub use transaction::{
-    Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView,
+    Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, TxnWait,
 };
 pub use voters::Voters;
 pub(crate) use wire::NO_REPLY;

@@ -2,11 +2,45 @@
 
 use base::codec::list_up_to;
 use base::{Ballot, GroupId, Index, Revision, codec};
+use txn::TxnId;
 
 use super::Voters;
 
 /// The most partitions that a message lists. It leaves room for the groups that splits have retired.
 pub(crate) const LISTED_MAX: usize = 4 * placement::PARTITIONS_MAX as usize;
+/// The most prepares that a message lists.
+pub(crate) const NAMES_MAX: usize = 4096;
+
+/// Who has a quorum confirm the oracle's leader for a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Confirmer {
+    /// The leader, before it responds.
+    Leader,
+    /// The sender of the request. Requires [`base::ClusterVersion::REQUESTER_CONFIRMS`].
+    Requester,
+}
+
+/// States that a partition's leader has the prepare of a transaction, and waits for its revision.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Name {
+    /// The partition's group.
+    pub group: GroupId,
+    /// The transaction.
+    pub id: TxnId,
+    /// The number of partitions that must name it.
+    pub participants: u64,
+}
+
+/// The revision for a [`Name`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct Order {
+    /// Copied from the name.
+    pub group: GroupId,
+    /// Copied from the name.
+    pub id: TxnId,
+    /// The last of as many consecutive revisions as the transaction has participants.
+    pub revision: Revision,
+}
 
 /// The end of a leader's log, which contains every write up to some revision.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -89,17 +123,21 @@ pub enum Message {
         /// The end of the log.
         end: End,
     },
-    /// [`Message::AllocateFor`] from a sender that confirms the leader itself. This and the following messages require
-    /// [`base::ClusterVersion::REQUESTER_CONFIRMS`].
-    AllocateAtOnce {
+    /// [`Message::AllocateFor`] with a choice of the confirmer, and with transactions. This and the following messages
+    /// require [`base::ClusterVersion::REQUESTER_CONFIRMS`].
+    Request {
         /// As in [`Message::AllocateFor`].
         number: u64,
         /// As in [`Message::AllocateFor`].
         shares: Vec<(GroupId, u64)>,
         /// As in [`Message::AllocateFor`].
         since: Option<Revision>,
+        /// Determines whether the response is [`Message::Confirmed`] or [`Message::Unconfirmed`].
+        confirmer: Confirmer,
+        /// These get their revisions in [`Message::Ordered`], after the response.
+        names: Vec<Name>,
     },
-    /// The response to the preceding kind of message. Its sender may have been replaced as the leader.
+    /// A response to the preceding kind of message. Its sender may have been replaced as the leader.
     Unconfirmed {
         /// Copied from the request.
         number: u64,
@@ -122,8 +160,28 @@ pub enum Message {
         /// The highest ballot that the sender has promised.
         ballot: Ballot,
     },
+    /// The response to a [`Message::Request`] that the leader has confirmed.
+    Confirmed {
+        /// Copied from the request.
+        number: u64,
+        /// The ballot in which the sender leads. Its [`Message::Unconfirmed`] for the same request is valid too.
+        ballot: Ballot,
+        /// The revisions.
+        allocation: Allocation,
+    },
+    /// The revisions of transactions that all their participants have named. It is never resent.
+    Ordered {
+        /// In the order of their revisions.
+        orders: Vec<Order>,
+    },
 }
 
+codec!(enum Confirmer {
+    1 => Leader,
+    2 => Requester,
+});
+codec!(struct Name { group, id, participants });
+codec!(struct Order { group, id, revision });
 codec!(struct End { ballot, index });
 codec!(struct NewGrants { epoch, last: list_up_to::<LISTED_MAX, _> });
 codec!(struct Allocation { before, grants });
@@ -134,10 +192,12 @@ codec!(enum Message {
     4 => Settled { number, group, end },
     5 => AllocateFor { number, shares: list_up_to::<LISTED_MAX, _>, since },
     6 => Grants { number, before, epoch, last: list_up_to::<LISTED_MAX, _> },
-    7 => AllocateAtOnce { number, shares: list_up_to::<LISTED_MAX, _>, since },
+    7 => Request { number, shares: list_up_to::<LISTED_MAX, _>, since, confirmer, names: list_up_to::<NAMES_MAX, _> },
     8 => Unconfirmed { number, ballot, voters, allocation },
     9 => Probe { number },
     10 => Promise { number, ballot },
+    11 => Confirmed { number, ballot, allocation },
+    12 => Ordered { orders: list_up_to::<NAMES_MAX, _> },
 });
 
 impl Message {
@@ -149,16 +209,18 @@ impl Message {
             | Self::Time { .. }
             | Self::AllocateFor { .. }
             | Self::Grants { .. }
-            | Self::AllocateAtOnce { .. }
+            | Self::Request { .. }
             | Self::Unconfirmed { .. }
             | Self::Probe { .. }
-            | Self::Promise { .. } => GroupId::META,
+            | Self::Promise { .. }
+            | Self::Confirmed { .. }
+            | Self::Ordered { .. } => GroupId::META,
             Self::Settle { group, .. } | Self::Settled { group, .. } => *group,
         }
     }
 
     /// The number of the request, on the node that has sent it.
-    pub(crate) const fn number(&self) -> u64 {
+    pub(crate) const fn number(&self) -> Option<u64> {
         match self {
             Self::Allocate { number, .. }
             | Self::Time { number, .. }
@@ -166,10 +228,12 @@ impl Message {
             | Self::Grants { number, .. }
             | Self::Settle { number, .. }
             | Self::Settled { number, .. }
-            | Self::AllocateAtOnce { number, .. }
+            | Self::Request { number, .. }
             | Self::Unconfirmed { number, .. }
             | Self::Probe { number }
-            | Self::Promise { number, .. } => *number,
+            | Self::Promise { number, .. }
+            | Self::Confirmed { number, .. } => Some(*number),
+            Self::Ordered { .. } => None,
         }
     }
 }

@@ -14,6 +14,8 @@ pub struct Transact {
     pub protocol: CommitProtocol,
     /// Whether it may run in a batch instead; not if its client has named the protocol.
     pub may_batch: bool,
+    /// See [`mvcc::cross_partition::fails_early`].
+    pub fails_early: bool,
     /// What each partition executes.
     pub parts: BTreeMap<GroupId, TxnPart>,
 }
@@ -21,7 +23,7 @@ pub struct Transact {
 /// One partition's part of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TxnPart {
-    /// What it locks.
+    /// The keys that it uses.
     pub footprint: Footprint,
     /// Its operations, encoded by [`mvcc::cross_partition::Part`].
     pub operations: Bytes,
@@ -36,11 +38,11 @@ impl From<&mvcc::cross_partition::Part> for TxnPart {
 /// Selects the transactions to report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TxnQuery {
-    /// All that are open or wait for their first locks.
+    /// All that are open or wait for their admission or revision.
     Open,
     /// The one with this id, even if it finished recently.
     Named(TxnId),
-    /// The one that recently committed at this revision.
+    /// The one that recently committed, or failed early, at this revision.
     CommittedAt(Revision),
 }
 
@@ -73,6 +75,16 @@ pub struct TxnPartView {
 pub enum TxnProgress {
     /// It has not prepared, or its record was deleted.
     Unknown,
+    /// It is ordered, and waits at the leader for its admission.
+    Waiting,
+    /// The leader has named it to the revision oracle, and it has no record yet.
+    Named,
+    /// It is queued at this revision, and its vote depends on earlier records.
+    Queued(Revision),
+    /// It is queued at this revision, has voted, and waits for the decision.
+    Voted(Revision),
+    /// It committed at this revision, and writes when the earlier conflicting records have finished.
+    Decided(Revision),
     /// It has held its locks since this revision.
     Prepared(Revision),
     /// It committed at this revision.
@@ -84,10 +96,12 @@ pub enum TxnProgress {
 /// What only the leader of a partition knows about a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TxnAtLeader {
-    /// Transactions whose locks it waits for.
+    /// Transactions that it waits for; if it is ordered, only the earliest.
     pub waits_for: Vec<TxnId>,
-    /// Transactions that wait for its locks.
+    /// Transactions that wait for it.
     pub waiting: Vec<TxnId>,
+    /// The number of further such transactions.
+    pub waiting_omitted: usize,
     /// Single-partition writes that wait for its locks.
     pub waiting_writes: usize,
     /// When it completed each step.
@@ -97,23 +111,38 @@ pub struct TxnAtLeader {
 /// When a transaction completed its steps in a partition, measured from when the leader received it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TxnSteps {
-    /// It acquired all its locks.
+    /// It was admitted: named to the oracle, or granted all its locks.
     pub locked: Option<Duration>,
     /// It received its revision.
     pub stamped: Option<Duration>,
-    /// Its prepare was applied: the partition has voted.
+    /// The partition voted.
     pub prepared: Option<Duration>,
-    /// Its outcome was applied, and its locks were released.
+    /// It wrote or aborted, and released its keys.
     pub finished: Option<Duration>,
 }
 
 /// What the client of a transaction waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TxnCourse {
-    /// The number of attempts: one, plus one for each time that an older request aborted it.
+    /// The number of attempts: one, plus one for each restart.
     pub tries: u32,
     /// Rounds of messages to partitions before the decision.
     pub rounds: u32,
     /// The time from the request to the decision.
     pub took: Duration,
+    /// Whether its last attempt was ordered, and took no locks.
+    pub is_ordered: bool,
+    /// Whether a false compare ended it at once. Its records then show an abort.
+    pub has_failed_early: bool,
+}
+
+/// A request that has long waited for conflicting transactions, at a leader or in the queue of its partition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TxnWait {
+    /// The partition's group.
+    pub group: GroupId,
+    /// The key of the conflict; `None` if it waits only for capacity, or behind other waiting requests.
+    pub key: Option<Bytes>,
+    /// The time since the leader received it.
+    pub duration: Duration,
 }

@@ -370,6 +370,7 @@ mod tests {
                 &[18, 4, 5, 1, 3, 7, 1, 3, 8],
             ),
             (HolderMessage::Abandoned(id(7)), &[18, 5, 3, 7]),
+            (HolderMessage::Declined(id(7)), &[18, 8, 3, 7]),
             (HolderMessage::QueryEnded { group, copies: copies() }, &[18, 6, 5, 1, 3, 0xac, 0x02]),
             (HolderMessage::Ended { group, copies: copies() }, &[18, 7, 5, 1, 3, 0xac, 0x02]),
         ];
@@ -467,12 +468,26 @@ mod tests {
         for (reply, golden) in responses {
             check(PeerMessage::LeaseReply { id: 7, reply }, golden);
         }
+    }
+
+    #[test]
+    fn messages_of_the_oracle_and_of_quiescence_match_their_golden_bytes() {
         let end = crate::protocol::End { ballot: Ballot::new(2, NodeId(3)), index: Index(300) };
         let mut voters = crate::protocol::Voters::default();
         let voter = kernel::Member { replica: ReplicaId(1), node: NodeId(6) };
         voters.follow(&kernel::Membership::initial(&[voter]));
         let grants = Some(crate::protocol::NewGrants { epoch: Index(2), last: vec![(GroupId(3), Revision(4))] });
         let allocation = crate::protocol::Allocation { before: Revision(5), grants };
+        let id = txn::TxnId { node: NodeId(6), number: 8 };
+        let name = crate::protocol::Name { group: GroupId(5), id, participants: 2 };
+        let orders = vec![crate::protocol::Order { group: GroupId(5), id, revision: Revision(5) }];
+        let request = |confirmer, names| OracleMessage::Request {
+            number: 7,
+            shares: vec![(GroupId(5), 3)],
+            since: None,
+            confirmer,
+            names,
+        };
         let messages = [
             (OracleMessage::Allocate { number: 7, count: 300 }, &[ORACLE, 4, 1, 9, 1, 7, 0xac, 0x02][..]),
             (OracleMessage::Time { number: 7, before: Revision(5) }, &[ORACLE, 4, 1, 9, 2, 7, 10]),
@@ -498,16 +513,22 @@ mod tests {
                 OracleMessage::Settled { number: 7, group: GroupId(5), end },
                 &[ORACLE, 4, 1, 9, 4, 7, 5, 2, 3, 0xac, 0x02],
             ),
+            (request(crate::protocol::Confirmer::Requester, Vec::new()), &[ORACLE, 4, 1, 9, 7, 7, 1, 5, 3, 0, 2, 0]),
             (
-                OracleMessage::AllocateAtOnce { number: 7, shares: vec![(GroupId(5), 3)], since: None },
-                &[ORACLE, 4, 1, 9, 7, 7, 1, 5, 3, 0],
+                request(crate::protocol::Confirmer::Leader, vec![name]),
+                &[ORACLE, 4, 1, 9, 7, 7, 1, 5, 3, 0, 1, 1, 5, 6, 8, 2],
             ),
             (
-                OracleMessage::Unconfirmed { number: 7, ballot: end.ballot, voters, allocation },
+                OracleMessage::Unconfirmed { number: 7, ballot: end.ballot, voters, allocation: allocation.clone() },
                 &[ORACLE, 4, 1, 9, 8, 7, 2, 3, 1, 6, 0, 10, 1, 2, 1, 3, 8],
             ),
             (OracleMessage::Probe { number: 7 }, &[ORACLE, 4, 1, 9, 9, 7]),
             (OracleMessage::Promise { number: 7, ballot: end.ballot }, &[ORACLE, 4, 1, 9, 10, 7, 2, 3]),
+            (
+                OracleMessage::Confirmed { number: 7, ballot: end.ballot, allocation },
+                &[ORACLE, 4, 1, 9, 11, 7, 2, 3, 10, 1, 2, 1, 3, 8],
+            ),
+            (OracleMessage::Ordered { orders }, &[ORACLE, 4, 1, 9, 12, 1, 5, 6, 8, 10]),
         ];
         let idle = |group, round, commit| Idle { group: GroupId(group), round, commit: Index(commit) };
         check(PeerMessage::Quiesce(vec![idle(1, 2, 7), idle(300, 4, 8)]), &[QUIESCE, 2, 1, 2, 7, 0xac, 0x02, 4, 8]);

@@ -35,16 +35,20 @@
 //! to the first partitions, which reserves the revisions that the store has used. The entry alone would not do, because
 //! a switch can fail.
 
+mod meetings;
 mod planted;
 mod standby;
+
+use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
 
 use super::confirmation::Confirmations;
-use super::{Confirmer, Leadership, Message};
-use crate::protocol::{Allocation, Grants, NewGrants, Voters};
+use super::{Leadership, Message};
+use crate::protocol::{Allocation, Confirmer, Grants, NAMES_MAX, Name, NewGrants, Order, Voters};
+use meetings::{Complete, Meetings};
 use standby::Standby;
 
 /// Revisions in one window, and how many are reserved ahead.
@@ -70,7 +74,9 @@ pub(super) struct Request {
     pub(super) shares: Vec<(GroupId, u64)>,
     /// The response is to list the grants above this revision.
     pub(super) since: Option<Revision>,
-    pub(super) confirmer: Confirmer,
+    /// Only a [`Message::Request`] has this. The leader confirms the others, and responds without its ballot.
+    pub(super) confirmer: Option<Confirmer>,
+    pub(super) names: Vec<Name>,
 }
 
 impl Request {
@@ -83,11 +89,12 @@ impl Request {
     fn response(&self, ballot: Ballot, voters: &Voters, allocation: Allocation) -> (NodeId, Message) {
         let number = self.number;
         let message = match (self.confirmer, allocation) {
-            (Confirmer::Requester, allocation) => {
+            (Some(Confirmer::Leader), allocation) => Message::Confirmed { number, ballot, allocation },
+            (Some(Confirmer::Requester), allocation) => {
                 Message::Unconfirmed { number, ballot, voters: voters.clone(), allocation }
             }
-            (Confirmer::Leader, Allocation { before, grants: None }) => Message::Time { number, before },
-            (Confirmer::Leader, Allocation { before, grants: Some(NewGrants { epoch, last }) }) => {
+            (None, Allocation { before, grants: None }) => Message::Time { number, before },
+            (None, Allocation { before, grants: Some(NewGrants { epoch, last }) }) => {
                 Message::Grants { number, before, epoch, last }
             }
         };
@@ -130,6 +137,7 @@ pub struct Allocator {
     requests: Confirmations<Request>,
     /// Confirmed by this leader, or to be confirmed by their senders. Served as soon as enough revisions are available.
     confirmed: Vec<Request>,
+    meetings: Meetings,
     /// The proposed entry that will provide more revisions.
     extension: Option<Index>,
     /// Present while the state machine of group 0 is importing.
@@ -154,6 +162,7 @@ impl Allocator {
             epoch: Index(0),
             requests: Confirmations::default(),
             confirmed: Vec::new(),
+            meetings: Meetings::default(),
             extension: None,
             standby: None,
             is_dormant: false,
@@ -238,6 +247,7 @@ impl Allocator {
             self.proposed = None;
             self.requests = Confirmations::default();
             self.confirmed.clear();
+            self.meetings = Meetings::default();
             self.extension = None;
             self.standby.iter_mut().for_each(|standby| standby.waiting.clear());
         }
@@ -271,7 +281,7 @@ impl Allocator {
         if self.leads.is_none() || request.count() > ALLOCATION_MAX {
             return;
         }
-        if confirms || request.confirmer == Confirmer::Requester || planted(Defect::ClockWithoutProof) {
+        if confirms || request.confirmer == Some(Confirmer::Requester) || planted(Defect::ClockWithoutProof) {
             self.confirmed.push(request);
         } else {
             self.requests.arrive(request);
@@ -291,7 +301,11 @@ impl Allocator {
         self.confirmed.extend(self.requests.confirmed(id, is_leader));
     }
 
-    /// The responses that can be sent now.
+    pub(super) fn age_names(&mut self) {
+        self.meetings.age();
+    }
+
+    /// The messages that can be sent now. Those for one node are in the order of their revisions.
     pub(super) fn take_responses(&mut self, voters: &Voters) -> Vec<(NodeId, Message)> {
         let Some(windows) = self.own_windows() else { return Vec::new() };
         let Some(Leadership { ballot, .. }) = self.leads else { return Vec::new() };
@@ -315,17 +329,40 @@ impl Allocator {
                 assert!(given <= end, "revision {given} is issued, but only those up to {end} are reserved");
                 self.grants.record(*group, Revision(if planted(Defect::GrantAtFirstRevision) { first } else { given }));
             }
+            for name in &request.names {
+                self.meetings.record(request.from, *name);
+            }
             false
         });
+        for (node, orders) in self.order_transactions(&mut given, end) {
+            responses.extend(orders.chunks(NAMES_MAX).map(|chunk| (node, Message::Ordered { orders: chunk.to_vec() })));
+        }
         self.given = Some(given);
         responses
+    }
+
+    /// Issues revisions up to `end` to the complete transactions. Each takes one for every participant, so that a
+    /// [`super::Frontier`] passes it only when all of them have applied it.
+    fn order_transactions(&mut self, given: &mut i64, end: i64) -> BTreeMap<NodeId, Vec<Order>> {
+        let mut orders: BTreeMap<NodeId, Vec<Order>> = BTreeMap::new();
+        while let Some(Complete { last, leaders }) = self.meetings.take_complete(end.saturating_sub(*given)) {
+            *given = given.saturating_add_unsigned(leaders.len() as u64);
+            let revision = Revision(*given);
+            for (group, node) in leaders {
+                if group == last.group || !planted(Defect::GrantToLastNamer) {
+                    self.grants.record(group, revision);
+                }
+                orders.entry(node).or_default().push(Order { group, id: last.id, revision });
+            }
+        }
+        orders
     }
 
     /// The entry that is to be appended to group 0, if any: half a window is kept in stock. `may_reserve`: all members
     /// understand reservations.
     pub(super) fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
         let windows = self.own_windows().filter(|_| self.extension.is_none() && !self.is_standby())?;
-        let waiting: u64 = self.confirmed.iter().map(Request::count).sum();
+        let waiting = self.confirmed.iter().map(Request::count).sum::<u64>() + self.meetings.revisions_needed();
         let (given, end) = self.range(windows);
         let is_short = u64::try_from(end.saturating_sub(given)).unwrap_or(0) < waiting.max(self.window / 2);
         let reserve = Extension::Reserve(Revision(given.saturating_add_unsigned(waiting.max(self.window))));
@@ -378,7 +415,7 @@ mod tests {
     fn allocate(clock: &mut Allocator, count: u64) -> Option<i64> {
         let shares = vec![(GroupId(1), count)];
         clock.on_request(
-            Request { from: NodeId(3), number: 7, shares, since: None, confirmer: Confirmer::Leader },
+            Request { from: NodeId(3), number: 7, shares, since: None, confirmer: None, names: Vec::new() },
             true,
         );
         match responses(clock)[..] {

@@ -23,6 +23,8 @@ use crate::group::Group;
 
 /// No command and no part of a transaction begins with this byte.
 const AUTHORIZED: u8 = 0;
+/// Nor with this one.
+const UNCHECKED: u8 = 0xff;
 /// A write does not name its user and roles if the names are longer than this.
 const NAMES_BYTES_MAX: usize = 16 * 1024;
 
@@ -32,13 +34,15 @@ pub struct Authorization {
     index: Index,
     /// The user and its roles. If they are not named, every change outdates the write.
     names: Option<Vec<String>>,
+    /// See [`Self::with_unchecked_bytes`].
+    unchecked_bytes: u64,
 }
 
 impl Authorization {
     /// By the state of group 0 at `index`, or a later one.
     #[must_use]
     pub const fn at(index: Index) -> Self {
-        Self { index, names: None }
+        Self { index, names: None, unchecked_bytes: 0 }
     }
 
     /// Like [`Self::at`], but only changes of this user and its roles outdate it. `auth` must not be older than `index`
@@ -50,17 +54,32 @@ impl Authorization {
         let roles = user.and_then(|name| auth.user(name)).into_iter().flat_map(|user| &user.roles);
         let names: Vec<String> = user.into_iter().chain(roles).cloned().collect();
         let fits = names.iter().map(String::len).sum::<usize>() <= NAMES_BYTES_MAX;
-        Self { index, names: fits.then_some(names) }
+        Self { index, names: fits.then_some(names), unchecked_bytes: 0 }
     }
 
-    /// Marks a payload as [`authorized_at`] does. The names follow in a second mark.
+    /// Allows a part of a transaction only if its leader has this much space to spare. Requires
+    /// [`base::ClusterVersion::ORDERED_TRANSACTIONS`].
+    #[must_use]
+    pub fn with_unchecked_bytes(self, unchecked_bytes: u64) -> Self {
+        Self { unchecked_bytes, ..self }
+    }
+
+    /// Marks a payload as [`authorized_at`] does. The names and the unchecked bytes follow in further marks.
     #[must_use]
     pub fn mark(&self, payload: &[u8]) -> Bytes {
-        let Some(names) = &self.names else { return authorized_at(self.index, payload) };
-        let mut out = vec![AUTHORIZED];
-        put_list(&mut out, names, |out, name| put_bytes(out, name.as_bytes()));
+        let mut out = Vec::with_capacity(payload.len() + 22);
+        out.push(AUTHORIZED);
+        put_varint(&mut out, self.index.0);
+        if let Some(names) = &self.names {
+            out.push(AUTHORIZED);
+            put_list(&mut out, names, |out, name| put_bytes(out, name.as_bytes()));
+        }
+        if self.unchecked_bytes > 0 {
+            out.push(UNCHECKED);
+            put_varint(&mut out, self.unchecked_bytes);
+        }
         out.extend_from_slice(payload);
-        authorized_at(self.index, &out)
+        out.into()
     }
 
     /// The reverse of [`Self::mark`].
@@ -76,11 +95,22 @@ impl Authorization {
                 Err(_) => return (None, payload.clone()),
             }
         }
-        (Some(Self { index: Index(index), names }), payload.slice(reader.position()..))
+        let mut unchecked_bytes = 0;
+        if payload.get(reader.position()) == Some(&UNCHECKED) {
+            match reader.u8("mark").and_then(|_| reader.varint("unchecked bytes")) {
+                Ok(found) => unchecked_bytes = found,
+                Err(_) => return (None, payload.clone()),
+            }
+        }
+        (Some(Self { index: Index(index), names, unchecked_bytes }), payload.slice(reader.position()..))
     }
 
     pub(crate) const fn index(&self) -> Index {
         self.index
+    }
+
+    pub(crate) const fn unchecked_bytes(&self) -> u64 {
+        self.unchecked_bytes
     }
 
     pub(crate) const fn has_names(&self) -> bool {
@@ -92,11 +122,7 @@ impl Authorization {
 /// leader of the partition strips the mark, so it never enters a log.
 #[must_use]
 pub fn authorized_at(index: Index, payload: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(payload.len() + 11);
-    out.push(AUTHORIZED);
-    put_varint(&mut out, index.0);
-    out.extend_from_slice(payload);
-    out.into()
+    Authorization::at(index).mark(payload)
 }
 
 /// The reverse of [`authorized_at`]. What a member writes by itself has no index.
@@ -143,7 +169,7 @@ impl AuthIndex {
     /// The payload as it goes into the log, and whether its permissions may have changed since it was authorized.
     pub(crate) fn check(&self, payload: &Bytes, meta: Option<&Group>) -> (Bytes, bool) {
         let (authorization, payload) = Authorization::split(payload);
-        let is_outdated = |Authorization { index, names }| {
+        let is_outdated = |Authorization { index, names, .. }| {
             let are_unchanged = |(names, meta): (Vec<String>, &Group)| {
                 meta.auth_changes.are_unchanged(&names, index, self.known, &meta.replica)
             };

@@ -7,6 +7,7 @@
 //! - `allocator`: issues revisions on the leader of group 0.
 //! - `requests`: a node's requests to that leader, and how it confirms the responses.
 //! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
+//! - `named`: prepares that wait for the one revision of their transaction, which `allocator::meetings` arranges.
 //! - `blocks`: consecutive revisions for batches of transactions.
 //! - `reads`: reads over several partitions at one revision.
 //! - `protocol::grants`: the last revision of each partition, with which most reads need no partition's leader.
@@ -32,6 +33,7 @@ mod auth;
 mod blocks;
 mod confirmation;
 mod frontier;
+mod named;
 mod partition;
 mod reads;
 mod requests;
@@ -43,7 +45,9 @@ use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::{Membership, ReadId};
 
-pub use crate::protocol::{Allocation, End, Grants, NewGrants, OracleMessage as Message, Voters};
+pub use crate::protocol::{
+    Allocation, Confirmer, End, Grants, Name, NewGrants, OracleMessage as Message, Order, Voters,
+};
 use crate::protocol::{KnownGrants, UNNAMED};
 use allocator::Request;
 pub(crate) use allocator::end_of_window;
@@ -53,7 +57,6 @@ pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
 use partition::Partition;
 use reads::{Read, Round};
-pub use requests::Confirmer;
 use requests::InFlight;
 
 /// The revisions that are left unused before a partition is founded again. Its compaction floor is then clearly above
@@ -89,6 +92,8 @@ pub enum Action<W, R> {
     Append(GroupId, Revision, W),
     /// The same for a prepare whose revision is followed by the padding of its [`txn::Block`].
     AppendPadded(GroupId, Revision, W),
+    /// Veto the transaction of this named prepare, because its revision is lost or cannot be used.
+    Veto(GroupId, W),
     /// Respond with [`End::of_log`], after all earlier actions are appended.
     ReportEnd {
         /// The requesting node.
@@ -351,16 +356,18 @@ impl<W, R> RevisionOracle<W, R> {
     /// Takes a message. `confirms`: the sender and this node are a quorum of the group that it is about, and the sender
     /// had promised this node's ballot when it sent the message.
     pub fn receive(&mut self, from: NodeId, message: Message, confirms: bool, actions: &mut Vec<Action<W, R>>) {
-        let request = |number, shares, since, confirmer| Request { from, number, shares, since, confirmer };
+        let request =
+            |number, shares, since| Request { from, number, shares, since, confirmer: None, names: Vec::new() };
         match message {
             Message::Allocate { number, count } => {
-                self.allocator.on_request(request(number, vec![(UNNAMED, count)], None, Confirmer::Leader), confirms);
+                self.allocator.on_request(request(number, vec![(UNNAMED, count)], None), confirms);
             }
             Message::AllocateFor { number, shares, since } => {
-                self.allocator.on_request(request(number, shares, since, Confirmer::Leader), confirms);
+                self.allocator.on_request(request(number, shares, since), confirms);
             }
-            Message::AllocateAtOnce { number, shares, since } => {
-                self.allocator.on_request(request(number, shares, since, Confirmer::Requester), confirms);
+            Message::Request { number, shares, since, confirmer, names } => {
+                let request = Request { from, number, shares, since, confirmer: Some(confirmer), names };
+                self.allocator.on_request(request, confirms);
             }
             Message::Time { number, before } => self.on_confirmed(number, Allocation { before, grants: None }, actions),
             Message::Grants { number, before, epoch, last } => {
@@ -369,11 +376,21 @@ impl<W, R> RevisionOracle<W, R> {
             Message::Unconfirmed { number, ballot, voters, allocation } => {
                 self.on_unconfirmed(number, (ballot, voters, allocation), actions);
             }
+            Message::Confirmed { number, ballot, allocation } => {
+                self.on_confirmed_in(number, ballot, allocation, actions)
+            }
+            Message::Ordered { orders } => {
+                for Order { group, id, revision } in orders {
+                    if let Some(partition) = self.partitions.get_mut(&group) {
+                        partition.named.on_ordered(id, revision);
+                    }
+                }
+            }
             Message::Probe { number } => actions.push(Action::ReportPromise { to: from, number }),
             Message::Promise { number, ballot } => self.on_promise(from, number, ballot, actions),
             Message::Settle { number, group } => {
                 if let Some(partition) = self.partitions.get_mut(&group) {
-                    partition.settle(from, number, confirms);
+                    partition.settle(from, number, confirms, self.next_number);
                     self.busy.insert(group);
                 }
             }
@@ -427,6 +444,7 @@ impl<W, R> RevisionOracle<W, R> {
         let all = &mut self.partitions;
         self.busy.retain(|group| {
             let partition = all.get_mut(group).expect("a partition of this node");
+            partition.append_ready(*group, actions);
             let requests = partition.settled().into_iter();
             actions.extend(requests.map(|settle| Action::ReportEnd {
                 to: settle.from,

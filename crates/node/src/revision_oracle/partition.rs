@@ -5,6 +5,7 @@
 //!   replaced by those of a deposed leader;
 //! - uses a response only in the ballot of the request;
 //! - uses responses in the order of their requests, and requests again if the oracle has served those in another order;
+//! - merges the revisions of named transactions with those responses, and vetoes one that arrives too late;
 //! - gives each command a revision of its own: one entry can be lost and the next one survive.
 
 use std::collections::VecDeque;
@@ -16,7 +17,8 @@ use kernel::ReadId;
 use txn::Block;
 
 use super::confirmation::Confirmations;
-use super::{Action, End, Leadership};
+use super::named::Named;
+use super::{Action, End, Leadership, Name};
 
 /// A request for the end of the log that contains every write up to some revision.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -26,6 +28,8 @@ pub(super) struct Settle {
     /// The last request for revisions that was in flight when this one arrived. Up to there, their revisions may be
     /// below the one to settle.
     after: Option<u64>,
+    /// The flush that it has started, because the same holds for the transactions that were named by then.
+    flush: Option<u64>,
 }
 
 impl End {
@@ -51,10 +55,11 @@ struct Requested<W> {
     number: u64,
     commands: Vec<W>,
     blocks: Vec<(Placed, W)>,
-    /// The response, while an earlier request lacks its own.
+    names: Vec<Name>,
+    /// The start of the response, even if that is not confirmed yet.
+    start: Option<Revision>,
+    /// The confirmed response, until it is its turn.
     share: Option<Share>,
-    /// The start of the preceding request, if the two were in flight together.
-    floor: Option<Revision>,
 }
 
 /// The position of a batch's prepare in a request.
@@ -68,7 +73,11 @@ pub(super) struct Placed {
 
 impl<W> Requested<W> {
     const fn new(number: u64, commands: Vec<W>) -> Self {
-        Self { number, commands, blocks: Vec::new(), share: None, floor: None }
+        Self { number, commands, blocks: Vec::new(), names: Vec::new(), start: None, share: None }
+    }
+
+    const fn has_commands(&self) -> bool {
+        !self.commands.is_empty() || !self.blocks.is_empty()
     }
 
     /// The appends in order.
@@ -93,6 +102,10 @@ pub(super) struct Partition<W> {
     blocks: Vec<(Block, W)>,
     /// The requests in flight, oldest first.
     requested: VecDeque<Requested<W>>,
+    pub(super) named: Named<W>,
+    /// No revision up to this one may be appended any more. It is cleared when only future requests can bring
+    /// revisions, since those are higher anyway.
+    floor: Option<Revision>,
     requests: Confirmations<Settle>,
     /// Confirmed requests that wait for the requests for revisions that were in flight.
     confirmed: Vec<Settle>,
@@ -111,6 +124,8 @@ impl<W> Partition<W> {
             waiting: VecDeque::new(),
             blocks: Vec::new(),
             requested: VecDeque::new(),
+            named: Named::new(),
+            floor: None,
             requests: Confirmations::default(),
             confirmed: Vec::new(),
             applied: End { ballot: Ballot::ZERO, index: Index(0) },
@@ -133,7 +148,8 @@ impl<W> Partition<W> {
             return Vec::new();
         }
         self.abandon_requests();
-        self.waiting.drain(..).chain(self.blocks.drain(..).map(|(_, command)| command)).collect()
+        let named = if planted(Defect::NamesKept) { Vec::new() } else { self.named.take_where(&mut |_| true) };
+        self.waiting.drain(..).chain(self.blocks.drain(..).map(|(_, command)| command)).chain(named).collect()
     }
 
     pub(super) fn write(&mut self, command: W) {
@@ -144,21 +160,31 @@ impl<W> Partition<W> {
         self.blocks.push((block, command));
     }
 
-    /// Whether commands wait for which revisions can be requested now.
+    /// Whether something waits for a request that can be made now.
     pub(super) fn wants_revisions(&self) -> bool {
         let is_active = |leads: Leadership| leads.is_active || planted(Defect::RequestBeforeEpochStart);
-        self.leads.is_some_and(is_active) && !(self.waiting.is_empty() && self.blocks.is_empty())
+        let has_commands = !self.waiting.is_empty() || !self.blocks.is_empty();
+        self.leads.is_some_and(is_active) && (has_commands || self.named.has_due() || self.wants_flush())
     }
 
-    /// Moves at most `count_max` commands into a request, and returns their number.
-    pub(super) fn request_revisions(&mut self, number: u64, count_max: u64) -> u64 {
-        if !self.wants_revisions() || self.waiting.is_empty() || count_max == 0 {
-            return 0;
+    fn wants_flush(&self) -> bool {
+        self.named.newest_flush() > self.requested.back().map(|requested| requested.number)
+    }
+
+    /// Joins a request, if it is needed, with at most `count_max` commands and `names_max` names. Returns the number of
+    /// commands, and the names.
+    pub(super) fn request(&mut self, number: u64, count_max: u64, names_max: usize) -> Option<(u64, &[Name])> {
+        if !self.wants_revisions() {
+            return None;
         }
         let count = usize::try_from(count_max).unwrap_or(usize::MAX).min(self.waiting.len());
+        let names = self.named.request(number, names_max);
+        if count == 0 && names.is_empty() && !self.wants_flush() {
+            return None;
+        }
         let commands = self.waiting.drain(..count).collect();
-        self.requested.push_back(Requested::new(number, commands));
-        count as u64
+        self.requested.push_back(Requested { names, ..Requested::new(number, commands) });
+        self.requested.back().map(|requested| (count as u64, &requested.names[..]))
     }
 
     /// The blocks whose prepares may join the request that is being built. They must not overtake other commands.
@@ -176,6 +202,13 @@ impl<W> Partition<W> {
         self.requested.push_back(requested);
     }
 
+    /// A response waits for its promises. Transactions with higher revisions must not overtake it.
+    pub(super) fn on_unconfirmed(&mut self, number: u64, start: Revision) {
+        if let Ok(index) = self.requested.binary_search_by_key(&number, |requested| requested.number) {
+            self.requested[index].start = Some(start);
+        }
+    }
+
     /// Takes a response, and appends the commands whose turn it is. The response is ignored if its request was
     /// abandoned, belongs to another ballot, or has one already.
     pub(super) fn on_response<R>(
@@ -186,27 +219,70 @@ impl<W> Partition<W> {
         actions: &mut Vec<Action<W, R>>,
     ) {
         let Ok(index) = self.requested.binary_search_by_key(&number, |requested| requested.number) else { return };
-        self.requested[index].share.get_or_insert(share);
-        while let Some(&Requested { share: Some(share), floor, .. }) = self.requested.front() {
-            // The revisions of a request are consecutive, so their starts order them.
-            if Some(share.start) <= floor && !planted(Defect::DescendingResponseUsed) {
-                return self.abandon_requests();
+        let requested = &mut self.requested[index];
+        let start = requested.share.get_or_insert(share).start;
+        requested.start = Some(start);
+        self.named.on_response(number, &requested.names, start);
+        self.append_ready(group, actions);
+    }
+
+    /// Appends commands and named prepares in the order of their revisions, until one lacks its confirmation. A request
+    /// without any response delays no prepare, because the oracle sends its revisions in ascending order.
+    pub(super) fn append_ready<R>(&mut self, group: GroupId, actions: &mut Vec<Action<W, R>>) {
+        loop {
+            if let Some(revision) = self.named.first_revision()
+                && self.requested.iter().find_map(|requested| requested.start).is_none_or(|start| revision <= start)
+            {
+                let Some((prepare, is_recent)) = self.named.take_first() else { break };
+                if is_recent && (Some(revision) > self.floor || planted(Defect::DescendingOrderUsed)) {
+                    self.floor = Some(revision);
+                    actions.push(Action::Append(group, revision, prepare));
+                } else {
+                    actions.push(Action::Veto(group, prepare));
+                }
+            } else if let Some(share) = self.requested.front().and_then(|oldest| oldest.share) {
+                self.use_oldest_response(group, share, actions);
+            } else {
+                break;
             }
-            let oldest = self.requested.pop_front().expect("the loop has found it");
-            actions.extend(oldest.appends(group, share));
-            if let Some(next) = self.requested.front_mut() {
-                next.floor = Some(share.start);
-            }
+        }
+        if self.requested.is_empty() && !self.named.has_sent() {
+            self.floor = None;
         }
     }
 
-    /// Abandons the requests in flight. Their commands go into the next one, in the same order.
+    fn use_oldest_response<R>(&mut self, group: GroupId, share: Share, actions: &mut Vec<Action<W, R>>) {
+        if self.requested[0].has_commands() {
+            // The revisions of a request are consecutive, so the first stands for all.
+            let first = Some(Revision(share.start.0.saturating_add(1)));
+            if first <= self.floor && !planted(Defect::DescendingResponseUsed) {
+                self.requeue_commands();
+                // Without their responses, the named transactions would have to be vetoed.
+                return self.requested.retain(|requested| !requested.names.is_empty());
+            }
+            self.floor = first;
+        }
+        let oldest = self.requested.pop_front().expect("the caller has found it");
+        if self.named.finish_flushes(group, oldest.number, actions) {
+            self.floor = self.floor.max(Some(share.start));
+        }
+        actions.extend(oldest.appends(group, share));
+    }
+
+    /// Abandons the requests in flight. Their commands and names go into the next one.
     pub(super) fn abandon_requests(&mut self) {
-        while let Some(requested) = self.requested.pop_back() {
-            for command in requested.commands.into_iter().rev() {
+        self.requeue_commands();
+        self.requested.clear();
+        self.named.abandon_requests();
+    }
+
+    /// Moves the commands of all requests back to the waiting ones, in the same order.
+    fn requeue_commands(&mut self) {
+        for requested in self.requested.iter_mut().rev() {
+            for command in requested.commands.drain(..).rev() {
                 self.waiting.push_front(command);
             }
-            self.blocks.extend(requested.blocks.into_iter().map(|(placed, command)| (placed.block, command)));
+            self.blocks.extend(requested.blocks.drain(..).map(|(placed, command)| (placed.block, command)));
         }
     }
 
@@ -221,6 +297,7 @@ impl<W> Partition<W> {
             taken.extend(requested.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         }
         taken.extend(self.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
+        taken.extend(self.named.take_where(matches));
         taken
     }
 
@@ -231,7 +308,7 @@ impl<W> Partition<W> {
 
     /// Whether no command is in here.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.blocks.is_empty() && self.requested.is_empty()
+        self.waiting.is_empty() && self.blocks.is_empty() && self.requested.is_empty() && self.named.is_empty()
     }
 
     /// Whether neither a command nor a request is pending.
@@ -243,8 +320,8 @@ impl<W> Partition<W> {
         self.leads.is_some_and(|leads| leads.is_active)
     }
 
-    /// Accepts a request for the end of the log.
-    pub(super) fn settle(&mut self, from: NodeId, number: u64, confirms: bool) {
+    /// Accepts a request for the end of the log. `next_number` is that of this node's next request to the oracle.
+    pub(super) fn settle(&mut self, from: NodeId, number: u64, confirms: bool, next_number: u64) {
         if self.leads.is_none() {
             return;
         }
@@ -252,7 +329,11 @@ impl<W> Partition<W> {
             if planted(Defect::SettleAfterOldestRequest) { self.requested.front() } else { self.requested.back() };
         let after =
             if planted(Defect::SettleIgnoresRequests) { None } else { awaited.map(|requested| requested.number) };
-        let request = Settle { from, number, after };
+        let must_flush = self.named.has_sent() && !planted(Defect::SettleIgnoresNames);
+        if must_flush {
+            self.named.start_flush(next_number);
+        }
+        let request = Settle { from, number, after, flush: must_flush.then_some(next_number) };
         if confirms || planted(Defect::SettleWithoutProof) {
             self.confirmed.push(request);
         } else {
@@ -278,7 +359,11 @@ impl<W> Partition<W> {
             return Vec::new();
         }
         let oldest = self.requested.front().map(|requested| requested.number);
-        self.confirmed.extract_if(.., |request| oldest.is_none() || request.after < oldest).collect()
+        let is_due = |request: &mut Settle| {
+            let has_responses = oldest.is_none() || request.after < oldest;
+            has_responses && request.flush.is_none_or(|flush| self.named.is_flushed(flush))
+        };
+        self.confirmed.extract_if(.., is_due).collect()
     }
 
     /// The state machine moved on; `origin` is the highest up to `index`.
@@ -323,7 +408,7 @@ mod tests {
         partition.lead(Some(Leadership { ballot: Ballot::ZERO, is_active: true }));
         for number in 1..=3 {
             partition.write(number);
-            assert_eq!(partition.request_revisions(number, 10), 1);
+            assert_eq!(partition.request(number, 10, 0), Some((1, &[][..])));
         }
         let mut actions: Vec<Action<u64, ()>> = Vec::new();
         for (number, start) in responses {

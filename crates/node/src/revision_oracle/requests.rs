@@ -4,7 +4,7 @@
 //! leader confirms that before it responds, or the requester does while the request travels, which saves a round trip:
 //!
 //! ```text
-//!   requester ──AllocateAtOnce──► leader ──Unconfirmed: revisions, ballot, voters──► requester
+//!   requester ──Request─────────► leader ──Unconfirmed: revisions, ballot, voters──► requester
 //!             ──Probe───────────► voters ──Promise: ballot─────────────────────────►
 //! ```
 //!
@@ -17,24 +17,16 @@ use base::{Ballot, GroupId, NodeId, Revision};
 use super::partition::Share;
 use super::reads::Round;
 use super::{ALLOCATION_MAX, Action, Message, RevisionOracle, To};
-use crate::protocol::{Allocation, NewGrants, Voters};
-
-/// Who has a quorum confirm the oracle's leader for a request.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Confirmer {
-    /// The leader, before it responds.
-    Leader,
-    /// The sender of the request. Requires [`base::ClusterVersion::REQUESTER_CONFIRMS`].
-    Requester,
-}
+use crate::protocol::{Allocation, Confirmer, NAMES_MAX, Name, NewGrants, UNNAMED, Voters};
 
 /// A request that has no confirmed response yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct InFlight {
     /// The first revisions, which no command gets. Every copy requests them, even if their read has timed out.
     skipped: u32,
-    /// The number of revisions for each partition.
+    /// The number of revisions for each partition. It is 0 for one that only names transactions, or flushes.
     pub(super) shares: Vec<(GroupId, u64)>,
+    names: Vec<Name>,
     /// The first promise that each node has reported for this request, in the order of the nodes.
     promises: Vec<(NodeId, Ballot)>,
     response: Option<(Ballot, Voters, Allocation)>,
@@ -71,24 +63,27 @@ impl<W, R> RevisionOracle<W, R> {
         let skipped = self.waiting.iter().map(|read| read.skipped).max().unwrap_or(0);
         let mut count = u64::from(skipped);
         let mut shares = Vec::new();
+        let mut names = Vec::new();
         let count_max = if has_commands { ALLOCATION_MAX } else { count };
         for group in &self.busy {
             let partition = self.partitions.get_mut(group).expect("a partition of this node");
-            let share = partition.request_revisions(number, count_max - count);
-            if share > 0 {
+            if has_commands
+                && let Some((share, named)) = partition.request(number, count_max - count, NAMES_MAX - names.len())
+            {
                 shares.push((*group, share));
+                names.extend_from_slice(named);
                 count += share;
             }
         }
         let reads = std::mem::take(&mut self.waiting);
         let commands = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
-        let carried = commands + self.request_blocks(number, &mut shares, &mut count, count_max);
-        if carried == 0 && reads.is_empty() {
+        let carried = commands + names.len() + self.request_blocks(number, &mut shares, &mut count, count_max);
+        if shares.is_empty() && reads.is_empty() {
             return 0;
         }
         assert!(count <= ALLOCATION_MAX, "the allocator would ignore a request for {count} revisions");
         self.next_number += 1;
-        self.in_flight.insert(number, InFlight { skipped, shares, promises: Vec::new(), response: None });
+        self.in_flight.insert(number, InFlight { skipped, shares, names, promises: Vec::new(), response: None });
         if !reads.is_empty() {
             let round = Round::new(reads);
             if planted(Defect::ReadInParallel) {
@@ -106,16 +101,22 @@ impl<W, R> RevisionOracle<W, R> {
     }
 
     fn send_request(&self, number: u64, confirmer: Confirmer, actions: &mut Vec<Action<W, R>>) {
-        let shares = self.in_flight[&number].shares.clone();
-        let skipped = u64::from(self.in_flight[&number].skipped);
+        let InFlight { skipped, shares, names, .. } = &self.in_flight[&number];
+        let shares: Vec<_> = shares.iter().copied().filter(|(_, count)| *count > 0).collect();
+        let names = names.clone();
         let since = self.rounds.contains_key(&number).then_some(self.known.grants.newest());
         // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
-        let request = if !self.uses_grants || skipped > 0 {
-            Message::Allocate { number, count: skipped + shares.iter().map(|(_, count)| count).sum::<u64>() }
-        } else if confirmer == Confirmer::Leader {
+        let request = if !self.uses_grants || *skipped > 0 {
+            let count = u64::from(*skipped) + shares.iter().map(|(_, count)| count).sum::<u64>();
+            if names.is_empty() {
+                Message::Allocate { number, count }
+            } else {
+                Message::Request { number, shares: vec![(UNNAMED, count)], since: None, confirmer, names }
+            }
+        } else if self.confirmer == Confirmer::Leader && names.is_empty() {
             Message::AllocateFor { number, shares, since }
         } else {
-            Message::AllocateAtOnce { number, shares, since }
+            Message::Request { number, shares, since, confirmer, names }
         };
         actions.push(Action::Send(To::Leader(GroupId::META), request));
     }
@@ -183,7 +184,12 @@ impl<W, R> RevisionOracle<W, R> {
         actions: &mut Vec<Action<W, R>>,
     ) {
         let Some(request) = self.in_flight.get_mut(&number) else { return };
-        request.response.get_or_insert(response);
+        let (.., allocation) = request.response.get_or_insert(response);
+        for (group, _) in &request.shares {
+            if let Some(partition) = self.partitions.get_mut(group) {
+                partition.on_unconfirmed(number, allocation.before);
+            }
+        }
         self.maybe_use_response(number, actions);
     }
 
@@ -204,6 +210,20 @@ impl<W, R> RevisionOracle<W, R> {
         if request.confirms(*ballot, voters) {
             self.on_confirmed(number, allocation.clone(), actions);
         }
+    }
+
+    /// The leader of `ballot` has confirmed a copy of a request. Its response to the first copy is preferred, because
+    /// the revisions of later requests and of named transactions may lie between the two.
+    pub(super) fn on_confirmed_in(
+        &mut self,
+        number: u64,
+        ballot: Ballot,
+        allocation: Allocation,
+        actions: &mut Vec<Action<W, R>>,
+    ) {
+        let Some(request) = self.in_flight.get_mut(&number) else { return };
+        let first = request.response.take_if(|(of_first, ..)| *of_first == ballot);
+        self.on_confirmed(number, first.map_or(allocation, |(.., first)| first), actions);
     }
 
     /// Uses the first confirmed response to a request.

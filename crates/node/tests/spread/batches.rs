@@ -6,7 +6,9 @@ use base::planted::{Defect, plant};
 use base::{ClusterVersion, GroupId, NodeId};
 use kernel::Protocol;
 use mvcc::{AuthChange, Command, Engine as _, RangeRequest};
-use node::{BatchMessage, Event, PeerMessage, Request, Response, Ticket, TxnQuery, Uncertainty};
+use node::{
+    BatchMessage, BatchResult, Event, LeaderPolicy, PeerMessage, Request, Response, Ticket, TxnQuery, Uncertainty,
+};
 use txn::{CommitProtocol, Entry, Message};
 
 use crate::harness::Setup;
@@ -16,6 +18,8 @@ use crate::{absent, partition, seconds};
 
 const LEADER: NodeId = NodeId(1);
 const GATEWAY: NodeId = NodeId(2);
+/// The last cluster version with batches.
+const FIFTH: ClusterVersion = ClusterVersion(5);
 
 fn started(version: ClusterVersion) -> Cluster {
     let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, 3) }, 3);
@@ -27,7 +31,7 @@ fn started(version: ClusterVersion) -> Cluster {
 
 /// A cluster whose gateway delegates the next transactions.
 fn busy() -> Cluster {
-    let mut cluster = started(ClusterVersion::LATEST);
+    let mut cluster = started(FIFTH);
     assert_eq!(commit_many(&mut cluster, GATEWAY, CommitProtocol::Parallel, 5), 1);
     cluster
 }
@@ -60,9 +64,7 @@ fn version(cluster: &mut Cluster, key: &'static str) -> i64 {
 #[test]
 fn hundreds_of_transactions_on_one_key_need_a_few_records() {
     let cases = CommitProtocol::ALL.into_iter().zip([GATEWAY, LEADER, NodeId(3)]);
-    for ((protocol, on), supported) in
-        cases.flat_map(|case| [(case, ClusterVersion::THIRD), (case, ClusterVersion::LATEST)])
-    {
+    for ((protocol, on), supported) in cases.flat_map(|case| [(case, ClusterVersion::THIRD), (case, FIFTH)]) {
         let mut cluster = started(supported);
         assert_eq!(commit_many(&mut cluster, on, protocol, 300), 296, "{protocol}");
         assert_eq!(version(&mut cluster, "hot"), 300);
@@ -77,9 +79,18 @@ fn decisions(cluster: &Cluster) -> usize {
     mvcc::txn_records(&*cluster.hosts[&LEADER].stores[&GroupId::META].engine.view()).unwrap().decisions.len()
 }
 
-/// Six nodes, of which the leader of group 0 holds no partition, and whose gateway delegates the next transactions.
+/// Six nodes, of which the leader of group 0 holds no partition.
+fn placed() -> Cluster {
+    let setup = Setup { leaders: LeaderPolicy::Colocated, placed: Some((6, 3)), ..Setup::new(Protocol::Raft, 3) };
+    let mut cluster = Cluster::start(Setup { version: FIFTH, ..setup }, 6);
+    cluster.leads_at(GroupId::META, absent::EMPTY);
+    cluster.run_for(seconds(7));
+    cluster
+}
+
+/// Such a cluster whose gateway delegates the next transactions.
 fn busy_with_different_voters() -> Cluster {
-    let mut cluster = absent::settled(3);
+    let mut cluster = placed();
     // The first requests run alone, until this node and then the leader of group 0 know the leaders of the partitions.
     cluster.commit(LEADER, CommitProtocol::Parallel, "first");
     let tickets: Vec<_> = (0..5).map(|_| cluster.transact(LEADER, CommitProtocol::Parallel, "hot", &[1, 2])).collect();
@@ -99,7 +110,7 @@ fn a_node_without_partitions_runs_batches_and_forgets_their_decisions() {
 }
 
 /// Partition 1 loses its majority while a batch has locked a key in the others. Returns whether that can be written
-/// within two seconds.
+/// within three seconds: its leader steps down after one, and its last report expires after another.
 fn is_free_after_the_loss_of_a_partition() -> bool {
     let mut cluster = busy_with_different_voters();
     cluster.deaf = Some(partition(1));
@@ -108,7 +119,7 @@ fn is_free_after_the_loss_of_a_partition() -> bool {
     let [.., free] = requests.map(|(key, ids)| cluster.transact(LEADER, CommitProtocol::Parallel, key, &ids));
     cluster.run_for(seconds(1) / 2);
     assert!(cluster.open_transactions() > 0 && cluster.completion(free).is_none());
-    cluster.run_until("two seconds", |cluster| cluster.now >= start + seconds(2));
+    cluster.run_until("three seconds", |cluster| cluster.now >= start + seconds(3));
     matches!(cluster.completion(free), Some(Completion::Node(Response::Committed { .. })))
 }
 
@@ -121,7 +132,7 @@ fn a_lost_partition_keeps_no_other_key_of_its_batch_locked_and_x28_parallel_comm
 
 #[test]
 fn a_batch_does_not_wait_for_a_key_that_a_lost_partition_keeps_locked() {
-    let mut cluster = absent::settled(3);
+    let mut cluster = placed();
     cluster.commit(LEADER, CommitProtocol::Parallel, "first");
     cluster.deaf = Some(partition(1));
     cluster.transact(LEADER, CommitProtocol::Parallel, "locked", &[1, 2]);
@@ -179,6 +190,20 @@ fn there_are_no_batches_at_cluster_version_2_or_at_3_with_different_voters() {
 }
 
 #[test]
+fn with_ordered_transactions_no_node_delegates_and_a_late_request_is_returned() {
+    let is_request = |message: &PeerMessage| matches!(message, PeerMessage::Batch(BatchMessage::Request { .. }));
+    let mut cluster = started(ClusterVersion::ORDERED_TRANSACTIONS);
+    assert_eq!(commit_many(&mut cluster, GATEWAY, CommitProtocol::Parallel, 10), 0);
+    assert!(!cluster.sent.iter().any(is_request));
+    let late = busy().sent.into_iter().find(is_request).unwrap();
+    cluster.event(LEADER, Event::Peer(GATEWAY, late));
+    assert_eq!(version(&mut cluster, "hot"), 10);
+    assert!(cluster.sent.iter().any(|message| {
+        matches!(message, PeerMessage::Batch(BatchMessage::Response { result: BatchResult::Returned, .. }))
+    }));
+}
+
+#[test]
 fn the_revision_of_any_request_finds_its_batch() {
     let mut cluster = busy();
     for ticket in ["a", "b", "c"].map(|key| cluster.request(GATEWAY, both(key, ALWAYS))) {
@@ -200,27 +225,49 @@ fn a_request_with_outdated_permissions_is_refused_and_the_others_commit() {
     assert_eq!(version(&mut cluster, "k"), 2);
 }
 
-#[test]
-fn a_blocked_request_delays_the_others_of_its_batch_for_a_second() {
+/// How many of three requests run in batches, if a partition with a leader receives no prepare for three seconds.
+fn batched_after_a_delay() -> u64 {
     let mut cluster = busy();
     cluster.loses =
         Box::new(|it| matches!(it, PeerMessage::Transaction(Message::Propose(GroupId(3), Entry::Prepare(_)))));
-    let start = cluster.now;
-    let requests = [("first", [1, 2]), ("blocked", [1, 3]), ("free", [1, 2])];
-    let [_, blocked, free] = requests.map(|(key, ids)| cluster.transact(GATEWAY, CommitProtocol::Parallel, key, &ids));
-    committed(&mut cluster, free);
-    assert_eq!(cluster.now.since(start).as_secs(), 1);
-    assert_eq!(cluster.wait_for(blocked), Completion::Node(Response::TimedOut));
-    assert_eq!(["blocked", "free"].map(|key| version(&mut cluster, key)), [0, 1]);
+    let tickets = ["a", "b", "c"].map(|key| cluster.transact(GATEWAY, CommitProtocol::Parallel, key, &[1, 3]));
+    cluster.run_for(seconds(3));
+    cluster.loses = Box::new(|_| false);
+    for ticket in tickets {
+        committed(&mut cluster, ticket);
+    }
+    cluster.node(GATEWAY).transaction_counts().unwrap().batched - 1
 }
 
-/// How many of 300 transactions on one key run in batches, if a partition ignores them for longer than a batch waits.
+#[test]
+fn a_slow_batch_commits_and_x48_its_timeout_is_found() {
+    assert_eq!(batched_after_a_delay(), 3);
+    plant(Some(Defect::BatchTimesOut));
+    assert_eq!(batched_after_a_delay(), 0);
+}
+
+#[test]
+fn a_batch_stops_waiting_for_a_lock_once_the_partition_of_its_holder_is_lost() {
+    let mut cluster = busy_with_different_voters();
+    cluster.deaf = Some(partition(1));
+    let start = cluster.now;
+    cluster.transact(GATEWAY, CommitProtocol::Parallel, "locked", &[1, 2]);
+    cluster.run_for(seconds(1) / 10);
+    let keys = ["first", "locked", "free"];
+    let [_, blocked, free] = keys.map(|key| cluster.transact(LEADER, CommitProtocol::Parallel, key, &[2, 3]));
+    committed(&mut cluster, free);
+    assert!((seconds(1)..seconds(3)).contains(&cluster.now.since(start)), "{:?}", cluster.now.since(start));
+    assert_eq!(cluster.wait_for(blocked), Completion::Node(Response::TimedOut));
+    assert!(cluster.ids().into_iter().any(|id| cluster.node(id).transaction_counts().unwrap().aborted_batches > 0));
+}
+
+/// How many of 300 transactions on one key run in batches, if a partition ignores them until it has lost its leader.
 fn batched_after_a_pause() -> u64 {
     let mut cluster = busy();
     cluster.deaf = Some(partition(2));
     let tickets: Vec<_> =
         (0..300).map(|_| cluster.transact(GATEWAY, CommitProtocol::Parallel, "hot", &[1, 2])).collect();
-    cluster.run_for(seconds(6) / 5);
+    cluster.run_for(seconds(5) / 2);
     cluster.deaf = None;
     tickets.into_iter().for_each(|ticket| _ = committed(&mut cluster, ticket));
     assert_eq!(version(&mut cluster, "hot"), 305);

@@ -14,7 +14,7 @@ use crate::world::{Cluster, Completion, put};
 const LEADER: NodeId = NodeId(1);
 const COORDINATOR: NodeId = NodeId(2);
 
-fn is_finish(message: &PeerMessage) -> bool {
+pub(crate) fn is_finish(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Transaction(Message::Propose(_, Entry::Finish(..))))
 }
 

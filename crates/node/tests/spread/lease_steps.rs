@@ -1,19 +1,19 @@
 //! The steps of leases that overlap or need no confirmation.
 
 use base::planted::{Defect, plant};
-use base::{GroupId, LeaseId, NodeId};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use mvcc::{Command, LeaseRevoke, LeaseStep, OutcomeResult};
 use node::{LeaseRequestKind, Response};
 
 use crate::world::{Completion, put};
-use crate::{LEASE, NOT_FOUND, granted, granted_at_latest_version, partition, seconds};
+use crate::{LEASE, NOT_FOUND, granted, granted_at, partition, seconds};
 
 const SUBMIT: LeaseRequestKind = LeaseRequestKind::SubmitCopy { partition: GroupId(1) };
 const NO_LEASE: Completion = Completion::Node(Response::Lease(None));
 
 #[test]
 fn concurrent_writes_share_a_note_and_do_not_wait_for_their_copy() {
-    for mut cluster in [granted(1), granted_at_latest_version(1)] {
+    for mut cluster in [granted_at(ClusterVersion::FIRST, 1), granted(1)] {
         cluster.holds = |step| matches!(step, LeaseStep::Copy(_));
         for ticket in [1, 2, 2].map(|node| cluster.request_lease(NodeId(node), LEASE, SUBMIT)) {
             assert_eq!(cluster.wait_for(ticket), Completion::Node(Response::Done));
@@ -31,7 +31,7 @@ fn concurrent_writes_share_a_note_and_do_not_wait_for_their_copy() {
 #[test]
 fn an_isolated_leader_does_not_report_a_lease_as_missing() {
     for defect in [None, Some(Defect::UnconfirmedNotFound)] {
-        let mut cluster = granted(1);
+        let mut cluster = granted_at(ClusterVersion::FIRST, 1);
         cluster.isolate(NodeId(1));
         plant(defect);
         let ticket = cluster.request_lease(NodeId(1), LeaseId(8), SUBMIT);
@@ -43,8 +43,10 @@ fn an_isolated_leader_does_not_report_a_lease_as_missing() {
 
 #[test]
 fn a_deletion_is_reported_only_when_the_partition_has_applied_it() {
-    let latest = || granted_at_latest_version(1);
-    for (mut cluster, defect) in [(granted(1), None), (latest(), None), (latest(), Some(Defect::DeletedTooSoon))] {
+    let latest = || granted(1);
+    for (mut cluster, defect) in
+        [(granted_at(ClusterVersion::FIRST, 1), None), (latest(), None), (latest(), Some(Defect::DeletedTooSoon))]
+    {
         cluster.put(NodeId(2), partition(1), "k", LEASE).unwrap();
         cluster.holds = |step| matches!(step, LeaseStep::End(_));
         let revoked = cluster.propose(NodeId(2), GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id: LEASE }));

@@ -17,7 +17,7 @@ use crate::world::{Cluster, Completion};
 const ORACLE: NodeId = NodeId(1);
 
 fn is_response(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Oracle { message: Message::Time { .. }, .. })
+    matches!(message, PeerMessage::Oracle { message: Message::Time { .. } | Message::Confirmed { .. }, .. })
 }
 
 /// Runs a put at a learner of group 0. Returns its duration, and whether the oracle's leader has confirmed itself.

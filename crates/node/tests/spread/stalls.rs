@@ -5,13 +5,13 @@ use base::planted::{Defect, plant};
 use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::cross_partition::split;
-use mvcc::{Command, DeleteRange, LeaseRevoke, OutcomeResult};
+use mvcc::{Command, DeleteRange, LeaseRevoke, OutcomeResult, Reject};
 use node::{Event, PeerMessage, Request, Transact, TxnPart};
 use txn::CommitProtocol;
 
 use crate::harness::Setup;
-use crate::world::{Cluster, put};
-use crate::{LEASE, partition, seconds};
+use crate::world::{Cluster, Completion, put};
+use crate::{LEASE, LOCKING, VERSIONS, partition, seconds};
 
 const ON: NodeId = NodeId(1);
 const OTHER: LeaseId = LeaseId(8);
@@ -44,7 +44,12 @@ fn stall_with(cluster: &mut Cluster, command: &Command) {
     let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
     cluster.request(
         ON,
-        Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, may_batch: true, parts })),
+        Request::Transact(Box::new(Transact {
+            protocol: CommitProtocol::Parallel,
+            may_batch: true,
+            fails_early: false,
+            parts,
+        })),
     );
     cluster.run_for(seconds(1) / 10);
 }
@@ -65,7 +70,9 @@ fn recover(cluster: &mut Cluster) {
 #[test]
 fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
     // Release 0.3 cannot apply an end without locks.
-    for (version, left) in [(ClusterVersion::LATEST, &["free"][..]), (ClusterVersion::THIRD, &["free", "leased"])] {
+    for (version, left) in
+        [(ClusterVersion::LATEST, &["free"][..]), (LOCKING, &["free"]), (ClusterVersion::THIRD, &["free", "leased"])]
+    {
         let cluster = &mut cluster(version);
         attach(cluster, LEASE, "leased", &[2, 3]);
         attach(cluster, OTHER, "other", &[3, 4]);
@@ -87,7 +94,7 @@ fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
 #[test]
 fn an_open_joint_end_delays_only_writes_to_the_keys_of_its_leases() {
     // Release 0.3 cannot apply the seal.
-    for (version, is_narrow) in [(ClusterVersion::LATEST, true), (ClusterVersion::THIRD, false)] {
+    for (version, is_narrow) in [(ClusterVersion::LATEST, true), (LOCKING, true), (ClusterVersion::THIRD, false)] {
         let cluster = &mut cluster(version);
         attach(cluster, LEASE, "leased", &[1, 2]);
         attach(cluster, OTHER, "other", &[2]);
@@ -96,7 +103,9 @@ fn an_open_joint_end_delays_only_writes_to_the_keys_of_its_leases() {
         cluster.run_for(seconds(1) / 10);
         let puts = ["free", "leased"].map(|key| cluster.propose(ON, partition(2), &put(key, LeaseId(0))));
         cluster.run_for(seconds(1) / 10);
-        assert_eq!(puts.map(|ticket| cluster.completion(ticket).is_some()), [is_narrow, false], "{version}");
+        // An ordered end rejects the put, which its member then repeats in the queue.
+        let is_written = |ticket| matches!(cluster.completion(ticket), Some(Completion::Applied(it)) if it.result != OutcomeResult::Rejected(Reject::Conflict));
+        assert_eq!(puts.map(is_written), [is_narrow, false], "{version}");
         recover(cluster);
     }
 }
@@ -134,8 +143,8 @@ fn many_leases_expire_in_few_transactions_and_no_unrelated_put_waits() {
 }
 
 /// Whether partition 2 keeps a lease that is revoked while this put is stalled there.
-fn keeps_lease(key: &str, lease: LeaseId) -> bool {
-    let cluster = &mut cluster(ClusterVersion::LATEST);
+fn keeps_lease(version: ClusterVersion, key: &str, lease: LeaseId) -> bool {
+    let cluster = &mut cluster(version);
     attach(cluster, LEASE, "leased", &[1, 2]);
     attach(cluster, OTHER, "other", &[2]);
     stall(cluster, key, lease);
@@ -152,13 +161,15 @@ fn keeps_lease(key: &str, lease: LeaseId) -> bool {
 
 #[test]
 fn a_lease_outlasts_a_stalled_transaction_that_locks_one_of_its_keys_or_attaches_one() {
-    assert!(!keeps_lease("locked", LeaseId(0)));
-    for (key, lease) in [("leased", LeaseId(0)), ("locked", LEASE)] {
-        assert!(keeps_lease(key, lease), "{key}");
-        plant(Some(Defect::EndIgnoresLocks));
-        let is_kept = keeps_lease(key, lease);
-        plant(None);
-        assert!(!is_kept, "{} was not noticed", Defect::EndIgnoresLocks.id());
+    for version in VERSIONS {
+        assert!(!keeps_lease(version, "locked", LeaseId(0)));
+        for (key, lease) in [("leased", LeaseId(0)), ("locked", LEASE)] {
+            assert!(keeps_lease(version, key, lease), "{key}");
+            plant(Some(Defect::EndIgnoresLocks));
+            let is_kept = keeps_lease(version, key, lease);
+            plant(None);
+            assert!(!is_kept, "{} was not noticed", Defect::EndIgnoresLocks.id());
+        }
     }
 }
 
@@ -183,20 +194,22 @@ fn skipped_leases_delay_no_other_even_if_they_fill_an_entry() {
 
 #[test]
 fn a_joint_end_that_loses_two_of_its_acceptors_releases_its_locks_and_delays_no_other() {
-    let cluster = &mut cluster(ClusterVersion::LATEST);
-    attach(cluster, LEASE, "leased", &[2, 3]);
-    attach(cluster, OTHER, "other", &[4, 5, 3]);
-    let lost = [1, 2].map(partition);
-    cluster.loses = Box::new(move |message| matches!(message, PeerMessage::Group(it) if lost.contains(&it.group)));
-    start_revocation(cluster, LEASE);
-    cluster.run_for(seconds(1) / 10);
-    assert_eq!(cluster.open_transactions(), 1);
-    start_revocation(cluster, OTHER);
-    cluster.run_for(seconds(7) / 2);
-    check_writable(cluster, 3);
-    assert_eq!(cluster.keys(partition(3)), ["free", "leased"]);
-    cluster.run_for(seconds(4));
-    assert_eq!(cluster.keys(partition(3)), ["free"]);
-    cluster.loses = Box::new(|_| false);
-    recover(cluster);
+    for version in VERSIONS {
+        let cluster = &mut cluster(version);
+        attach(cluster, LEASE, "leased", &[2, 3]);
+        attach(cluster, OTHER, "other", &[4, 5, 3]);
+        let lost = [1, 2].map(partition);
+        cluster.loses = Box::new(move |message| matches!(message, PeerMessage::Group(it) if lost.contains(&it.group)));
+        start_revocation(cluster, LEASE);
+        cluster.run_for(seconds(1) / 10);
+        assert_eq!(cluster.open_transactions(), 1);
+        start_revocation(cluster, OTHER);
+        cluster.run_for(seconds(7) / 2);
+        check_writable(cluster, 3);
+        assert_eq!(cluster.keys(partition(3)), ["free", "leased"]);
+        cluster.run_for(seconds(4));
+        assert_eq!(cluster.keys(partition(3)), ["free"]);
+        cluster.loses = Box::new(|_| false);
+        recover(cluster);
+    }
 }

@@ -1,15 +1,15 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
-use base::{GroupId, Index, LeaseId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Revision};
 use kernel::Role;
 use mvcc::cross_partition::{Evaluation, choose_branches, split};
 use mvcc::{AuthChange, Command, Reject, ReplicationChange, TxnRecords};
 use node::revision_oracle::{Authorization, authorized_at};
 use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
-use txn::{CommitProtocol, Entry, Message, Prepare, Txn, TxnId};
+use txn::{CommitProtocol, Entry, Isolation, Message, Prepare, Txn, TxnId};
 
 use crate::world::{Cluster, Completion, put};
-use crate::{granted, granted_at_latest_version, partition, seconds};
+use crate::{LOCKING, VERSIONS, granted, granted_at, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
 pub(crate) fn both(key: &str, authorized: Index) -> Request {
@@ -20,26 +20,31 @@ pub(crate) fn both(key: &str, authorized: Index) -> Request {
     Request::Transact(Box::new(Transact {
         protocol: CommitProtocol::Parallel,
         may_batch: true,
+        fails_early: false,
         parts: parts.collect(),
     }))
 }
 
 #[test]
 fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
-    check_outdates_writes(&Command::Auth(AuthChange::Disable), granted);
+    for version in [ClusterVersion::FIRST, ClusterVersion::LATEST] {
+        check_outdates_writes(&Command::Auth(AuthChange::Disable), version);
+    }
 }
 
 #[test]
 fn no_partition_takes_a_write_that_was_authorized_before_the_fence() {
-    // Group 0 itself is not involved: a member that has applied the fence authorizes no write.
-    check_outdates_writes(&Command::Replication(Box::new(ReplicationChange::Fence(None))), granted_at_latest_version);
+    for version in VERSIONS {
+        // Group 0 itself is not involved: a member that has applied the fence authorizes no write.
+        check_outdates_writes(&Command::Replication(Box::new(ReplicationChange::Fence(None))), version);
+    }
 }
 
-fn check_outdates_writes(change: &Command, start: fn(u64) -> Cluster) {
+fn check_outdates_writes(change: &Command, version: ClusterVersion) {
     let write =
         |at| Request::Propose { group: partition(1), payload: authorized_at(at, &put("k", LeaseId(0)).encode()) };
     for clock_moves_to in [NodeId(1), NodeId(3)] {
-        let mut cluster = start(2);
+        let mut cluster = granted_at(version, 2);
         let before = cluster.home_applied(NodeId(1));
         let changed = cluster.propose(NodeId(2), GroupId::META, change);
         cluster.wait_for(changed);
@@ -80,7 +85,7 @@ fn a_write_that_names_its_user_is_outdated_only_by_changes_of_that_user_and_its_
         apply.command(&Command::Auth(change).encode(), false).unwrap();
     }
     let alice = mvcc::Identity { user: text("alice"), revision: apply.auth().revision() };
-    let mut cluster = granted_at_latest_version(2);
+    let mut cluster = granted(2);
     let unrelated = || AuthChange::RoleDelete(text("other"));
     for (changes, is_outdated) in [
         (vec![unrelated(), AuthChange::UserDelete(text("bob"))], false),
@@ -115,30 +120,43 @@ pub(crate) const ALWAYS: Index = Index(u64::MAX);
 
 #[test]
 fn transactions_continue_after_one_that_never_prepared_is_forgotten() {
-    let mut cluster = granted(2);
-    cluster.holds = |_| true;
-    let lost = cluster.request(NodeId(1), both("k", ALWAYS));
-    assert_eq!(cluster.wait_for(lost), Completion::Node(Response::TimedOut));
-    cluster.run_for(seconds(35));
-    assert_eq!(cluster.remembered(partition(1)), 0);
-    cluster.release();
-    let next = cluster.request(NodeId(1), both("k", ALWAYS));
-    assert!(matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. })));
+    for version in VERSIONS {
+        let mut cluster = granted_at(version, 2);
+        cluster.holds = |_| true;
+        let lost = cluster.request(NodeId(1), both("k", ALWAYS));
+        assert_eq!(cluster.wait_for(lost), Completion::Node(Response::TimedOut));
+        cluster.run_for(seconds(35));
+        assert_eq!(cluster.remembered(partition(1)), 0);
+        cluster.release();
+        let next = cluster.request(NodeId(1), both("k", ALWAYS));
+        assert!(matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. })));
+    }
 }
 
 #[test]
 fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() {
-    let mut cluster = granted(2);
+    check_restarted_coordinator(LOCKING, Isolation::Locking, &[1]);
+    // It gets no revision unless both participants name it.
+    check_restarted_coordinator(ClusterVersion::LATEST, Isolation::Ordered { fails_early: false }, &[1]);
+    check_restarted_coordinator(ClusterVersion::LATEST, Isolation::Ordered { fails_early: false }, &[1, 2]);
+}
+
+/// Only the partitions in `reached` receive their prepares.
+fn check_restarted_coordinator(version: ClusterVersion, isolation: Isolation, reached: &[u64]) {
+    let mut cluster = granted_at(version, 2);
     let (coordinator, leader) = (NodeId(1), cluster.elected(partition(1)));
     let Request::Transact(transact) = both("k", ALWAYS) else { unreachable!() };
     let groups: Vec<_> = transact.parts.keys().copied().collect();
     // An id that the coordinator's present life does not know.
     let id = TxnId { node: coordinator, number: 0 };
     let txn = Txn::new(id, Revision(1), groups.clone(), transact.protocol, &groups).unwrap();
-    let TxnPart { footprint, operations } = transact.parts[&partition(1)].clone();
-    let prepare = Message::Propose(partition(1), Entry::Prepare(Prepare { txn, footprint, operations }));
     cluster.deaf = Some(partition(1));
-    cluster.event(leader, Event::Peer(coordinator, PeerMessage::Transaction(prepare)));
+    for group in reached.iter().copied().map(partition) {
+        let TxnPart { footprint, operations } = transact.parts[&group].clone();
+        let prepare = Entry::Prepare(Prepare { txn: txn.clone(), footprint, operations, isolation });
+        let to = cluster.elected(group);
+        cluster.event(to, Event::Peer(coordinator, PeerMessage::Transaction(Message::Propose(group, prepare))));
+    }
     cluster.run_for(seconds(1) / 20);
     cluster.event(leader, Event::PeerLost(coordinator));
     cluster.event(leader, Event::PeerConnected(coordinator));
@@ -151,37 +169,39 @@ fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() 
     let (requested_at, read) = (cluster.now, cluster.request(leader, Request::ReadPartitions { groups }));
     assert!(matches!(cluster.wait_for(read), Completion::Node(Response::ReadReadyAt(_))));
     assert!(cluster.now < requested_at + seconds(1));
-    assert_eq!(cluster.all_keys(), [] as [&str; 0]);
+    assert_eq!(cluster.all_keys().len(), if reached.len() == 2 { 2 } else { 0 });
 }
 
 #[test]
 fn a_stuck_transaction_delays_only_reads_of_the_keys_that_it_may_write() {
-    let mut cluster = granted(2);
-    cluster.deaf = Some(partition(2));
-    cluster.request(NodeId(1), both("locked", ALWAYS));
-    cluster.run_for(seconds(1) / 4);
-    let write = cluster.propose(NodeId(1), partition(1), &put("free", LeaseId(0)));
-    let Completion::Applied(written) = cluster.wait_for(write) else { panic!("the put has failed") };
+    for version in VERSIONS {
+        let mut cluster = granted_at(version, 2);
+        cluster.deaf = Some(partition(2));
+        cluster.request(NodeId(1), both("locked", ALWAYS));
+        cluster.run_for(seconds(1) / 4);
+        let write = cluster.propose(NodeId(1), partition(1), &put("free", LeaseId(0)));
+        let Completion::Applied(written) = cluster.wait_for(write) else { panic!("the put has failed") };
 
-    let read = |span| Request::ReadKeys { groups: vec![partition(1)], keys: vec![span] };
-    let (locked, mut delayed) = (txn::Span::Key("locked".into()), Vec::new());
-    for on in cluster.ids() {
-        let whole = Request::ReadPartitions { groups: vec![partition(1)] };
-        let requests = [whole, read(locked.clone()), read(txn::Span::Range("a".into(), None))];
-        delayed.extend(requests.map(|request| cluster.request(on, request)));
-        let free = cluster.request(on, read(txn::Span::Range("a".into(), Some("locked".into()))));
-        let Completion::Node(Response::KeysReadyAt(revision, open)) = cluster.wait_for(free) else {
-            panic!("the read on {on} has not passed the transaction")
-        };
-        assert!(revision >= written.revision, "{revision} misses {}", written.revision);
-        assert!(open[0].1.overlaps(std::slice::from_ref(&locked)), "{open:?}");
-    }
-    cluster.run_for(seconds(1));
-    assert!(delayed.iter().all(|ticket| cluster.completion(*ticket).is_none()));
+        let read = |span| Request::ReadKeys { groups: vec![partition(1)], keys: vec![span] };
+        let (locked, mut delayed) = (txn::Span::Key("locked".into()), Vec::new());
+        for on in cluster.ids() {
+            let whole = Request::ReadPartitions { groups: vec![partition(1)] };
+            let requests = [whole, read(locked.clone()), read(txn::Span::Range("a".into(), None))];
+            delayed.extend(requests.map(|request| cluster.request(on, request)));
+            let free = cluster.request(on, read(txn::Span::Range("a".into(), Some("locked".into()))));
+            let Completion::Node(Response::KeysReadyAt(revision, open)) = cluster.wait_for(free) else {
+                panic!("the read on {on} has not passed the transaction")
+            };
+            assert!(revision >= written.revision, "{revision} misses {}", written.revision);
+            assert!(open[0].1.overlaps(std::slice::from_ref(&locked)), "{open:?}");
+        }
+        cluster.run_for(seconds(1));
+        assert!(delayed.iter().all(|ticket| cluster.completion(*ticket).is_none()));
 
-    cluster.deaf = None;
-    for ticket in delayed {
-        assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_))));
+        cluster.deaf = None;
+        for ticket in delayed {
+            assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_))));
+        }
     }
 }
 
@@ -202,21 +222,23 @@ fn transactions_are_forgotten_as_fast_as_they_come() {
 /// A node can be elected while it installs a snapshot, at the end of which it reloads its transactions.
 #[test]
 fn a_write_that_waits_on_a_new_leader_survives_a_reload() {
-    let (mut cluster, group, elected) = (granted(2), partition(1), NodeId(2));
-    cluster.catch_up();
-    let leader = cluster.elected(group);
-    cluster.hosts.get_mut(&elected).unwrap().keeps_word = true;
-    cluster.request(leader, Request::TransferLeadership { group, to: Some(elected) });
-    let is_elected = |cluster: &Cluster| cluster.node(elected).status(group).unwrap().role == Role::LeaderElect;
-    cluster.run_until("the transfer", is_elected);
+    for version in VERSIONS {
+        let (mut cluster, group, elected) = (granted_at(version, 2), partition(1), NodeId(2));
+        cluster.catch_up();
+        let leader = cluster.elected(group);
+        cluster.hosts.get_mut(&elected).unwrap().keeps_word = true;
+        cluster.request(leader, Request::TransferLeadership { group, to: Some(elected) });
+        let is_elected = |cluster: &Cluster| cluster.node(elected).status(group).unwrap().role == Role::LeaderElect;
+        cluster.run_until("the transfer", is_elected);
 
-    let write = cluster.propose(elected, group, &put("k", LeaseId(0)));
-    cluster.event(elected, Event::TransactionsLoaded { group, kept: TxnRecords::default() });
-    let host = cluster.hosts.get_mut(&elected).unwrap();
-    host.keeps_word = false;
-    for event in std::mem::take(&mut host.word) {
-        cluster.event(elected, event);
+        let write = cluster.propose(elected, group, &put("k", LeaseId(0)));
+        cluster.event(elected, Event::TransactionsLoaded { group, kept: TxnRecords::default() });
+        let host = cluster.hosts.get_mut(&elected).unwrap();
+        host.keeps_word = false;
+        for event in std::mem::take(&mut host.word) {
+            cluster.event(elected, event);
+        }
+        assert!(matches!(cluster.wait_for(write), Completion::Applied(_)));
+        assert_eq!(cluster.all_keys(), ["k"]);
     }
-    assert!(matches!(cluster.wait_for(write), Completion::Applied(_)));
-    assert_eq!(cluster.all_keys(), ["k"]);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use base::{GroupId, Index, LeaseId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use kernel::Protocol;
 use mvcc::{Command, Engine as _, LeaseGrant, LeaseRevoke, OutcomeResult, Put, RangeRequest, Reject};
@@ -22,6 +22,13 @@ impl Cluster {
     /// A cluster with so many nodes and partitions.
     pub(crate) fn new(protocol: Protocol, size: u64, partitions: u64) -> Self {
         Self::start(Setup::new(protocol, partitions), size)
+    }
+
+    /// Three nodes that have had the time to reach a cluster version.
+    pub(crate) fn at_version(version: ClusterVersion, protocol: Protocol, partitions: u64) -> Self {
+        let mut cluster = Self::start(Setup { version, ..Setup::new(protocol, partitions) }, 3);
+        cluster.run_for(crate::seconds(7));
+        cluster
     }
 
     /// A node learns its leases from its rows, as after a start.

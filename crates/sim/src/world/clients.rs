@@ -13,6 +13,7 @@ use mvcc::{
 };
 
 use super::START_US;
+use crate::config::Config;
 use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::locks::LockCall;
 use crate::workload::{
@@ -110,6 +111,8 @@ pub(crate) struct Clients {
     clients: Vec<Client>,
     /// See [`crate::Config::read_levels`].
     read_levels: bool,
+    /// Whether a third of the transactions have no failure branch, so that one false compare can end them.
+    omits_failures: bool,
     pub(crate) calls: BTreeMap<u64, Call>,
     pub(crate) history: Vec<Operation>,
 }
@@ -128,13 +131,20 @@ pub(crate) enum Next {
 }
 
 impl Clients {
-    pub(crate) fn new(plan: &[PlannedOperation], read_levels: bool) -> Self {
+    pub(crate) fn new(plan: &[PlannedOperation], config: &Config) -> Self {
         let count = plan.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
         let mut clients: Vec<Client> = (0..count).map(|_| Client::default()).collect();
         for (index, operation) in plan.iter().enumerate() {
             clients[operation.client as usize].todo.push_back(index);
         }
-        Self { plan: plan.to_vec(), clients, read_levels, calls: BTreeMap::new(), history: Vec::new() }
+        Self {
+            plan: plan.to_vec(),
+            clients,
+            read_levels: config.read_levels,
+            omits_failures: config.mostly_transactions,
+            calls: BTreeMap::new(),
+            history: Vec::new(),
+        }
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -197,7 +207,13 @@ impl Clients {
         }
     }
 
-    fn begin(&mut self, client: u64, number: usize, now: u64, request: ClientRequest) -> Next {
+    fn begin(&mut self, client: u64, number: usize, now: u64, mut request: ClientRequest) -> Next {
+        if let ClientRequest::Write(Command::Txn(txn)) = &mut request
+            && self.omits_failures
+            && number.is_multiple_of(3)
+        {
+            txn.failure.clear();
+        }
         let planned = &self.plan[number];
         let operation = Operation {
             client,
@@ -306,6 +322,7 @@ impl Clients {
                 let failure = vec![Op::Range(read(key_bytes(second), None, false))];
                 ClientRequest::Write(Command::Txn(Txn { compares, success, failure }))
             }
+            Intent::PutHot { other, prev_kv } => self.put_hot(client, other, prev_kv),
             Intent::Grant { ttl_s } => self.grant(client, ttl_s),
             Intent::KeepAlive => match self.clients[client as usize].lease {
                 Some(lease) => ClientRequest::KeepAlive(lease),
@@ -355,6 +372,12 @@ impl Clients {
             success,
             failure: vec![Op::Range(read_prefix(PAIRS, false))],
         }))
+    }
+
+    fn put_hot(&mut self, client: u64, other: u64, prev_kv: bool) -> ClientRequest {
+        let hot = Put { prev_kv, ..put(key_bytes(0), self.value(client, 0)) };
+        let success = vec![Op::Put(hot), Op::Put(put(key_bytes(other), self.value(client, 0)))];
+        ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }))
     }
 
     /// The write of a read-modify-write: nothing happens if a key was changed since it was read.

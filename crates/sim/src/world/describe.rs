@@ -3,7 +3,7 @@
 use kernel::{Body, Message};
 use node::{ForwardResult, PeerMessage};
 use placement::{Replica, Topology};
-use txn::{Entry, Outcome, Response};
+use txn::{Entry, Outcome, Record, Response};
 
 /// One line about a message.
 pub(super) fn describe(message: &PeerMessage) -> String {
@@ -29,6 +29,9 @@ pub(super) fn describe(message: &PeerMessage) -> String {
         PeerMessage::Host(word) => format!("host message {word:x}"),
         PeerMessage::Transaction(txn::Message::Propose(group, entry)) => format!("{group}, {}", describe_entry(entry)),
         PeerMessage::Transaction(txn::Message::Inquire(group, txn)) => format!("{group}, inquire about {}", txn.id),
+        PeerMessage::Transaction(txn::Message::Remind(group, txn, revision)) => {
+            format!("{group}, {} has revision {revision} elsewhere", txn.id)
+        }
         PeerMessage::Transaction(txn::Message::Response(group, id, reply)) => {
             format!("{group} on {id}: {}", describe_response(reply))
         }
@@ -69,8 +72,24 @@ pub(super) fn describe_topology(topology: &Topology) -> String {
     format!("topology {}: {}", topology.version, nodes.chain(rows).chain(growth).collect::<Vec<_>>().join("; "))
 }
 
+/// One line about an applied entry, and the records that it has advanced.
+pub(super) fn describe_step(step: &mvcc::TxnStep) -> String {
+    let advanced = step.advanced.iter().map(|record| describe_record(record));
+    let results: Vec<_> = step.response.iter().map(describe_response).chain(advanced).collect();
+    format!("{}: {}", describe_entry(&step.entry), results.join("; "))
+}
+
+fn describe_record(record: &Record) -> String {
+    let id = record.txn.id;
+    match (record.outcome(), &record.vote) {
+        (Some(Outcome::Committed { revision, .. }), _) => format!("{id} writes at {revision}"),
+        (_, Some(vote)) => format!("{id} votes at {} ({:?})", vote.revision, vote.kind),
+        (_, None) => format!("{id} has no vote"),
+    }
+}
+
 /// One line about an entry of a transaction.
-pub(super) fn describe_entry(entry: &Entry) -> String {
+fn describe_entry(entry: &Entry) -> String {
     match entry {
         Entry::Prepare(part) => format!("prepare {} of {:?}", part.txn.id, part.txn.participants()),
         Entry::Finish(txn, Outcome::Committed { revision, .. }) => format!("{} is committed at {revision}", txn.id),
@@ -83,9 +102,9 @@ pub(super) fn describe_entry(entry: &Entry) -> String {
 }
 
 /// One line about a partition's response to a transaction.
-pub(super) fn describe_response(response: &Response) -> String {
+fn describe_response(response: &Response) -> String {
     match response {
-        Response::Prepared(vote) => format!("prepared at {}", vote.revision),
+        Response::Prepared(vote) => format!("prepared at {} ({:?})", vote.revision, vote.kind),
         response => format!("{response:?}"),
     }
 }

@@ -41,10 +41,10 @@ impl World<'_> {
                 let index = self.index_of(*node);
                 self.machines[index].crash_in_apply = Some(*down_us);
             }
-            Fault::CrashInCommit { node, is_pause, is_decided, down_us } => {
+            Fault::CrashInCommit { node, is_pause, after, down_us } => {
                 let index = self.index_of(*node);
-                let (pause, is_decided, down_us) = (is_pause.then_some(number), *is_decided, *down_us);
-                self.machines[index].crash_in_commit = Some(CrashInCommit { pause, is_decided, down_us });
+                let pause = is_pause.then_some(number);
+                self.machines[index].crash_in_commit = Some(CrashInCommit { pause, after: *after, down_us: *down_us });
             }
             Fault::CrashInMove { step, down_us } => self.faults.add_move_crash(*step, *down_us),
             Fault::Administer(task) => self.administrator.add(*task),

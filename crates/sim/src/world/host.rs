@@ -10,7 +10,7 @@ use txn::{Entry, Message};
 
 use super::{SimEvent, World};
 use crate::counters::Counter;
-use crate::fault::FaultKind;
+use crate::fault::{CommitStep, FaultKind};
 use crate::machine::{ApplyJob, CrashInCommit, IoJob, MachineStatus};
 use crate::random::{between, percent};
 use crate::report::FailureKind;
@@ -124,10 +124,11 @@ impl World<'_> {
                 }
                 *effects -= 1;
             }
-            let dies = self.dies_in_commit(machine, &effect);
+            let pending = self.pending_crash(machine, &effect);
+            let dies = pending.and_then(|(crash, is_due)| is_due.then_some(crash));
             match effect {
-                // A crash loses the messages in transit, so this last one is delivered immediately.
-                Effect::Send(to, message) if dies.is_some_and(|dies| dies.pause.is_none()) => {
+                // A crash loses the messages in transit, so the last ones are delivered immediately.
+                Effect::Send(to, message) if pending.is_some_and(|(crash, _)| crash.pause.is_none()) => {
                     let mut frame = Vec::new();
                     message.encode(&mut frame);
                     self.arrive_frame((self.machines[machine].id, to), None, frame.into());
@@ -154,13 +155,19 @@ impl World<'_> {
         self.arm(machine);
     }
 
-    /// The pending crash that this effect triggers in a coordinator, if any.
-    fn dies_in_commit(&self, machine: usize, effect: &Effect) -> Option<CrashInCommit> {
+    /// The pending crash of a coordinator that must follow this effect, if any, and whether it follows at once.
+    fn pending_crash(&self, machine: usize, effect: &Effect) -> Option<(CrashInCommit, bool)> {
         let crash = self.machines[machine].crash_in_commit?;
-        let Effect::Send(_, PeerMessage::Transaction(Message::Propose(_, entry))) = effect else { return None };
-        let is_meant =
-            if crash.is_decided { matches!(entry, Entry::Finish(..)) } else { matches!(entry, Entry::Prepare(_)) };
-        is_meant.then_some(crash)
+        let Effect::Send(_, PeerMessage::Transaction(Message::Propose(group, entry))) = effect else { return None };
+        match (crash.after, entry) {
+            (CommitStep::FirstPrepare, Entry::Prepare(_)) | (CommitStep::Outcome, Entry::Finish(..)) => {
+                Some((crash, true))
+            }
+            (CommitStep::LastPrepare, Entry::Prepare(part)) => {
+                Some((crash, part.txn.participants().last() == Some(group)))
+            }
+            _ => None,
+        }
     }
 
     fn execute(&mut self, machine: usize, effect: Effect) {

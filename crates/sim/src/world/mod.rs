@@ -215,6 +215,8 @@ pub(crate) struct World<'a> {
     /// By machine: the events that wait for the end of a pause or a stall.
     pub(crate) waiting: Vec<Vec<SimEvent>>,
     pub(crate) healed: bool,
+    /// Whether a testbed counts failed requests itself.
+    allows_failures: bool,
     done: bool,
 }
 
@@ -239,7 +241,7 @@ impl<'a> World<'a> {
             schedule: Schedule::new(START_US),
             machines,
             network: Network::new(size, plan.shape.fair),
-            clients: Clients::new(&plan.operations, config.read_levels),
+            clients: Clients::new(&plan.operations, config),
             watches: WatchClients::new(config),
             hub_requests: BTreeMap::new(),
             procedures: Procedures::default(),
@@ -273,6 +275,7 @@ impl<'a> World<'a> {
             tickets: Tickets { next: 1 },
             waiting: (0..size).map(|_| Vec::new()).collect(),
             healed: false,
+            allows_failures: false,
             done: false,
         }
     }

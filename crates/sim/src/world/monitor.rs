@@ -101,8 +101,8 @@ impl Monitor {
         let is_degraded = oldest.iter().any(|(_, quorum)| quorum.is_none());
         for (group, quorum) in oldest {
             let Some((name, since)) = quorum else { continue };
-            if is_degraded && transactions.holds_locks_in(group) {
-                // The locks may stay until another participant has a quorum again.
+            if is_degraded && transactions.has_open_in(group) {
+                // Its keys may stay blocked until another participant has a quorum again.
                 self.quorums.retain(|(scope, _), _| *scope != Scope::Group(group));
             } else if group == GroupId::META || cluster.topology.role(group) == Role::Live {
                 self.check_progress_of(group, name, since, now)?;

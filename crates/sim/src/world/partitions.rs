@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use base::{GroupId, Revision};
+use bytes::Bytes;
 use kernel::Record;
 use mvcc::cross_partition::batch::BatchPart;
-use mvcc::{Joined, ReadError, Reject};
-use txn::OpenWrites;
+use mvcc::{Command, Joined, ReadError, Reject};
+use txn::{Entry, OpenWrites, Txn};
 
 use super::World;
 use super::expiry::commands;
@@ -41,14 +42,15 @@ impl World<'_> {
                 let (command, revision) = unstamped(entry.payload.clone());
                 let Some(revision) = revision else { continue };
                 let position = LogPosition { group: *group, index: entry.index, origin: entry.origin };
+                let ordered = ordered_transaction(&entry.payload);
                 let result = if is_internal(&entry.payload) {
                     self.leases.record_internal(revision);
-                    self.revisions.assign_internal(revision, position)
+                    self.revisions.assign_internal(revision, position, ordered.as_ref())
                 } else if let Ok(batch) = BatchPart::decode(command.clone()) {
                     self.counters.add(Counter::BatchPrepares, u64::from(batch.size > 1));
                     self.revisions.assign_batch(revision, position, &batch)
                 } else {
-                    self.revisions.assign(revision, position, &command)
+                    self.revisions.assign(revision, position, ordered.as_ref(), &command)
                 };
                 self.counters.count(Counter::RevisionsChecked);
                 self.check(FailureKind::Agreement, result);
@@ -119,4 +121,12 @@ impl World<'_> {
             process.freshness.acknowledge(groups, revision);
         }
     }
+}
+
+/// The transaction of a command that is an ordered prepare.
+fn ordered_transaction(payload: &Bytes) -> Option<Txn> {
+    let Ok(Command::Stamped(stamped)) = Command::decode(payload.clone()) else { return None };
+    let Command::Transaction(entry) = stamped.command else { return None };
+    let Entry::Prepare(part) = *entry else { return None };
+    part.is_ordered().then_some(part.txn)
 }

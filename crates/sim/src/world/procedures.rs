@@ -242,8 +242,11 @@ impl World<'_> {
                 sent.values().for_each(|operations| self.revisions.on_command(operations));
                 self.transactions.on_command(sent, &command);
                 let in_turn = CommitProtocol::ALL[procedure as usize % CommitProtocol::ALL.len()];
-                let (protocol, may_batch) = (self.config.commit.unwrap_or(in_turn), self.config.commit.is_none());
-                Request::Transact(Box::new(Transact { protocol, may_batch, parts }))
+                let protocol = self.config.commit.unwrap_or(in_turn);
+                // In a timed run, the protocol is the server's default, which no request names.
+                let may_batch = self.config.commit.is_none() || self.config.is_timed;
+                let fails_early = mvcc::cross_partition::fails_early(&command);
+                Request::Transact(Box::new(Transact { protocol, may_batch, fails_early, parts }))
             }
         };
         match &request {
@@ -274,6 +277,8 @@ impl World<'_> {
             (Some(Request::Propose { group, .. }), Completion::Applied(outcome)) => match outcome.result {
                 // The steps of a copier are not reported to clients.
                 OutcomeResult::Split(_) | OutcomeResult::Topology(_) => {}
+                // It is repeated as a transaction, and is no progress yet.
+                OutcomeResult::Rejected(Reject::Conflict) => self.record_reported(machine, &[group], outcome.revision),
                 OutcomeResult::Rejected(Reject::Moved) => {
                     self.record_reported(machine, &[group], outcome.revision);
                     self.counters.count(Counter::WritesRerouted);
@@ -284,10 +289,15 @@ impl World<'_> {
                 }
             },
             (Some(Request::Transact(txn)), Completion::Response(Response::Committed { revision, .. })) => {
-                self.counters.count(Counter::CrossPartitionWrites);
                 let partitions: Vec<_> = txn.parts.keys().copied().collect();
-                let lacks_participant = !self.machines[machine].holds_all(&partitions);
-                self.counters.add(Counter::AbsentTransactions, u64::from(lacks_participant));
+                if let [group] = partitions[..] {
+                    self.counters.count(Counter::QueuedWrites);
+                    self.monitor.wrote(group, now);
+                } else {
+                    self.counters.count(Counter::CrossPartitionWrites);
+                    let lacks_participant = !self.machines[machine].holds_all(&partitions);
+                    self.counters.add(Counter::AbsentTransactions, u64::from(lacks_participant));
+                }
                 self.record_reported(machine, &partitions, *revision);
             }
             (Some(Request::ReadGrants), Completion::Response(Response::Granted(revision, _))) => {

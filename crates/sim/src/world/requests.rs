@@ -201,7 +201,7 @@ impl World<'_> {
         let is_changing = self.config.is_elastic || self.config.grows;
         let is_planned = self.plan.faults.iter().all(|planned| planned.fault.is_planned());
         // The cuts of a testbed are not in the plan.
-        let is_calm = is_changing && is_planned && !self.faults.includes(FaultKind::Cut);
+        let is_calm = is_changing && is_planned && !self.faults.includes(FaultKind::Cut) && !self.allows_failures;
         let state = &self.machines[machine];
         let has_started = self.now() >= START_US + WARM_UP_US;
         if is_for_client && is_calm && self.config.profile == Profile::Calm && has_started && !state.injected.removed {

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{ClusterVersion, Fault, GroupId, Index};
-use mvcc::{Engine, EventKind, LeaseChange, OutcomeResult, SplitState, StateHash};
+use mvcc::{Engine, EventKind, LeaseChange, OutcomeResult, SplitState, StateHash, TxnStep};
 use node::{Event, KeyStatus, Ticket};
 
-use super::describe::{describe_entry, describe_response};
+use super::describe::describe_step;
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
@@ -18,6 +18,7 @@ use crate::machine::{ApplyJob, decode_mark, encode_mark};
 use crate::random::{between, percent};
 use crate::report::FailureKind;
 use crate::restrictions::Access;
+use crate::transactions::count_step;
 
 /// Commands in one batch of the engine at most.
 const BATCH_COMMANDS_MAX: usize = 2048;
@@ -97,15 +98,20 @@ impl World<'_> {
         apply.keep_changes();
         let (mut leases, mut expired, mut unsettled) = (Vec::new(), BTreeSet::new(), None);
         let mut ended_in = Vec::new();
+        let mut steps = Vec::new();
         let mut replies: Vec<(Ticket, ClientReply)> = Vec::new();
         while let Some(task) = commands.next() {
             let is_new = settled.is_new(number);
             let outcome = apply.command(&task.payload, is_new || task.reply.is_some())?;
             let changed = apply.take_lease_changes();
+            let new_steps = apply.take_txn_steps();
             if let Some(outcome) = outcome.clone().filter(|_| is_new) {
                 let (revision, is_expiry) = (outcome.revision, matches!(outcome.result, OutcomeResult::LeaseExpire(_)));
-                let added = settled.add(now, task.payload, outcome);
+                let added = settled.add(now, task.payload, outcome, &new_steps);
                 unsettled = unsettled.or(added.err());
+                for step in &new_steps {
+                    count_step(step, &mut self.counters);
+                }
                 for change in changed.iter().filter(|_| group == GroupId::META) {
                     match change {
                         LeaseChange::Closing(lease) => settled.closes(lease.id, is_expiry),
@@ -128,6 +134,7 @@ impl World<'_> {
                 }
             }
             leases.extend(changed);
+            steps.extend(new_steps);
             number = number.map(|number| number + 1);
             replies.extend(task.reply.zip(outcome).map(|(ticket, outcome)| (ticket, ClientReply::Outcome(outcome))));
             if commands.len() > 0 && apply.is_full() {
@@ -136,7 +143,7 @@ impl World<'_> {
             }
         }
         let (index, count) = (mark.position.index, count - commands.len());
-        let (members_changed, steps) = (apply.members_changed(), apply.take_txn_steps());
+        let members_changed = apply.members_changed();
         let (topology_changed, fence_changed) = (apply.topology_changed(), apply.is_fenced() != was_fenced);
         let (state_after, version) = (apply.state(), apply.cluster_version());
         let (revisions, is_stamped) = (apply.take_revisions(), apply.stamped() == count);
@@ -169,6 +176,7 @@ impl World<'_> {
             self.follow_members(machine);
         }
         self.check(FailureKind::Agreement, unsettled);
+        self.check_steps(machine, group, &steps);
         self.counters.count(Counter::Applies);
         // The first node to apply a command is almost always the leader.
         let absent = ended_in.iter().filter(|partitions| !self.machines[machine].holds_all(partitions));
@@ -209,16 +217,6 @@ impl World<'_> {
         if !leases.is_empty() {
             self.notify_lazily(machine, Event::LeasesChanged { group, changes: leases });
         }
-        for step in &steps {
-            self.trace.note(now, 8 + 16 * machine as u64, || {
-                let response = step.response.as_ref().map_or_else(String::new, describe_response);
-                format!("{node} has applied {group}, {}: {response}", describe_entry(&step.entry))
-            });
-            let result = self.transactions.step(group, step, now);
-            if !self.has_lost_writes() {
-                self.check(FailureKind::Agreement, result);
-            }
-        }
         if !steps.is_empty() {
             self.notify_lazily(machine, Event::TransactionsChanged { group, steps });
         }
@@ -234,6 +232,20 @@ impl World<'_> {
         Ok(())
     }
 
+    /// Records the steps of transactions in their ledger.
+    fn check_steps(&mut self, machine: usize, group: GroupId, steps: &[TxnStep]) {
+        let now = self.now();
+        let node = self.machines[machine].id;
+        for step in steps {
+            let describe = || format!("{node} has applied {group}, {}", describe_step(step));
+            self.trace.note(now, 8 + 16 * machine as u64, describe);
+            let result = self.transactions.step(group, step, now);
+            if !self.has_lost_writes() {
+                self.check(FailureKind::Agreement, result);
+            }
+        }
+    }
+
     /// Checks that a member supports the cluster version that it has reached.
     fn reach_cluster_version(
         &mut self,
@@ -243,6 +255,10 @@ impl World<'_> {
         understood: ClusterVersion,
     ) {
         self.counters.count(Counter::VersionsReached);
+        let is_upgrade = group == GroupId::META && self.plan.shape.upgrades_from.is_some();
+        if is_upgrade && version >= ClusterVersion::ORDERED_TRANSACTIONS && self.transactions.has_locking() {
+            self.counters.count(Counter::UpgradesInTransactions);
+        }
         if version > understood {
             let node = self.machines[machine].id;
             return self.fail(

@@ -14,6 +14,7 @@ use std::time::Duration;
 use base::threshold::Thresholds;
 use base::time::micros;
 use base::{GroupId, NodeId, limits};
+use node::TxnCounts;
 use node::revision_oracle::WINDOW;
 use placement::admin::{Cluster, Refusal};
 use placement::{PartitionMap, Topology};
@@ -100,6 +101,31 @@ impl Testbed<'_> {
     /// What has happened so far.
     pub fn counters(&self) -> Counters {
         self.world.borrow().counters.clone()
+    }
+
+    /// The metrics of a node's cross-partition transactions.
+    pub fn transaction_counts(&self, node: NodeId) -> TxnCounts {
+        let world = self.world.borrow();
+        let process = world.machines[world.index_of(node)].process.as_ref();
+        process.and_then(|process| process.node.transaction_counts()).unwrap_or_default()
+    }
+
+    /// The entries that all existing replicas together have applied, or are applying.
+    pub fn applied_entries(&self) -> u64 {
+        let world = self.world.borrow();
+        let processes = world.machines.iter().filter_map(|machine| machine.process.as_ref());
+        processes.flat_map(|process| process.groups.iter()).map(|(_, group)| group.handed.0).sum()
+    }
+
+    /// The size of the peer messages from and to a node, which excludes calls of holders.
+    pub fn peer_bytes(&self, node: NodeId) -> u64 {
+        let network = &self.world.borrow().network;
+        network.links_of(node).into_iter().map(|link| network.link(link).sent_bytes).sum()
+    }
+
+    /// From now on, a failed request gets its reply instead of causing a panic.
+    pub fn allow_failures(&self) {
+        self.world.borrow_mut().allows_failures = true;
     }
 
     /// Sets the round trip between each pair of nodes.

@@ -6,8 +6,8 @@ use base::{Defect, NodeId};
 use node::LeaderPolicy;
 use placement::Factor;
 use sim::{
-    BrokenLinks, Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Saturated, Scenario,
-    Services, Shape, Verdict, Victim, Weather,
+    BrokenLinks, Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Releases, Saturated,
+    Scenario, Services, Shape, Verdict, Victim, Weather,
 };
 use txn::CommitProtocol;
 
@@ -51,8 +51,11 @@ fn both_ways(pairs: impl IntoIterator<Item = (u64, u64)>) -> Vec<(NodeId, NodeId
 
 /// One partition is on the nodes 1, 3 and 5, and moves from 3 over 5 to 1.
 #[test]
-fn a_node_outside_the_core_set_does_not_delay_the_batches_of_the_others() {
-    assert_eq!(broken_links(placed()).check(&both_ways([(1, 3), (4, 5)])), Ok(()));
+fn a_node_outside_the_core_set_does_not_delay_the_transactions_of_the_others() {
+    for releases in [Releases::LOCKING, Releases::CURRENT] {
+        let scenario = broken_links(Config { releases, ..placed() });
+        assert_eq!(scenario.check(&both_ways([(1, 3), (4, 5)])), Ok(()), "{releases:?}");
+    }
 }
 
 fn check_up_to_three_broken_links(config: Config) {
@@ -237,16 +240,20 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn the_rate_of_contended_transactions_returns_after_an_outage() {
-        let rates = |defect, outage, is_leader| {
-            let cluster = Saturated::new(Config { defect, ..Config::new(1) }.with_partitions(4)).unwrap();
-            cluster.rates(outage, is_leader).unwrap()
-        };
-        let (before, after) = rates(None, Outage::Paused, true);
-        assert!(5 * after >= 4 * before, "{before}/s before a pause of the leader, and {after}/s afterwards");
-        let (_, planted) = rates(Some(Defect::ReturnedRequestsPileUp), Outage::Paused, true);
-        assert!(5 * planted < before, "{planted}/s with the defect, and {before}/s without it");
-        let (before, after) = rates(None, Outage::Damaged, false);
-        assert!(5 * after >= 4 * before, "{before}/s before damage on a follower, and {after}/s afterwards");
+        for releases in [Releases::CURRENT, Releases::LOCKING] {
+            let rates = |defect, outage, is_leader| {
+                let cluster = Saturated::new(Config { releases, defect, ..Config::new(1) }.with_partitions(4)).unwrap();
+                cluster.rates(outage, is_leader).unwrap()
+            };
+            let (before, after) = rates(None, Outage::Paused, true);
+            assert!(5 * after >= 4 * before, "{releases:?}: {before}/s before a pause of the leader, then {after}/s");
+            if releases == Releases::LOCKING {
+                let (_, planted) = rates(Some(Defect::ReturnedRequestsPileUp), Outage::Paused, true);
+                assert!(5 * planted < before, "{planted}/s with the defect, and {before}/s without it");
+            }
+            let (before, after) = rates(None, Outage::Damaged, false);
+            assert!(5 * after >= 4 * before, "{releases:?}: {before}/s before damage on a follower, then {after}/s");
+        }
     }
 
     #[test]

@@ -22,27 +22,32 @@ fn row(fault: CommitFault, protocol: CommitProtocol, seeds: &[u64]) -> CommitRow
     row
 }
 
+/// The protocols under which a fault blocks keys in healthy partitions until it ends.
+fn blocked_by(fault: CommitFault, seeds: &[u64]) -> Vec<CommitProtocol> {
+    let blocks = |protocol: &CommitProtocol| {
+        let blocked_us = row(fault, *protocol, seeds).locked_us.expect("a transaction is in flight");
+        blocked_us > CommitFault::DURATION_US * 3 / 4
+    };
+    CommitProtocol::ALL.into_iter().filter(blocks).collect()
+}
+
+#[test]
+fn only_three_phase_commit_tolerates_the_loss_of_the_deciding_partition() {
+    assert_eq!(blocked_by(CommitFault::DecisionSilent, &[7]), [CommitProtocol::Parallel, CommitProtocol::TwoPhase]);
+}
+
 mod soak {
     use super::*;
 
     #[test]
     #[ignore = "soak"]
-    fn only_three_phase_commit_tolerates_a_fault_of_the_coordinator_partition() {
-        let blocks = |protocol, seed| {
-            row(CommitFault::DecisionSilent, protocol, &[seed])
-                .locked_us
-                .map(|us| us > CommitFault::DURATION_US * 3 / 4)
-        };
-        for protocol in [CommitProtocol::Parallel, CommitProtocol::TwoPhase] {
-            // In about half of the runs, the first transaction arrives only halfway through the fault.
-            let seed = (7..27).find(|seed| blocks(protocol, *seed) == Some(true)).expect("a blocked transaction");
-            assert_eq!(blocks(CommitProtocol::ThreePhase, seed), Some(false), "seed {seed}");
-        }
+    fn only_parallel_commit_blocks_while_another_participant_is_lost() {
+        assert_eq!(blocked_by(CommitFault::ParticipantSilent, &[7, 8, 9]), [CommitProtocol::Parallel]);
     }
 
     #[test]
     #[ignore = "soak"]
-    fn recovery_releases_the_locks_of_a_crashed_or_paused_coordinator() {
+    fn recovery_finishes_the_transactions_of_a_crashed_or_paused_coordinator() {
         for protocol in CommitProtocol::ALL {
             for fault in [CommitFault::CoordinatorBefore, CommitFault::CoordinatorAfter, CommitFault::CoordinatorFrozen]
             {

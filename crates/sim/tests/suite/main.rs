@@ -4,6 +4,7 @@
 
 mod availability;
 mod comparisons;
+mod contention;
 mod damage;
 mod jobs;
 mod planted;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use base::NodeId;
 use sim::{
-    Config, Counter, Counters, Disruption, Fault, Goal, JobWork, MoveStep, Plan, PlannedFault, Profile, Report,
-    SplitStep, Verdict,
+    Config, Counter, Counters, Disruption, Fault, Goal, JobWork, MoveStep, Plan, PlannedFault, Profile, Releases,
+    Report, SplitStep, Verdict,
 };
 
 fn config(seed: u64, profile: Profile, seconds: u64) -> Config {
@@ -181,6 +181,41 @@ fn several_partitions_look_like_one_store() {
     met(&counters, &[Counter::LeasesCopied, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
     met(&counters, &[Counter::CrossPartitionWrites, Counter::Backups, Counter::BackupsInTransactions]);
     met(&counters, &[Counter::Compactions, Counter::Sweeps, Counter::SnapshotsInstalled, Counter::MembersJoined]);
+}
+
+/// Runs conflicting transactions on four partitions, with further seeds until all these counters are reached.
+fn check_conflicts(releases: Releases, expected: &[Counter]) {
+    let mut counters = Counters::default();
+    for (seed, profile) in (0..16).zip([Profile::Network, Profile::Crash].into_iter().cycle()) {
+        let config = Config { releases, ..Config::new(seed) }.with_profile(profile);
+        counters.merge(&passes(&config.with_partitions(4).with_conflicts()).counters);
+        if expected.iter().all(|counter| counters.get(*counter) > 0) {
+            break;
+        }
+    }
+    met(&counters, expected);
+}
+
+#[test]
+fn conflicting_transactions_queue_and_stay_serializable() {
+    let expected = [
+        Counter::QueuedPrepares,
+        Counter::QueuedCommits,
+        Counter::QueuedWrites,
+        Counter::IncompleteVotes,
+        Counter::EarlyFailures,
+    ];
+    check_conflicts(Releases::CURRENT, &expected);
+}
+
+#[test]
+fn conflicting_transactions_stay_serializable_with_locks_and_batches() {
+    check_conflicts(Releases::LOCKING, &[Counter::LockingPrepares, Counter::BatchPrepares]);
+}
+
+#[test]
+fn conflicting_transactions_stay_serializable_during_an_upgrade() {
+    check_conflicts(Releases::Upgraded, &[Counter::UpgradesInTransactions, Counter::QueuedPrepares]);
 }
 
 #[test]

@@ -57,7 +57,8 @@ mod soak {
         let installs = [Counter::AppliesInInstalls, Counter::Repairs];
         let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
         let levels = [Counter::SessionReads, Counter::BoundedReads];
-        assert!(tally.counters.get(Counter::BatchPrepares) > 0, "no run has a batch of transactions");
+        let transactions =
+            [Counter::BatchPrepares, Counter::QueuedPrepares, Counter::QueuedWrites, Counter::EarlyFailures];
         let placed = [Counter::AbsentTransactions, Counter::AbsentWatchEvents];
         let users = [
             Counter::PermissionsRevoked,
@@ -66,7 +67,7 @@ mod soak {
             Counter::WritesOutdated,
             Counter::WritesForbidden,
         ];
-        for counter in faults.into_iter().chain(installs).chain(calls).chain(levels).chain(placed).chain(users) {
+        for counter in [&faults[..], &installs, &calls, &levels, &transactions, &placed, &users].concat() {
             assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
         }
         // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.

@@ -11,8 +11,16 @@ use super::compare::{aligned, progress};
 
 const LEGEND: &str = "\
 answer: latency of a cross-partition transaction without faults
-locked: longest time that the fault held locks in healthy partitions; 12 s is the full duration of the fault
+locked: longest time that a transaction blocked its keys in healthy partitions; 12 s is the full duration of the fault
 done, unknown: transactions per run, during the fault, that completed or whose outcome is unknown
+
+A transaction first gets one revision for all its partitions. Each of them queues it behind the conflicting earlier
+ones, and votes as soon as its compares are certain. It writes after the decision, and blocks its keys until then.
+The protocols differ only in where the decision is stored:
+  parallel     in the votes of all its partitions
+  two-phase    in one partition
+  three-phase  in two of three partitions
+A lost partition can block other partitions only through transactions that already have their revision.
 ";
 
 /// Runs every fault under every protocol.

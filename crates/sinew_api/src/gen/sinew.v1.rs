@@ -1180,6 +1180,22 @@ pub struct TopResponse {
     /// The same for the latest hash of the keys, as far as this member holds them.
     #[prost(uint64, tag = "11")]
     pub hash_bytes_left: u64,
+    /// The longest recent wait in the partitions that the member leads, if there was a long one.
+    #[prost(message, optional, tag = "12")]
+    pub long_wait: ::core::option::Option<LongWait>,
+}
+/// A request that has waited for conflicting transactions for a second or more. It is reported for ten seconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LongWait {
+    /// The partition in which it waited.
+    #[prost(uint64, tag = "1")]
+    pub partition: u64,
+    /// The key of the conflict; empty if there is no single one, or if the user may not read it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// How long it had waited, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub wait_ms: u64,
 }
 /// Statistics of the keys with a common prefix.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3610,6 +3626,9 @@ pub struct Node {
     /// Only in Availability: the members that it has been unable to reach for three seconds or more.
     #[prost(uint64, repeated, tag = "19")]
     pub unreachable: ::prost::alloc::vec::Vec<u64>,
+    /// Only in Availability: the longest recent wait in the partitions that it leads, if there was a long one.
+    #[prost(message, optional, tag = "20")]
+    pub long_wait: ::core::option::Option<LongWait>,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {
@@ -5159,7 +5178,7 @@ pub struct ListTransactionsRequest {
     /// Selects one transaction by ID, even if it ended recently, as seen by all reachable members.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Selects one transaction by its commit revision instead.
+    /// Selects one transaction by the revision at which it committed or failed early.
     #[prost(int64, tag = "2")]
     pub revision: i64,
 }
@@ -5185,7 +5204,7 @@ pub struct Transaction {
     /// The member that its client is connected to.
     #[prost(uint64, tag = "2")]
     pub coordinator: u64,
-    /// How long it has been open or waiting for its first locks, in milliseconds; 0 if it has ended.
+    /// How long it has been open or waiting for its admission, in milliseconds; 0 if it has ended.
     #[prost(uint64, tag = "3")]
     pub age_ms: u64,
     /// The commit protocol: parallel, two-phase or three-phase.
@@ -5194,11 +5213,12 @@ pub struct Transaction {
     /// Its partitions, in ascending order.
     #[prost(message, repeated, tag = "5")]
     pub parts: ::prost::alloc::vec::Vec<TransactionPart>,
-    /// The number of requests waiting for its locks, according to the partition leaders that were queried.
+    /// The number of requests waiting for it, according to the partition leaders that were queried. It is a lower bound
+    /// if several of them omit some.
     #[prost(uint64, tag = "6")]
     pub waiting: u64,
-    /// The number of attempts: one, plus one for each time it yielded to an older request. This and the next two fields
-    /// are 0 if the coordinator was not queried or has forgotten the transaction.
+    /// The number of attempts: one, plus one for each restart. This and the next two fields are 0 if the coordinator
+    /// was not queried or has forgotten the transaction.
     #[prost(uint32, tag = "7")]
     pub tries: u32,
     /// Rounds of messages to partitions before the decision.
@@ -5210,6 +5230,12 @@ pub struct Transaction {
     /// The groups that store its decision; none under parallel commit. Only a batch is decided in group 0.
     #[prost(uint64, repeated, tag = "10")]
     pub deciding_groups: ::prost::alloc::vec::Vec<u64>,
+    /// Whether it is known to be queued by its revision instead of taking locks, as from cluster version 6.
+    #[prost(bool, tag = "11")]
+    pub ordered: bool,
+    /// Whether a false compare ended it at once, because its failure branch is empty. Its parts then show an abort.
+    #[prost(bool, tag = "12")]
+    pub failed_early: bool,
 }
 /// The progress of a transaction in one partition.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5223,28 +5249,34 @@ pub struct TransactionPart {
     /// The revision at which it prepared or committed.
     #[prost(int64, tag = "3")]
     pub revision: i64,
+    /// Refines the state.
+    #[prost(enumeration = "transaction_part::Step", tag = "12")]
+    pub step: i32,
     /// The partition's leader, if it was queried. The remaining fields are set only in that case.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
-    /// Transactions whose locks it waits for.
+    /// Transactions that it waits for; if it is ordered, the earliest eight.
     #[prost(string, repeated, tag = "5")]
     pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Transactions that wait for its locks.
+    /// Transactions that wait for it; if it is ordered, at most eight.
     #[prost(string, repeated, tag = "6")]
     pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of further transactions that wait for it.
+    #[prost(uint64, tag = "13")]
+    pub waiting_omitted: u64,
     /// The number of single-partition requests that wait for its locks.
     #[prost(uint64, tag = "7")]
     pub waiting_writes: u64,
-    /// When it acquired its locks, in microseconds since the leader received it.
+    /// When it was named or acquired its locks, in microseconds since the leader received it.
     #[prost(uint64, optional, tag = "8")]
     pub locked_us: ::core::option::Option<u64>,
     /// When it received its revision.
     #[prost(uint64, optional, tag = "9")]
     pub stamped_us: ::core::option::Option<u64>,
-    /// When its prepare entry was applied, which is the partition's vote.
+    /// When the partition voted.
     #[prost(uint64, optional, tag = "10")]
     pub prepared_us: ::core::option::Option<u64>,
-    /// When its outcome was applied and its locks were released.
+    /// When it wrote or aborted, and released its keys.
     #[prost(uint64, optional, tag = "11")]
     pub finished_us: ::core::option::Option<u64>,
 }
@@ -5266,7 +5298,7 @@ pub mod transaction_part {
     pub enum State {
         /// It has not prepared, or it is forgotten.
         Unknown = 0,
-        /// It holds its locks.
+        /// It is queued, or holds its locks.
         Prepared = 1,
         /// It is committed.
         Committed = 2,
@@ -5293,6 +5325,61 @@ pub mod transaction_part {
                 "PREPARED" => Some(Self::Prepared),
                 "COMMITTED" => Some(Self::Committed),
                 "ABORTED" => Some(Self::Aborted),
+                _ => None,
+            }
+        }
+    }
+    /// The step of an ordered transaction that has not finished in a partition.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        /// It has finished, takes locks, or is unknown.
+        None = 0,
+        /// It waits at the leader for its admission.
+        Waiting = 1,
+        /// The leader has named it to the revision oracle, which issues its revision when all its partitions have.
+        Named = 2,
+        /// It is queued without a vote, which depends on earlier transactions.
+        Queued = 3,
+        /// It has voted, and waits for the decision.
+        Voted = 4,
+        /// It is committed, and writes when the earlier conflicting transactions have finished.
+        Decided = 5,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::Waiting => "WAITING",
+                Self::Named => "NAMED",
+                Self::Queued => "QUEUED",
+                Self::Voted => "VOTED",
+                Self::Decided => "DECIDED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "WAITING" => Some(Self::Waiting),
+                "NAMED" => Some(Self::Named),
+                "QUEUED" => Some(Self::Queued),
+                "VOTED" => Some(Self::Voted),
+                "DECIDED" => Some(Self::Decided),
                 _ => None,
             }
         }

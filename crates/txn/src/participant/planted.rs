@@ -5,7 +5,7 @@ use base::{Fault, NodeId, Revision};
 
 use super::{Effect, Participant, Query, QueuePosition, Waiting, Work};
 use crate::entry::{Entry, Response};
-use crate::record::{Store, Vote};
+use crate::record::{Store, Vote, VoteKind};
 use crate::transaction::{Age, TxnId};
 
 impl<W> Participant<W> {
@@ -40,7 +40,7 @@ impl<W> Participant<W> {
         effects: &mut Vec<Effect<W>>,
     ) -> Result<(), Fault> {
         if let Work::Prepare(part) = work {
-            let vote = Vote { revision, evaluation: store.evaluate(&part.operations)? };
+            let vote = Vote { revision, evaluation: store.evaluate(&part.operations)?, kind: VoteKind::Locking };
             self.respond(part.txn.id, Query::Vote, &Response::Prepared(vote), effects);
         }
         Ok(())

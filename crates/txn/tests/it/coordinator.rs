@@ -34,7 +34,14 @@ impl Conversation {
     }
 
     fn votes(&mut self, group: u64, revision: i64, evaluation: &'static str) {
-        self.receive(group, Response::Prepared(Vote { revision: Revision(revision), evaluation: evaluation.into() }));
+        self.receive(
+            group,
+            Response::Prepared(Vote {
+                revision: Revision(revision),
+                evaluation: evaluation.into(),
+                kind: txn::VoteKind::Locking,
+            }),
+        );
     }
 
     /// What it has sent, by group, and its verdicts.

@@ -1,6 +1,7 @@
 //! Tests of individual transaction rules. `explore::txn` checks them in combination.
 
 mod coordinator;
+mod ordered;
 mod participant;
 mod records;
 mod store;
@@ -21,5 +22,5 @@ fn writes(key: &'static str) -> Footprint {
 
 /// Its part in one group: writes one key.
 fn part(txn: &Txn, key: &'static str) -> Prepare {
-    Prepare { txn: txn.clone(), footprint: writes(key), operations: key.into() }
+    Prepare { txn: txn.clone(), footprint: writes(key), operations: key.into(), isolation: txn::Isolation::Locking }
 }

@@ -217,6 +217,17 @@ groups:
             At 100 %, new keys with its prefix are refused. `sinew limit list` shows the prefix. Delete keys, or raise
             the quota with `sinew limit set`.
 
+      - alert: SinewLongTransactionWaits
+        expr: sinew_txn_long_wait_seconds > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "requests wait {{ $value | humanizeDuration }} for transactions on {{ $labels.instance }}"
+          description: >-
+            `sinew status` names the key, and `sinew txn list` the transactions. Restore any lost partition that they
+            need, or let fewer clients write that key.
+
       - alert: SinewLimitRefusesRequests
         expr: sum by (job, limit) (rate(sinew_limit_refused_total{mode="enforce"}[5m])) > 0.1
         for: 5m

@@ -21,6 +21,7 @@ impl State {
                 format!("{} learns that it no longer leads {}", id_of(*node), group_id(*group))
             }
             Step::Write(node, group) => format!("a client writes to {} at {}", group_id(*group), id_of(*node)),
+            Step::Transaction(step) => step.describe(),
             Step::Read(node) => format!("a client reads at {}", id_of(*node)),
             Step::Call(node) => format!("a client reads through a holder at {}", id_of(*node)),
             Step::Hold(node, nth) => format!("{} is called for {:?}", id_of(*node), self.calls[*nth]),

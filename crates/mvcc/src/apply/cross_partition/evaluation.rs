@@ -142,6 +142,12 @@ impl Evaluation {
     pub fn moved() -> Self {
         Self::refusing(&Part::default(), Reject::Moved)
     }
+
+    /// That of a partition whose leader may lack the space for the transaction.
+    #[must_use]
+    pub fn no_space() -> Self {
+        Self::refusing(&Part::default(), Reject::NoSpace)
+    }
 }
 
 /// Reads and compares everything that the part touches. `state` is the state just before the transaction.
@@ -154,16 +160,41 @@ pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Ev
         let (found, holds) = compare::evaluate(view, compare)?;
         compared.push(Compared { number: *number, level: *level, found, holds });
     }
-    let mut evaluator = Evaluator {
-        view,
-        state,
-        counts_only: part.counts_only,
-        deleted: Vec::new(),
-        bytes_left: Threshold::FoundBytes.get(),
-        delete_bytes_left: limits::DELETE_BYTES_MAX,
-        pairs: BTreeMap::new(),
-        found: Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() },
-    };
+    Ok(Evaluation { compared, ..evaluate_ops(view, state, part)? })
+}
+
+/// Adds the pairs to the evaluation of an early vote, just before the part writes. The vote has checked everything that
+/// could reject it, including their size.
+pub(crate) fn complete(
+    view: &dyn View,
+    state: &State,
+    part: &Part,
+    chosen: &Chosen,
+    early: Evaluation,
+) -> Result<Evaluation, Fault> {
+    let mut evaluator =
+        Evaluator { bytes_left: usize::MAX, delete_bytes_left: usize::MAX, ..Evaluator::new(view, state, part) };
+    for (list, op) in part.ops.iter().filter(|(list, _)| chosen.contains(*list)) {
+        let seen = match op {
+            Op::Range(range) if range.revision.0 <= 0 => {
+                evaluator.take(&Span::new(&range.key, &range.range_end), evaluator.values_needed(range))
+            }
+            Op::Put(put) => evaluator.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv)),
+            Op::DeleteRange(delete) => evaluator.delete(*list, delete),
+            Op::Range(_) | Op::Txn(_) | Op::Empty => Ok(()),
+        };
+        match seen {
+            Ok(()) => {}
+            Err(ReadError::Fault(fault)) => return Err(fault),
+            Err(ReadError::Reject(reject)) => unreachable!("a read without a limit was rejected: {reject}"),
+        }
+    }
+    Ok(Evaluation { pairs: evaluator.pairs.into_values().collect(), counted: evaluator.found.counted, ..early })
+}
+
+/// [`evaluate`] without the compares.
+pub(super) fn evaluate_ops(view: &dyn View, state: &State, part: &Part) -> Result<Evaluation, Fault> {
+    let mut evaluator = Evaluator::new(view, state, part);
     for (list, op) in &part.ops {
         let seen = match op {
             Op::Range(range) => evaluator.range(range),
@@ -195,7 +226,20 @@ struct Evaluator<'a> {
     found: Evaluation,
 }
 
-impl Evaluator<'_> {
+impl<'a> Evaluator<'a> {
+    fn new(view: &'a dyn View, state: &'a State, part: &Part) -> Self {
+        Self {
+            view,
+            state,
+            counts_only: part.counts_only,
+            deleted: Vec::new(),
+            bytes_left: Threshold::FoundBytes.get(),
+            delete_bytes_left: limits::DELETE_BYTES_MAX,
+            pairs: BTreeMap::new(),
+            found: Evaluation { nested_in: part.nested_in.clone(), ..Evaluation::default() },
+        }
+    }
+
     fn range(&mut self, range: &RangeRequest) -> Result<(), ReadError> {
         check_range(self.state, range)?;
         let span = Span::new(&range.key, &range.range_end);

@@ -4,7 +4,7 @@
 //! the keys. The crate `txn` provides isolation.
 //!
 //! ```text
-//! Txn ──split──► Part of each group ──evaluate, under its locks──► Evaluation of each group
+//! Txn ──split──► Part of each group ──evaluate, at its revision──► Evaluation of each group
 //!                                                                       │
 //!        each group writes ◄── the lists that run ◄── choose_branches ──┤
 //!      the client receives ◄── the whole, replayed ◄── build_response ──┘
@@ -12,6 +12,7 @@
 //!
 //! - `part`: the compares and operations of one partition, and their positions in the transaction.
 //! - `evaluation`: what a partition reads for its part, before anything is written.
+//! - `early_vote`: the evaluation of a queued part, whatever its `earlier_writes` turn out to be.
 //! - `response`: replays the whole transaction in a store built from the evaluations.
 //! - `batch`: many small transactions as one.
 //! - `decision`: the branch of a transaction or a batch, from its votes.
@@ -21,15 +22,19 @@
 pub mod batch;
 mod codec;
 mod decision;
+mod earlier_writes;
+mod early_vote;
 mod evaluation;
 mod part;
 mod response;
 mod salvage;
 
 pub use decision::decide;
-pub(crate) use evaluation::evaluate;
+pub(crate) use earlier_writes::EarlierWrites;
+pub(crate) use early_vote::{EarlyVote, early_vote};
 pub use evaluation::{Chosen, Evaluation, choose_branches};
-pub use part::{GroupsOf, Part, footprint, locked, split};
+pub(crate) use evaluation::{complete, evaluate};
+pub use part::{GroupsOf, Part, fails_early, footprint, locked, split};
 pub use response::build_response;
 pub use salvage::{salvage, salvage_from};
 

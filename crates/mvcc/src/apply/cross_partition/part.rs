@@ -5,12 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
 use txn::Footprint;
 
 use super::evaluation::Chosen;
+use crate::apply::txn::needs_existing;
 use crate::model::auth::{Need, Right};
-use crate::model::command::{Command, Compare, LeaseInstance, Op, Txn};
+use crate::model::command::{Command, Compare, LeaseInstance, Op, Put, Txn};
 use crate::model::span::Span;
 
 /// The number of the list of operations that runs at a nesting level if its compares hold.
@@ -78,7 +80,18 @@ impl Part {
         self.ops.iter().filter(|(list, _)| chosen.contains(*list)).map(|(_, op)| op)
     }
 
-    /// The keys that it locks.
+    /// The puts of all its lists.
+    pub(crate) fn puts(&self) -> impl Iterator<Item = &Put> {
+        self.ops.iter().filter_map(|(_, op)| if let Op::Put(put) = op { Some(put) } else { None })
+    }
+
+    /// Whether neither its effect nor its response depends on any pair.
+    pub(crate) fn is_blind(&self) -> bool {
+        let is_plain = |op: &Op| matches!(op, Op::Put(put) if !put.prev_kv && !needs_existing(put));
+        self.compares.is_empty() && self.ops.iter().all(|(_, op)| is_plain(op))
+    }
+
+    /// The keys that it uses.
     #[must_use]
     pub fn footprint(&self) -> Footprint {
         locks_for(self.needs())
@@ -95,6 +108,12 @@ impl Part {
         let success = self.ops.iter().map(|(_, op)| op.clone()).collect();
         Txn { compares, success, failure: Vec::new() }.needs()
     }
+}
+
+/// Whether a single false compare determines both the effect of a command and its response.
+#[must_use]
+pub fn fails_early(command: &Command) -> bool {
+    matches!(command, Command::Txn(txn) if txn.failure.is_empty() || planted(Defect::EarlyFailureDropsWrites))
 }
 
 /// What a command may read and write in its store. Where that is not known before, it is everything.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
-use txn::{Entry, Outcome, Progress, Record, Txn};
+use txn::{Entry, Outcome, Record, Txn};
 
 use super::decision::decide;
 use crate::apply::machine::{Machine, TxnRecords, txn_records};
@@ -50,8 +50,11 @@ pub fn salvage_from(
     // On a standby, a transaction has no record, and is whole up to the revision that every partition has imported.
     let mut imported = Revision(i64::MAX);
     for (group, here) in kept.0.iter().filter(|(group, _)| engines.contains_key(group)) {
-        let open = here.records.iter().filter(|record| matches!(record.progress, Progress::Open { .. }));
-        let ends = open.map(|record| Entry::Finish(record.txn.clone(), kept.outcome(&record.txn)));
+        // Newest first, so that no record gets to vote on outcomes that were only chosen here.
+        let ends = here.open_newest_first().map(|record| {
+            let outcome = if record.vote.is_some() { kept.outcome(&record.txn) } else { Outcome::Aborted };
+            Entry::Finish(record.txn.clone(), outcome)
+        });
         let store = without_split(after(&engines[group], Space::of(*group)?, ends)?)?;
         let state = state(&*store)?;
         if state.check_readable().is_err() {
@@ -95,10 +98,7 @@ impl RecordsByGroup {
 
     /// How a transaction ends: as it did anywhere, else as recovery would decide if there were no other replicas.
     fn outcome(&self, txn: &Txn) -> Outcome {
-        let closed = txn.participants().iter().find_map(|group| match &self.record(*group, txn)?.progress {
-            Progress::Closed(outcome) => Some(outcome.clone()),
-            Progress::Open { .. } => None,
-        });
+        let closed = txn.participants().iter().find_map(|group| self.record(*group, txn)?.decided());
         let decided = || {
             let voted = self.voted(txn)?;
             if txn.acceptors().is_empty() { Some(voted) } else { self.accepted(txn) }
@@ -108,10 +108,10 @@ impl RecordsByGroup {
 
     /// The commit that follows from the votes, if all are here.
     fn voted(&self, txn: &Txn) -> Option<Outcome> {
-        let vote = |group: &GroupId| self.record(*group, txn)?.vote.as_ref();
-        let votes: Vec<_> = txn.participants().iter().map(vote).collect::<Option<_>>()?;
-        let branch = decide(votes.iter().copied())?;
-        Some(Outcome::Committed { revision: votes.iter().map(|vote| vote.revision).max()?, branch })
+        let vote = |group: &GroupId| Some((*group, self.record(*group, txn)?.vote.clone()?));
+        let votes = txn.participants().iter().map(vote).collect::<Option<_>>()?;
+        let revision = txn::coordinator::commit_revision(&votes)?;
+        Some(Outcome::Committed { revision, branch: decide(votes.values())? })
     }
 
     /// What a decision record has accepted in the highest attempt.
@@ -123,14 +123,16 @@ impl RecordsByGroup {
         accepted.max_by_key(|(attempt, _)| *attempt).map(|(_, outcome)| outcome.clone())
     }
 
-    /// The lowest revision of a transaction that one partition has written, and whose prepare a live one lacks. The
+    /// The lowest revision of a transaction that one partition has committed, and whose vote a live one lacks. The
     /// targets of a retired one have all its commits, however far its own replica lags.
     fn first_torn(&self, is_live: impl Fn(&GroupId) -> bool) -> Option<Revision> {
-        let torn = |Record { txn, progress, .. }: &Record| {
-            let Progress::Closed(Outcome::Committed { revision, .. }) = progress else { return None };
-            let is_unforgotten = |group| self.0.get(group).is_some_and(|there| txn.begin > there.floor);
-            let lacks = |group| is_live(group) && is_unforgotten(group) && self.record(*group, txn).is_none();
-            txn.participants().iter().any(lacks).then_some(*revision)
+        let torn = |record: &Record| {
+            let Some(Outcome::Committed { revision, .. }) = record.decided() else { return None };
+            let lacks_vote = |group: &GroupId| match self.record(*group, &record.txn) {
+                Some(there) => there.vote.is_none() && there.outcome().is_none(),
+                None => self.0.get(group).is_some_and(|there| record.txn.begin > there.floor),
+            };
+            record.txn.participants().iter().any(|group| is_live(group) && lacks_vote(group)).then_some(revision)
         };
         self.0.values().flat_map(|here| &here.records).filter_map(torn).min()
     }

@@ -17,6 +17,7 @@
 //! | `members` | whether the members or the topology have changed |
 //! | `import` | the progress of an import |
 //! | `txn_table` | the records of cross-partition transactions |
+//! | `txn_queue` | the order and the keys of the open ones |
 //!
 //! The other modules have no state. Their functions take the parts that they use.
 //!
@@ -36,6 +37,7 @@ mod refound;
 mod split;
 mod staged_store;
 mod txn_participant;
+mod txn_queue;
 mod txn_table;
 
 use std::sync::Arc;
@@ -45,6 +47,7 @@ use base::{ClusterVersion, Fault, Revision, Threshold, limits};
 use bytes::Bytes;
 
 use crate::apply::cross_partition::batch::BatchPart;
+use crate::apply::cross_partition::footprint;
 use crate::apply::import_plan::LastWritten;
 use crate::metadata::auth::Auth;
 use crate::metadata::import::ImportState;
@@ -76,6 +79,7 @@ use prepared::{HeldBack, Prepared};
 use staged_store::{Finished, StagedStore};
 use txn_participant::Participant;
 pub use txn_participant::TxnStep;
+use txn_queue::Queue;
 use txn_table::{TxnChanges, TxnTable};
 pub use txn_table::{TxnRecords, has_txn_records, txn_records};
 
@@ -91,6 +95,8 @@ pub struct Machine {
     settings: Settings,
     buckets: Buckets,
     txns: TxnTable,
+    /// A batch takes it, so it is also empty after one that was dropped.
+    queue: Queue,
     prepared: Prepared,
     held_back: HeldBack,
     importer: Importer,
@@ -110,7 +116,8 @@ impl Machine {
         let txns = TxnTable::load(view)?;
         let (prepared, held_back) = (Prepared::load(&txns, &state), HeldBack::load(view, &state)?);
         let (mark, importer) = (mark(view)?, Importer::load(view)?);
-        Ok(Self { space, state, mark, settings, buckets, txns, prepared, held_back, importer })
+        let queue = Queue::load(&txns)?;
+        Ok(Self { space, state, mark, settings, buckets, txns, queue, prepared, held_back, importer })
     }
 
     /// The group that owns the store.
@@ -193,6 +200,7 @@ impl Machine {
             members: Members::default(),
             importer: self.importer,
             txns: TxnChanges::default(),
+            queue: if self.queue.is_empty() { Queue::load(&self.txns)? } else { std::mem::take(&mut self.queue) },
             txn_steps: Vec::new(),
             revisions: Vec::new(),
             stamped: 0,
@@ -213,6 +221,7 @@ pub struct Apply<'a> {
     members: Members,
     importer: Importer,
     txns: TxnChanges,
+    queue: Queue,
     txn_steps: Vec<TxnStep>,
     revisions: Vec<Revision>,
     stamped: usize,
@@ -256,7 +265,8 @@ impl Apply<'_> {
     }
 
     /// The revisions of the stamped commands since the last call, whether or not they wrote anything, and the
-    /// [padding](txn::Block) after them.
+    /// [padding](txn::Block) after them. An ordered transaction is issued one for each participant, and uses the last.
+    /// Each participant reports its own, so all are reported only when all have prepared.
     pub fn take_revisions(&mut self) -> Vec<Revision> {
         std::mem::take(&mut self.revisions)
     }
@@ -392,7 +402,7 @@ impl Apply<'_> {
     /// engine until the batch is written; if that fails the node must stop.
     #[must_use = "the batch has to be written"]
     pub fn finish(self, mark: Bytes) -> (Batch, Vec<Change>) {
-        let Self { machine, mut store, settings, importer, txns, broken, .. } = self;
+        let Self { machine, mut store, settings, importer, txns, queue, broken, .. } = self;
         assert!(!broken, "a batch was finished after a fault");
         settings.write_reserve(&mut store.rows, &machine.settings);
         if planted(Defect::MarkApart) {
@@ -405,6 +415,7 @@ impl Apply<'_> {
         (machine.settings, machine.importer) = (settings, importer);
         machine.buckets.write(&batch);
         machine.txns.write(txns);
+        machine.queue = queue;
         if state.is_retired() {
             (machine.buckets, machine.held_back) = Default::default();
         }
@@ -457,6 +468,9 @@ impl Apply<'_> {
         if command.is_about_cluster() && !self.machine.space.is_first() {
             return Err(Reject::NotInFirstGroup.into());
         }
+        if self.conflicts_with_queue(command) {
+            return Err(Reject::Conflict.into());
+        }
         let reserved = self.settings.admit(command)?;
         let before = self.store.progress();
         let result = self.perform(command, budget);
@@ -468,6 +482,13 @@ impl Apply<'_> {
             Err(ReadError::Fault(_)) => {}
         }
         result
+    }
+
+    fn conflicts_with_queue(&self, command: &Command) -> bool {
+        !self.queue.is_empty()
+            && matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_))
+            && self.queue.blocks(self.store.state().revision_after(), &footprint(command))
+            && !planted(Defect::PutPassesQueue)
     }
 
     fn perform(&mut self, command: &Command, budget: &mut Budget) -> Result<OutcomeResult, ReadError> {
@@ -550,6 +571,12 @@ impl Apply<'_> {
             let revision = self.store.entered().unwrap_or(Revision(0));
             let padding = 1..=i64::from(BatchPart::padding_of(&part.operations));
             self.revisions.extend(padding.map(|offset| Revision(revision.0 + offset)));
+            if part.is_ordered() && self.revisions.pop().is_some() {
+                let issued = part.txn.participants().iter().rev().zip((0..=revision.0).rev());
+                let group = self.machine.space.group();
+                let own = issued.filter(|(it, _)| **it == group || planted(Defect::RevisionCountedOnce));
+                self.revisions.extend(own.map(|(_, own)| Revision(own)));
+            }
         }
         self.participant().apply(entry)?;
         Ok(OutcomeResult::Transaction)
@@ -582,7 +609,7 @@ impl Apply<'_> {
     }
 
     fn participant(&mut self) -> Participant<'_> {
-        let Self { machine, txns, txn_steps, store, settings, leases, .. } = self;
-        Participant { table: &machine.txns, changes: txns, steps: txn_steps, store, settings, leases }
+        let Self { machine, txns, queue, txn_steps, store, settings, leases, .. } = self;
+        Participant { table: &machine.txns, changes: txns, queue, steps: txn_steps, store, settings, leases }
     }
 }

@@ -11,3 +11,8 @@ pub(super) fn write_previous_mark(rows: &mut Staged, previous: Option<Bytes>) {
         rows.put(Bytes::from_static(keys::MARK), previous);
     }
 }
+
+/// `WritePassesReader`: the same keys, as if they were only read.
+pub(super) fn as_reader(footprint: &txn::Footprint) -> txn::Footprint {
+    txn::Footprint { shared: [&footprint.shared[..], &footprint.exclusive].concat(), exclusive: Vec::new() }
+}

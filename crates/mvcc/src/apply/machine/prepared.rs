@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base::planted::{Defect, planted};
 use base::{Fault, Revision};
-use txn::{Progress, Record, TxnId};
+use txn::{Record, TxnId};
 
 use super::txn_table::TxnTable;
 use crate::model::outcome::Change;
@@ -35,7 +36,7 @@ impl Prepared {
         let mut prepared = Self::default();
         // The revision is below that of everything that has prepared.
         if state.ahead > 0 {
-            table.open().for_each(|record| prepared.follow(record));
+            table.open().for_each(|record| prepared.follow(record, None));
         }
         prepared
     }
@@ -53,12 +54,14 @@ impl Prepared {
         self.0.first().is_some_and(|(prepared, _)| *prepared <= revision)
     }
 
-    pub(super) fn follow(&mut self, record: &Record) {
-        let Some(vote) = &record.vote else { return };
-        match record.progress {
-            Progress::Open { .. } => self.0.insert((vote.revision, record.txn.id)),
-            Progress::Closed(_) => self.0.remove(&(vote.revision, record.txn.id)),
-        };
+    /// `before` is the revision at which the record was open until now, if it was.
+    pub(super) fn follow(&mut self, record: &Record, before: Option<Revision>) {
+        match (record.open_at(), before) {
+            (Some(_), _) if record.vote.is_none() && planted(Defect::WatchPassesUnvoted) => {}
+            (Some(revision), _) => drop(self.0.insert((revision, record.txn.id))),
+            (None, Some(revision)) => drop(self.0.remove(&(revision, record.txn.id))),
+            (None, None) => {}
+        }
     }
 
     /// How far a store is complete that has got writes up to `newest`.

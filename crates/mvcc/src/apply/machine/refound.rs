@@ -3,7 +3,7 @@
 //! Invariant: afterwards the store agrees with group 0, whichever entries it lacks. It has all rules and no key that a
 //! rule has moved, no copy of a lease that has ended, and no history that a watcher could mistake for the lost one.
 //!
-//! Prepared transactions stay open, so that the commit protocol ends them as it does in the other participants. Their
+//! Records with a vote stay open, so that the commit protocol ends them as it does in the other participants. Their
 //! writes may then be below the compaction floor. Reads wait for them, and no watch starts there.
 
 use base::{Fault, Revision};
@@ -46,9 +46,11 @@ pub(super) fn refound(apply: &mut Apply<'_>, cluster: &dyn View, revision: Revis
     }
     let moved = learn_rules(store, settings, cluster)?;
     let ended = if store.state().is_retired() { Vec::new() } else { ended_copies(store, cluster)? };
+    // A vote may be among the lost entries, and must not be cast differently now.
+    apply.participant().abort_open(|record| record.vote.is_none())?;
     if !(moved.is_empty() && ended.is_empty()) {
-        // They may have locked the keys that are about to be deleted.
-        apply.participant().abort_open()?;
+        // They may use the keys that are about to be deleted.
+        apply.participant().abort_open(|_| true)?;
     }
 
     let Apply { store, leases, txns, .. } = apply;

@@ -164,9 +164,9 @@ impl StagedStore {
         self.place(newest);
     }
 
-    /// Notes whether the transaction of this record is prepared.
-    pub(super) fn follow(&mut self, record: &Record) {
-        self.prepared.follow(record);
+    /// Notes whether the transaction of this record is prepared; see [`Prepared::follow`].
+    pub(super) fn follow(&mut self, record: &Record, before: Option<Revision>) {
+        self.prepared.follow(record, before);
         if !self.prepared.is_empty() {
             // Later changes are reported when this transaction finishes.
             self.keep_changes();

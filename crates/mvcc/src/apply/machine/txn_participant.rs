@@ -2,6 +2,8 @@
 //!
 //! Invariant: a committed transaction writes at its own revision, which the store has not passed; see `staged_store`.
 
+mod ordered;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use txn::{Decision, Entry, Outcome, Progress, Record, Store, TxnId};
 use super::cluster::Settings;
 use super::leases::Leases;
 use super::staged_store::StagedStore;
+use super::txn_queue::Queue;
 use super::txn_table::{Location, TxnChanges, TxnTable, decoded, txn_records};
 use super::{lease_copies, split};
 use crate::apply::cross_partition::batch::{self, BatchPart, Branches, is_batch};
@@ -34,10 +37,12 @@ const COMMITTED: &[u8] = b"of a committed transaction";
 pub struct TxnStep {
     /// The entry.
     pub entry: Entry,
-    /// The group's response to it.
+    /// The group's response to it, unless that is up to the queue.
     pub response: Option<txn::Response>,
     /// The record of the transaction after it.
     pub record: Option<Arc<Record>>,
+    /// The queued records that have voted or written as a result, by revision. They may include its own.
+    pub advanced: Vec<Arc<Record>>,
     /// The [`Store::floor`] after it.
     pub floor: Revision,
 }
@@ -46,6 +51,7 @@ pub struct TxnStep {
 pub(super) struct Participant<'a> {
     pub(super) table: &'a TxnTable,
     pub(super) changes: &'a mut TxnChanges,
+    pub(super) queue: &'a mut Queue,
     pub(super) steps: &'a mut Vec<TxnStep>,
     pub(super) store: &'a mut StagedStore,
     pub(super) settings: &'a Settings,
@@ -55,21 +61,28 @@ pub(super) struct Participant<'a> {
 impl Participant<'_> {
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), Fault> {
         let revision = self.store.entered().unwrap_or(Revision(0));
-        let response = txn::apply(self, entry, revision)?;
-        let record = entry.txn().map(|txn| self.record(txn.id)).transpose()?.flatten();
+        let before = entry.txn().and_then(|txn| self.open_at(txn.id));
+        let listed = self.list_ending_keys(entry)?;
+        let response = txn::apply(self, listed.as_ref().unwrap_or(entry), revision)?;
+        let mut record = entry.txn().map(|txn| self.record(txn.id)).transpose()?.flatten();
+        let mut advanced = Vec::new();
+        if let Some(record) = &mut record {
+            advanced = self.advance(record, before)?;
+            if let Some(own) = advanced.first().filter(|first| first.txn.id == record.txn.id) {
+                *record = Arc::clone(own);
+            }
+        }
         let floor = self.floor();
-        self.steps.push(TxnStep { entry: entry.clone(), response, record, floor });
+        self.steps.push(TxnStep { entry: entry.clone(), response, record, advanced, floor });
         split::drain(self.store, None);
         self.store.maybe_catch_up();
         Ok(())
     }
 
-    /// Aborts all open transactions. Their votes stay on record, so the other participants decide as they would have.
-    pub(super) fn abort_open(&mut self) -> Result<(), Fault> {
-        for record in txn_records(&self.store.rows)?.records {
-            if matches!(record.progress, Progress::Open { .. }) {
-                self.apply(&Entry::Finish(record.txn, Outcome::Aborted))?;
-            }
+    /// Aborts the undecided records that match. Their votes stay, so the other participants decide as they would have.
+    pub(super) fn abort_open(&mut self, matches: fn(&Record) -> bool) -> Result<(), Fault> {
+        for record in txn_records(&self.store.rows)?.open_newest_first().filter(|record| matches(record)) {
+            self.apply(&Entry::Finish(record.txn.clone(), Outcome::Aborted))?;
         }
         Ok(())
     }
@@ -78,7 +91,10 @@ impl Participant<'_> {
     /// transactions first, but not for one that is stalled.
     pub(super) fn end_unused_copies(&mut self, leases: &[LeaseInstance]) -> Result<u64, Fault> {
         let mut unused = leases.to_vec();
-        if self.settings.cluster_version() >= ClusterVersion::UNLOCKED_LEASE_ENDS && !planted(Defect::EndIgnoresLocks) {
+        // A new partition may have a queue before it has raised its version.
+        let is_unlocked =
+            self.settings.cluster_version() >= ClusterVersion::UNLOCKED_LEASE_ENDS || !self.queue.is_empty();
+        if is_unlocked && !planted(Defect::EndIgnoresLocks) {
             let used = self.used_by_transactions(leases)?;
             unused.retain(|end| !used.contains(&end.id));
             if unused.is_empty() && !used.is_empty() {
@@ -108,7 +124,7 @@ impl Participant<'_> {
         let (mut attaching, mut locked) = (BTreeSet::new(), Vec::new());
         for id in self.store.prepared().ids() {
             let record = self.record(id)?;
-            let Some(Progress::Open { footprint, operations }) = record.as_ref().map(|it| &it.progress) else {
+            let Some(Progress::Open { footprint, operations, .. }) = record.as_ref().map(|it| &it.progress) else {
                 continue;
             };
             locked.extend(footprint.shared.iter().chain(&footprint.exclusive).cloned());
@@ -149,6 +165,22 @@ impl Participant<'_> {
         written
     }
 
+    fn has_moved(&self, part: &Part) -> bool {
+        split::refuses_prepares(self.store) || self.settings.have_moved(part.rules(), || part.needs())
+    }
+
+    fn store_record(&mut self, record: Arc<Record>) {
+        self.store.follow(&record, self.open_at(record.txn.id));
+        self.changes.set_record(&mut self.store.rows, record);
+    }
+
+    fn open_at(&self, id: TxnId) -> Option<Revision> {
+        match self.locate(id)? {
+            Location::Memory(record) => record.open_at(),
+            Location::Row { .. } => None,
+        }
+    }
+
     fn locate(&self, id: TxnId) -> Option<Location<'_>> {
         self.table.locate(self.changes, id)
     }
@@ -174,8 +206,7 @@ impl Store for Participant<'_> {
     }
 
     fn set_record(&mut self, record: Record) {
-        self.store.follow(&record);
-        self.changes.set_record(&mut self.store.rows, record);
+        self.store_record(Arc::new(record));
     }
 
     fn decision(&self, id: TxnId) -> Result<Option<Decision>, Fault> {
@@ -214,18 +245,15 @@ impl Store for Participant<'_> {
     }
 
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
-        let has_moved = |part: &Part| {
-            split::refuses_prepares(self.store) || self.settings.have_moved(part.rules(), || part.needs())
-        };
         if is_batch(operations) {
             let (size, parts) = decoded(PREPARED, operations.clone(), decode_batch)?;
-            if parts.iter().any(|(_, part)| has_moved(part)) {
+            if parts.iter().any(|(_, part)| self.has_moved(part)) {
                 return Ok(Evaluation::moved().encode());
             }
             return batch::vote(&self.store.rows, self.settings.cluster_version(), size, parts);
         }
         let part = decoded(PREPARED, operations.clone(), Part::decode)?;
-        if has_moved(&part) {
+        if self.has_moved(&part) {
             return Ok(Evaluation::refusing(&part, Reject::Moved).encode());
         }
         Ok(cross_partition::evaluate(&self.store.rows, self.store.state(), &part)?.encode())

@@ -28,6 +28,15 @@ pub struct TxnRecords {
     pub floor: Revision,
 }
 
+impl TxnRecords {
+    /// The open records, by descending revision. Ending them in this order lets none of them vote.
+    pub(crate) fn open_newest_first(&self) -> impl Iterator<Item = &Record> {
+        let mut open: Vec<_> = self.records.iter().filter(|record| record.outcome().is_none()).collect();
+        open.sort_unstable_by_key(|record| record.open_at());
+        open.into_iter().rev()
+    }
+}
+
 /// Everything that a store keeps about transactions over several partitions.
 ///
 /// # Errors
@@ -76,9 +85,9 @@ pub(super) enum Location<'a> {
 }
 
 impl TxnChanges {
-    pub(super) fn set_record(&mut self, rows: &mut Staged, record: Record) {
+    pub(super) fn set_record(&mut self, rows: &mut Staged, record: Arc<Record>) {
         rows.put(keys::txn_record(record.txn.id).into(), record.encode().into());
-        self.records.insert(record.txn.id, Some(Arc::new(record)));
+        self.records.insert(record.txn.id, Some(record));
     }
 
     pub(super) fn remove_record(&mut self, rows: &mut Staged, id: TxnId) {

@@ -68,7 +68,12 @@ impl Cluster {
         let whole = Command::Txn(success(vec![Op::Put(put_of(key, "1"))]));
         let part = &split(&whole, &|_, _| vec![PARTITION])[&PARTITION];
         let txn = transaction(revision);
-        let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+        let prepare = Prepare {
+            txn: txn.clone(),
+            footprint: part.footprint(),
+            operations: part.encode(),
+            isolation: txn::Isolation::Locking,
+        };
         self.survivor.apply_at(revision, Command::Transaction(Box::new(Entry::Prepare(prepare))));
         txn
     }

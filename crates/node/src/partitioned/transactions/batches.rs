@@ -7,6 +7,10 @@
 //! on which every write depends anyway. Partitions that all have the same voters are lost together, and save that round
 //! with parallel commit.
 //!
+//! A batch that is merely slow is never aborted: its requests would run alone, and delay the next one even more.
+//!
+//! No batch starts from [`ClusterVersion::ORDERED_TRANSACTIONS`] on.
+//!
 //! Invariant: a request is returned to its node only if it was never started, was skipped, or its batch was aborted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,15 +19,17 @@ use std::time::Duration;
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Index, Instant, NodeId};
 use bytes::Bytes;
-use mvcc::cross_partition::batch::{BatchPart, Replayed, replay};
+use mvcc::cross_partition::batch::{BatchPart, Replayed, is_batch, replay};
 use mvcc::cross_partition::{Evaluation, Part};
-use txn::{CommitProtocol, Footprint};
+use txn::{CommitProtocol, Entry, Footprint, Message, Prepare, Progress};
 
 use super::Transactions;
 use super::coordinators::{Client, Requester};
+use super::handlers::has_responsive_leader;
+use super::stalls::refuse;
 use crate::group::Pace;
 use crate::protocol::{BatchMessage, BatchResult, Response, Transact, TxnPart};
-use crate::revision_oracle::{Authorization, authorized_at};
+use crate::revision_oracle::{Authorization, authorized_at, split_authorized};
 use crate::turn::Turn;
 
 /// The most requests in a batch.
@@ -32,10 +38,13 @@ const SIZE_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
 /// The most undecided batches. Further requests are returned.
 const RUNNING_MAX: usize = 64;
-/// A batch that is undecided for this long is aborted, so that a blocked request does not delay the others further.
-pub(super) const DECISION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a batch waits for a partition without a reachable leader, or for the locks that this keeps held.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the leader of an absent partition has for its first report.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How much longer a batch gathers requests for each undecided one beyond the first.
 const BACKLOG_DELAY: Duration = Duration::from_millis(200);
+const BACKLOG_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// The node that has delegated a request, and the id that it gave it.
 type Origin = (NodeId, u64);
@@ -85,7 +94,7 @@ impl Batches {
     /// would never merge again.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let behind = u32::try_from(self.running.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let delay = BACKLOG_DELAY.saturating_mul(behind).min(DECISION_TIMEOUT / 2);
+        let delay = BACKLOG_DELAY.saturating_mul(behind).min(BACKLOG_DELAY_MAX);
         self.pace.due().map(|due| due + delay)
     }
 
@@ -113,7 +122,8 @@ impl Batches {
             }
             turn.groups.get(id).is_some_and(|group| group.version >= ClusterVersion::TRANSACTION_BATCHES)
         };
-        let is_admitted = (can_group_0_decide(turn) || self.is_uniform(turn))
+        let is_admitted = !are_obsolete(turn)
+            && (can_group_0_decide(turn) || self.is_uniform(turn))
             && parts.iter().map(|(_, operations)| operations.len()).sum::<usize>() <= REQUEST_BYTES_MAX
             && parts.first().is_some_and(|(group, _)| *group != GroupId::META)
             && parts.is_sorted_by(|one, next| one.0 < next.0)
@@ -148,27 +158,75 @@ impl Transactions {
         }
     }
 
-    pub(super) fn maybe_start_batch(&mut self, turn: &Turn) {
+    pub(super) fn maybe_start_batch(&mut self, turn: &mut Turn) {
         if self.batches.next_deadline().is_some_and(|due| due <= turn.now) {
             self.start_batch(turn);
         }
     }
 
     /// Turns the queue into one transaction.
-    fn start_batch(&mut self, turn: &Turn) {
+    fn start_batch(&mut self, turn: &mut Turn) {
         let Batches { queue, pace, running, next_number, .. } = &mut self.batches;
         pace.start(turn.now, queue.len());
         let requests = std::mem::take(queue);
-        if requests.is_empty() {
+        if requests.is_empty() || are_obsolete(turn) {
+            for request in requests {
+                self.send_result(turn, request.origin, BatchResult::Returned);
+            }
             return;
         }
         *next_number += 1;
         running.insert(*next_number, requests.iter().map(|request| request.origin).collect());
-        let transact = Transact { protocol: CommitProtocol::Parallel, may_batch: false, parts: merge(requests) };
-        let mut client = Client::new(Requester::Batch(*next_number), turn.now, turn.request_deadline(), transact);
-        client.deadline = client.deadline.min(turn.now + DECISION_TIMEOUT);
-        self.unlocated.push(client);
+        let parts = merge(requests);
+        let transact = Transact { protocol: CommitProtocol::Parallel, may_batch: false, fails_early: false, parts };
+        self.unlocated.push(Client::new(Requester::Batch(*next_number), turn.now, turn.request_deadline(), transact));
         self.must_locate = true;
+    }
+
+    /// Ends the batches that have lost a participant, so that their other requests can commit. Obsolete ones end too,
+    /// because a partition vetoes them for as long as it has ordered transactions.
+    pub(super) fn abort_stranded_batches(&mut self, turn: &mut Turn) {
+        if self.batches.running.is_empty() {
+            return;
+        }
+        let clients = self.coordinators.undecided_mut().chain(&mut self.unlocated);
+        for batch in clients.filter(|client| matches!(client.requester, Requester::Batch(_))) {
+            let is_overdue = turn.now >= batch.received + OUTAGE_TIMEOUT;
+            if are_obsolete(turn) || is_overdue && batch.transact.parts.keys().any(|group| is_lost(turn, *group)) {
+                batch.deadline = batch.deadline.min(turn.now);
+            }
+        }
+    }
+
+    /// On partition leaders: refuses the batches that wait for old locks while a partition is lost. They would keep the
+    /// keys of unrelated requests locked until their timeout. Any lost partition counts, because the holder of a lock
+    /// may itself wait for another transaction.
+    pub(super) fn refuse_blocked_batches(&mut self, turn: &mut Turn) {
+        if are_obsolete(turn) {
+            return;
+        }
+        for group in self.active.clone() {
+            let Some(site) = self.sites.get_mut(&group).filter(|site| site.leads()) else { continue };
+            let mut old_locks = Vec::new();
+            for (since, record) in site.known.open.values() {
+                if let Progress::Open { footprint, .. } = &record.progress
+                    && turn.now >= *since + OUTAGE_TIMEOUT
+                {
+                    old_locks.push(footprint);
+                }
+            }
+            if old_locks.is_empty() || !is_any_partition_lost(turn) {
+                continue;
+            }
+            let is_blocked = |part: &Prepare| {
+                is_batch(&split_authorized(&part.operations).1)
+                    && old_locks.iter().any(|locks| locks.conflicts(&part.footprint))
+            };
+            for mut part in site.participant.take_prepares(is_blocked) {
+                refuse(&mut part);
+                self.deliver(group, part.txn.id.node, Message::Propose(group, Entry::Prepare(part)));
+            }
+        }
     }
 
     /// Sends each request of a batch its result.
@@ -198,13 +256,36 @@ impl Transactions {
     }
 }
 
+/// Whether all nodes support ordered transactions, which need no batches.
+pub(super) fn are_obsolete(turn: &Turn) -> bool {
+    turn.groups.supported() >= ClusterVersion::ORDERED_TRANSACTIONS
+}
+
 fn can_group_0_decide(turn: &Turn) -> bool {
     turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::BATCHES_IN_GROUP_0)
 }
 
 fn has_reachable_leader(turn: &mut Turn, group: GroupId) -> bool {
-    let leader = turn.find_leader(group).filter(|_| !turn.is_absent(group) || turn.hints.is_current(turn.now, group));
-    leader.is_some_and(|leader| leader == turn.config.id || turn.peers.is_connected(leader))
+    // Only a placement table makes a node ping the leaders of partitions.
+    let is_reachable = if turn.placement.is_some() {
+        has_responsive_leader(turn, group)
+    } else {
+        turn.find_leader(group).is_some_and(|leader| leader == turn.config.id || turn.peers.is_connected(leader))
+    };
+    is_reachable && (!turn.is_absent(group) || turn.hints.is_current(turn.now, group))
+}
+
+/// Whether a partition has no reachable leader, although one would have had time to report.
+fn is_lost(turn: &mut Turn, group: GroupId) -> bool {
+    if planted(Defect::BatchTimesOut) {
+        return true;
+    }
+    !has_reachable_leader(turn, group)
+        && (!turn.is_absent(group) || turn.hints.has_searched_for(turn.now, REPORT_TIMEOUT))
+}
+
+fn is_any_partition_lost(turn: &mut Turn) -> bool {
+    turn.all_partitions().into_iter().any(|group| !turn.is_retired(group) && is_lost(turn, group))
 }
 
 fn has_same_voters(turn: &Turn) -> bool {

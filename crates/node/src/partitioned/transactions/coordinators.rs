@@ -1,22 +1,24 @@
 //! The transactions that this node coordinates.
 //!
 //! Invariant: a client gets one response, and "not applied" only if that was the decision. A transaction that was
-//! aborted because it blocked an older one restarts with its original age.
+//! aborted by a leader or a recovery restarts with its original age.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{GroupId, Instant, Revision};
+use base::{ClusterVersion, GroupId, Instant, Revision};
 use bytes::Bytes;
+use mvcc::cross_partition::Evaluation;
 use mvcc::cross_partition::batch::{BatchPart, is_batch};
-use txn::coordinator::Effect;
-use txn::{Coordinator, Outcome, Prepare, Txn, TxnId, Verdict, Vote};
+use txn::coordinator::{Effect, commit_revision};
+use txn::{Coordinator, Footprint, Isolation, Outcome, Prepare, Txn, TxnId, Verdict, Vote, VoteKind};
 
 use super::counts::TxnCounts;
 use super::stalls;
 use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
 use crate::revision_oracle::split_authorized;
+use crate::turn::Turn;
 
 /// How long a message waits for its response before it is resent. It doubles each time.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
@@ -33,7 +35,7 @@ pub(super) const COURSES_MAX: usize = 4096;
 /// Who receives the outcome of a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Requester {
-    /// Nobody: it is a transaction of the node itself.
+    /// Nobody: the node itself ends leases.
     Node,
     Client(Ticket),
     /// The requests of the batch with this number.
@@ -49,14 +51,27 @@ pub(super) struct Client {
     /// When its outcome is reported as unknown.
     unknown_at: Instant,
     pub(super) transact: Transact,
-    received: Instant,
+    pub(super) received: Instant,
     tries: u32,
     rounds: u32,
+    is_ordered: bool,
+    /// A leader may lack the space for it, so it does not restart.
+    is_declined: bool,
 }
 
 impl Client {
     pub(super) fn new(requester: Requester, now: Instant, deadline: Instant, transact: Transact) -> Self {
-        Self { requester, deadline, unknown_at: deadline + ABORT_TIMEOUT, transact, received: now, tries: 0, rounds: 0 }
+        Self {
+            requester,
+            deadline,
+            unknown_at: deadline + ABORT_TIMEOUT,
+            transact,
+            received: now,
+            tries: 0,
+            rounds: 0,
+            is_ordered: false,
+            is_declined: false,
+        }
     }
 
     /// The revisions at which it writes if it commits at `first`.
@@ -67,7 +82,13 @@ impl Client {
     }
 
     fn course(&self, now: Instant) -> TxnCourse {
-        TxnCourse { tries: self.tries, rounds: self.rounds, took: now.since(self.received) }
+        TxnCourse {
+            tries: self.tries,
+            rounds: self.rounds,
+            took: now.since(self.received),
+            is_ordered: self.is_ordered,
+            has_failed_early: false,
+        }
     }
 }
 
@@ -114,6 +135,10 @@ impl Coordinators {
         self.running.values().rev().filter_map(|running| running.client.as_ref())
     }
 
+    pub(super) fn undecided_mut(&mut self) -> impl Iterator<Item = &mut Client> {
+        self.running.values_mut().filter_map(|running| running.client.as_mut())
+    }
+
     pub(super) fn has(&self, id: TxnId) -> bool {
         self.running.contains_key(&id)
     }
@@ -130,21 +155,30 @@ impl Coordinators {
         self.courses.get(&id).map(|(_, course, _)| *course).or_else(running)
     }
 
-    /// The client's transaction that was committed at a revision.
+    /// The client's transaction that committed, or failed early, at a revision.
     pub(super) fn committed_at(&self, revision: Revision) -> Option<TxnId> {
         self.courses.iter().find(|(_, (.., at))| at.contains(&revision)).map(|(id, _)| *id)
     }
 
     /// Begins a client's transaction.
-    pub(super) fn begin(&mut self, now: Instant, txn: Txn, mut client: Client, actions: &mut Vec<Action>) {
+    pub(super) fn begin(&mut self, turn: &Turn, txn: Txn, mut client: Client, actions: &mut Vec<Action>) {
         client.tries += 1;
+        let is_ordered = turn.groups.supported() >= ClusterVersion::ORDERED_TRANSACTIONS
+            && !matches!(client.requester, Requester::Batch(_));
+        client.is_ordered = is_ordered;
+        let fails_early = client.transact.fails_early;
+        let isolation = if is_ordered { Isolation::Ordered { fails_early } } else { Isolation::Locking };
         let parts = client.transact.parts.iter().map(|(group, part)| {
-            let (footprint, operations) = (part.footprint.clone(), part.operations.clone());
-            (*group, Prepare { txn: txn.clone(), footprint, operations })
+            let footprint = match client.requester {
+                // The state machine lists the keys of the leases that end.
+                Requester::Node if is_ordered => Footprint::default(),
+                Requester::Node | Requester::Client(_) | Requester::Batch(_) => part.footprint.clone(),
+            };
+            (*group, Prepare { txn: txn.clone(), footprint, operations: part.operations.clone(), isolation })
         });
         let (parts, mut effects) = (parts.collect(), Vec::new());
         let coordinator = Coordinator::begin(txn, parts, &mut effects);
-        self.run(now, coordinator, Some(client), effects, actions);
+        self.run(turn.now, coordinator, Some(client), effects, actions);
     }
 
     /// Ends a transaction in place of its coordinator, or tells the local coordinator to end it.
@@ -221,6 +255,16 @@ impl Coordinators {
         self.collect(now, id, effects, actions);
     }
 
+    /// Ends a transaction for which a leader may lack space.
+    pub(super) fn on_declined(&mut self, now: Instant, id: TxnId, actions: &mut Vec<Action>) {
+        let Some(running) = self.running.get_mut(&id) else { return };
+        let Some(client) = &mut running.client else { return };
+        client.is_declined = true;
+        let mut effects = Vec::new();
+        running.coordinator.end(&mut effects);
+        self.collect(now, id, effects, actions);
+    }
+
     /// Resends overdue messages, or all if `is_lost`.
     pub(super) fn resend(&mut self, now: Instant, is_lost: bool, actions: &mut Vec<Action>) {
         let is_due = |running: &Running| is_lost || running.resend_at <= now;
@@ -248,7 +292,7 @@ impl Coordinators {
             }
             if let Some(client) = running.client.take_if(|client| client.unknown_at <= now) {
                 let reply = Action::Reply(client.requester, Response::Unknown(Uncertainty::Timeout));
-                self.counts.count(&reply);
+                self.counts.count_for(running.coordinator.txn(), &reply);
                 actions.push(reply);
             }
             running.client.is_some() || now < running.since + FINISH_TIMEOUT
@@ -279,19 +323,21 @@ impl Coordinators {
                     let running = self.running.get_mut(&id).expect("a coordinator decides before it is removed");
                     running.since = now;
                     if let Some(client) = running.client.take() {
+                        let failed_at = early_failure(running.coordinator.votes());
+                        let course = TxnCourse { has_failed_early: failed_at.is_some(), ..client.course(now) };
                         let revisions = match &verdict {
                             Verdict::Decided(Outcome::Committed { revision, .. }) => client.revisions(*revision),
-                            _ => Range::default(),
+                            _ => failed_at.map(|revision| client.revisions(revision)).unwrap_or_default(),
                         };
-                        self.courses.insert(id, (running.coordinator.txn().clone(), client.course(now), revisions));
+                        self.courses.insert(id, (running.coordinator.txn().clone(), course, revisions));
                         if self.courses.len() > COURSES_MAX {
                             self.courses.pop_first();
                         }
-                        if matches!(client.requester, Requester::Node) {
+                        if matches!(client.requester, Requester::Node) && client.transact.parts.len() > 1 {
                             actions.push(Action::Stalled(stalls::refusing(running.coordinator.votes())));
                         }
                         let next = decided(now, &running.coordinator, client, verdict);
-                        self.counts.count(&next);
+                        self.counts.count_for(running.coordinator.txn(), &next);
                         actions.push(next);
                     }
                 }
@@ -305,13 +351,24 @@ impl Coordinators {
 fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Verdict) -> Action {
     let votes = coordinator.votes();
     let evaluations = || votes.values().map(|vote| vote.evaluation.clone()).collect();
-    let have_all_voted = votes.len() == coordinator.txn().participants().len();
+    if let Some(vote) = votes.values().find(|vote| vote.kind == VoteKind::Abort) {
+        let evaluations = vec![vote.evaluation.clone()];
+        let response = match early_failure(votes) {
+            Some(revision) => Response::Committed { revision, evaluations },
+            None => Response::Aborted { evaluations },
+        };
+        return Action::Reply(client.requester, response);
+    }
+    let have_all_voted = votes.len() == coordinator.txn().participants().len() && commit_revision(votes).is_some();
     let response = match verdict {
         Verdict::Decided(Outcome::Committed { revision, .. }) if have_all_voted => {
             Response::Committed { revision, evaluations: evaluations() }
         }
         Verdict::Decided(Outcome::Aborted) if have_all_voted && choose_branches(votes).is_none() => {
             Response::Aborted { evaluations: evaluations() }
+        }
+        Verdict::Decided(Outcome::Aborted) if client.is_declined => {
+            Response::Aborted { evaluations: vec![Evaluation::no_space().encode()] }
         }
         Verdict::Decided(Outcome::Aborted) if now < client.deadline => {
             return Action::Restart(coordinator.txn().clone(), client);
@@ -321,6 +378,12 @@ fn decided(now: Instant, coordinator: &Coordinator, client: Client, verdict: Ver
         Verdict::Decided(Outcome::Committed { .. }) | Verdict::Unknown => Response::Unknown(Uncertainty::LeaderFailed),
     };
     Action::Reply(client.requester, response)
+}
+
+/// The revision at which a compare is false, if that has ended a transaction whose failure branch is empty.
+fn early_failure(votes: &BTreeMap<GroupId, Vote>) -> Option<Revision> {
+    let vote = votes.values().find(|vote| vote.kind == VoteKind::Abort)?;
+    mvcc::cross_partition::decide(std::iter::once(vote)).map(|_| vote.revision)
 }
 
 /// Which lists of operations run; nothing if the transaction cannot.

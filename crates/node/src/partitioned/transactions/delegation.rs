@@ -1,8 +1,8 @@
 //! On a client's node: chooses the transactions that run in [batches](super::batches), and waits for their results.
 //!
-//! A transaction that cannot join a batch runs alone, but on a busy node not behind another that needs the same keys.
-//! It waits for the next batch instead. Otherwise the requests of one aborted batch would form a queue for locks
-//! that outlasts the timeout of the next batch, whose requests would refill it.
+//! A transaction that cannot join a batch runs alone, but on a busy node not behind an older one that needs the same
+//! keys. It waits for the next batch instead. Otherwise the requests of one aborted batch would form a queue for locks
+//! that outlasts their timeout. Younger ones never defer it, so it cannot starve.
 //!
 //! Invariant: a delegated transaction runs again only after its batch has returned it as not applied.
 
@@ -13,6 +13,7 @@ use base::{GroupId, Instant, NodeId, Threshold};
 use bytes::Bytes;
 
 use super::Transactions;
+use super::batches::are_obsolete;
 use super::coordinators::{ABORT_TIMEOUT, Action, Client, Requester};
 use crate::forward::{Forwarded, Forwards};
 use crate::protocol::{BatchMessage, BatchResult, PeerMessage, Response, Uncertainty};
@@ -46,7 +47,7 @@ impl Delegation {
 impl Transactions {
     /// Delegates a transaction to the leader of group 0, or returns it if this node is to coordinate it.
     pub(super) fn maybe_delegate(&mut self, turn: &mut Turn, client: Client) -> Option<Client> {
-        if !client.transact.may_batch {
+        if !client.transact.may_batch || are_obsolete(turn) {
             return Some(client);
         }
         let threshold = Threshold::ConcurrentTransactions;
@@ -74,9 +75,11 @@ impl Transactions {
             let shared =
                 client.transact.parts.iter().filter_map(|(id, own)| Some((own, other.transact.parts.get(id)?)));
             matches!(other.requester, Requester::Client(_))
+                && (other.received <= client.received || planted(Defect::BatchTimesOut))
                 && shared.into_iter().any(|(own, other)| own.footprint.conflicts(&other.footprint))
         };
         let is_deferred = client.transact.may_batch
+            && !are_obsolete(turn)
             && turn.now < self.delegation.busy_until
             && self.coordinators.undecided().take(COMPARED_MAX).any(conflicts)
             && self.batches.decode(turn, &operations(&client)).is_some()
@@ -126,8 +129,11 @@ impl Transactions {
         }
     }
 
-    /// Times out delegated transactions, and retries the deferred ones.
+    /// Runs all timers of batches and delegated transactions, and retries the deferred ones, oldest first.
     pub(super) fn poll_delegated(&mut self, turn: &mut Turn) {
+        self.abort_stranded_batches(turn);
+        self.refuse_blocked_batches(turn);
+        self.delegation.deferred.sort_by_key(|client| client.received);
         for client in std::mem::take(&mut self.delegation.deferred) {
             let kept = if turn.now < client.deadline { self.maybe_delegate(turn, client) } else { Some(client) };
             if let Some(client) = kept {

@@ -1,6 +1,7 @@
 //! Drives coordinators and participants: delivers their messages, gets revisions for prepares, and appends entries.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId, Revision};
@@ -8,7 +9,7 @@ use kernel::Refusal;
 use mvcc::cross_partition::{Evaluation, Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
 use txn::participant::Effect as ParticipantEffect;
-use txn::{CommitProtocol, Entry, Footprint, Message, Prepare, Role, To, Txn, Work};
+use txn::{CommitProtocol, Entry, Footprint, Message, Prepare, Role, To, Txn, VoteKind, Work};
 
 use super::Transactions;
 use super::coordinators::{Action, Client, Requester};
@@ -20,6 +21,9 @@ use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::protocol::{HolderMessage, PeerMessage, Response, Ticket, Transact, TxnPart};
 use crate::revision_oracle::split_authorized;
 use crate::turn::Turn;
+
+/// How long the end of leases in one partition may wait in its queue. The leader of group 0 resubmits it.
+const QUEUED_END_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Transactions {
     /// Accepts a client's transaction. It starts at the end of a turn in which the oracle is reachable.
@@ -37,16 +41,13 @@ impl Transactions {
     }
 
     /// Ends leases in several partitions at one revision. There is no response: the state machines show the result.
-    /// The transaction may lock whole partitions, so its protocol must survive the loss of any group.
     pub(crate) fn end_leases(
         &mut self,
         turn: &mut Turn,
         deadline: Instant,
         ends: BTreeMap<GroupId, Vec<LeaseInstance>>,
     ) {
-        let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
-        let transact = Transact { protocol: CommitProtocol::ThreePhase, may_batch: false, parts };
-        self.begin(turn, Client::new(Requester::Node, turn.now, deadline, transact));
+        self.begin(turn, ending(turn.now, deadline, ends));
     }
 
     fn begin(&mut self, turn: &mut Turn, client: Client) {
@@ -59,7 +60,9 @@ impl Transactions {
         if participants.iter().any(is_target) {
             return self.unlocated.push(client);
         }
-        let (id, protocol) = (self.new_id(), client.transact.protocol);
+        let id = self.new_id();
+        // The vote of a single participant is the decision.
+        let protocol = if participants.len() == 1 { CommitProtocol::Parallel } else { client.transact.protocol };
         let mut actions = Vec::new();
         let mut txn = Txn::new(id, self.newest, participants, protocol, &partitions);
         if matches!(client.requester, Requester::Batch(_)) && self.batches.are_decided_in_group_0(turn) {
@@ -74,7 +77,7 @@ impl Transactions {
             Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
             Ok(txn) => {
                 if let Some(client) = self.maybe_defer(turn, client) {
-                    self.coordinators.begin(turn.now, txn, client, &mut actions);
+                    self.coordinators.begin(turn, txn, client, &mut actions);
                 }
             }
             Err(_) => actions.push(Action::Reply(client.requester, Response::Refused(Refusal::TooLarge))),
@@ -96,8 +99,8 @@ impl Transactions {
     /// Delivers a message, which may come from this node, to its coordinator or participant.
     pub(super) fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: Message) {
         let group = match message {
-            Message::Response(group, id, txn::Response::Prepared(_))
-                if id.node == self.me && !self.coordinators.has(id) =>
+            Message::Response(group, id, txn::Response::Prepared(ref vote))
+                if id.node == self.me && !self.coordinators.has(id) && vote.kind != VoteKind::Abort =>
             {
                 // Recovery needs the record, so it runs where that is.
                 return match turn.is_absent(group) && from != self.me {
@@ -115,19 +118,22 @@ impl Transactions {
                 self.coordinators.receive(turn.now, group, id, response, &mut actions);
                 return self.run_actions(turn, actions);
             }
-            Message::Propose(group, _) | Message::Inquire(group, _) => group,
+            Message::Propose(group, _) | Message::Inquire(group, _) | Message::Remind(group, ..) => group,
         };
         let Some(site) = self.sites.get_mut(&group) else { return };
         if let Message::Propose(_, Entry::Prepare(part)) = &mut message
             && site.leads()
             && !site.is_finished(part.txn.id, part.txn.begin)
         {
+            let is_new = !site.requested.contains_key(&part.txn.id) && !site.known.open.contains_key(&part.txn.id);
+            if is_new && !self.space.admit(part) {
+                return self.decline(turn, from, part.txn.id);
+            }
             site.begin(turn.now, part.txn.id);
             if site.stall().is_some() {
                 stalls::refuse_joint_end(part);
             }
-            stalls::refuse_blocked_batch(site, turn.now, part);
-            if site.maybe_seal(turn, group, from, part) {
+            if !part.is_ordered() && site.maybe_seal(turn, group, from, part) {
                 return;
             }
         }
@@ -160,7 +166,7 @@ impl Transactions {
                     }
                     Action::Restart(txn, client) => {
                         let restarted = txn.again(self.new_id(), self.newest);
-                        self.coordinators.begin(turn.now, restarted, client, &mut actions);
+                        self.coordinators.begin(turn, restarted, client, &mut actions);
                     }
                 }
             }
@@ -183,9 +189,15 @@ impl Transactions {
     /// Admits a single-partition write on the partition's leader: it waits for conflicting locks, then for a revision.
     pub(crate) fn admit_write(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, write: Write) {
         assert!(group != GroupId::META, "a write to group 0 takes no locks and no revision from the oracle");
+        // The state machine would skip the leases in use, so writes under a fence could keep their lock alive.
+        if self.sites.get(&group).is_some_and(|site| site.participant.has_ordered() && site.stall().is_none())
+            && let Some(ends) = stalls::ends(&write)
+        {
+            return self.parked.push_back(ending(now, now + QUEUED_END_TIMEOUT, BTreeMap::from([(group, ends)])));
+        }
         oracle.hold(&write);
         // A newly elected leader does not know all locks yet.
-        let is_free = |site: &Site| site.leads() && site.participant.is_idle();
+        let is_free = |site: &Site| site.leads() && (site.participant.is_idle() || site.participant.has_ordered());
         let command = match &write {
             _ if self.sites.get(&group).is_none_or(is_free) => None,
             // A command that does not decode needs no locks: the state machine rejects it.
@@ -223,7 +235,13 @@ impl Transactions {
         sites.any(|site| site.requested.contains_key(&txn.id))
     }
 
-    /// Releases the locks of a prepare that cannot be appended.
+    /// Refuses a named transaction whose revision cannot be used. Its coordinator restarts it.
+    pub(crate) fn veto(&mut self, turn: &mut Turn, group: GroupId, part: &Prepare) {
+        self.withdraw(group, part);
+        self.append(turn, group, Entry::Veto(part.txn.clone()));
+    }
+
+    /// Releases the keys of a prepare that cannot be appended.
     pub(crate) fn withdraw(&mut self, group: GroupId, part: &Prepare) {
         if let Some(site) = self.sites.get_mut(&group) {
             site.participant.withdraw(part);
@@ -254,10 +272,15 @@ impl Transactions {
         let Some(site) = self.sites.get_mut(&group) else { return };
         let mut effects = Vec::new();
         for step in steps {
-            if let Some(txn::Response::Prepared(vote)) = &step.response {
-                self.newest = self.newest.max(vote.revision);
+            if let (Entry::Prepare(_), Some(record)) = (&step.entry, &step.record) {
+                let revision = record.vote.as_ref().map(|vote| vote.revision).or_else(|| record.open_at());
+                self.newest = self.newest.max(revision.unwrap_or_default());
+                self.waits += u64::from(site.leads() && record.is_blocked());
             }
             site.applied(step, now);
+            for record in &step.advanced {
+                site.participant.advanced(record, &mut effects);
+            }
             site.participant.applied(&step.entry, step.response.as_ref(), &site.known, &mut effects);
         }
         // A partition refuses a transaction that began at or below its floor, even if nothing has prepared since.
@@ -349,11 +372,13 @@ impl Transactions {
             ParticipantEffect::Write(_, Work::Write(..)) => {}
             ParticipantEffect::Append(entry) => self.append(turn, id, entry),
             ParticipantEffect::Send(to, message) => self.outbox.push_back((to, message)),
+            ParticipantEffect::NameAgain(txn) => oracle.name_again(now, id, txn),
+            ParticipantEffect::ExpectRevision(txn) => oracle.expect_revision(now, id, txn),
         }
     }
 
     /// Appends a step that needs no revision.
-    fn append(&mut self, turn: &mut Turn, id: GroupId, entry: Entry) {
+    pub(super) fn append(&mut self, turn: &mut Turn, id: GroupId, entry: Entry) {
         let (Some(site), Some(group)) = (self.sites.get_mut(&id), turn.groups.touch(id)) else { return };
         let ended = if let Entry::Finish(txn, _) = &entry { Some(txn.id) } else { None };
         let is_appended = site.unapplied.propose_once(turn.now, group, Command::Transaction(Box::new(entry)).encode());
@@ -368,6 +393,9 @@ impl Transactions {
     /// A prepare has received its revision.
     pub(crate) fn on_stamped(&mut self, turn: &mut Turn, group: GroupId, revision: Revision, part: Prepare) {
         if let Some(site) = self.sites.get_mut(&group) {
+            if part.is_ordered() && !site.participant.is_named(part.txn.id) {
+                return;
+            }
             site.step(turn.now, part.txn.id, |steps| &mut steps.stamped);
         }
         self.finishes = Finishes::Due;
@@ -386,8 +414,15 @@ impl Transactions {
     }
 }
 
+/// A transaction that ends leases. It may block whole partitions, so its protocol must survive the loss of any group.
+fn ending(now: Instant, deadline: Instant, ends: BTreeMap<GroupId, Vec<LeaseInstance>>) -> Client {
+    let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
+    let transact = Transact { protocol: CommitProtocol::ThreePhase, may_batch: false, fails_early: false, parts };
+    Client::new(Requester::Node, now, deadline, transact)
+}
+
 /// A replica still follows a leader that receives nothing from this node, so only responses count.
-fn has_responsive_leader(turn: &mut Turn, group: GroupId) -> bool {
+pub(super) fn has_responsive_leader(turn: &mut Turn, group: GroupId) -> bool {
     let Some(leader) = turn.find_leader(group) else { return false };
     leader == turn.config.id || !turn.peers.is_unresponsive(turn.now, leader, turn.peers.silence_max)
 }

@@ -4,17 +4,18 @@
 //! - `site`: one partition on this node, with its locks; `records`: its transaction records.
 //! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
 //! - `handlers`: drives both.
-//! - `delegation`, `batches`: under load, the leader of group 0 runs many small transactions as one.
+//! - `delegation`, `batches`: below cluster version 6, the leader of group 0 runs many small transactions as one.
 //! - `finish_batching`: appends outcomes together with the next prepares.
 //! - `recovery`: ends abandoned transactions.
-//! - `sealed_ends`: narrows the locks of a transaction that ends leases.
+//! - `sealed_ends`: below that version, narrows the locks of a transaction that ends leases.
+//! - `space`: declines the parts for which this node may lack space.
 //! - `stalls`: keeps the ends of leases from waiting for those that cannot be ended.
 //! - `forgetting`: deletes the records of finished ones.
 //! - `unapplied`: keeps repeated requests out of the log.
 //! - `view`, `counts`: reports and metrics for operators.
 //!
 //! ```text
-//!  client ─Transact─► coordinator ──prepare──► leader of each partition: locks ─► revision ─► log ─► state machine
+//!  client ─Transact─► coordinator ──prepare──► leader of each partition: admit ─► revision ─► log ─► state machine
 //!                          ◄───────────────────── votes ────────────────── Event::TransactionsChanged ◄──┘
 //! ```
 //!
@@ -32,6 +33,7 @@ mod records;
 mod recovery;
 mod sealed_ends;
 mod site;
+mod space;
 mod stalls;
 mod unapplied;
 mod view;
@@ -51,6 +53,7 @@ use delegation::Delegation;
 use finish_batching::Finishes;
 use forgetting::Expired;
 use site::Site;
+use space::SpareSpace;
 pub(super) use stalls::ELECTIONS_AWAITED;
 
 /// The coordinators and participants on a node.
@@ -81,6 +84,7 @@ pub(crate) struct Transactions {
     /// Effects of participants that are yet to be carried out, each with its partition.
     participant_effects: Vec<(GroupId, txn::participant::Effect<Write>)>,
     finishes: Finishes,
+    pub(crate) space: SpareSpace,
     /// The number of requests that had to wait for locks.
     waits: u64,
     next_number: u64,
@@ -119,6 +123,7 @@ impl Transactions {
             outbox: VecDeque::new(),
             participant_effects: Vec::new(),
             finishes: Finishes::None,
+            space: SpareSpace::default(),
             waits: 0,
             next_number: first_number,
             newest: Revision(1),

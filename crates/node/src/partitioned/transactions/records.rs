@@ -14,7 +14,7 @@ use txn::{Entry, IdMap, Lookup, Outcome, Record, Response, Status, Summary, Txn,
 /// The transactions that a partition has not forgotten.
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    /// The open records, each with the time at which it was reported.
+    /// The open records, each with the time at which it was first reported.
     pub(super) open: BTreeMap<TxnId, (Instant, Arc<Record>)>,
     /// The other transactions, each with the start of its retention.
     retained: IdMap<(Instant, Summary)>,
@@ -34,6 +34,9 @@ impl Records {
     /// Follows a step of the state machine.
     pub(super) fn follow(&mut self, now: Instant, step: &TxnStep) {
         self.floor = step.floor;
+        for record in &step.advanced {
+            self.on_record(now, record);
+        }
         if let Some(record) = &step.record {
             self.on_record(now, record);
         } else if let Entry::Forget(ids) = &step.entry {
@@ -51,7 +54,8 @@ impl Records {
         if record.outcome().is_none() {
             // A decision record may have come first.
             self.retained.remove(txn.id);
-            self.open.entry(txn.id).or_insert_with(|| (now, Arc::clone(record)));
+            let since = self.open.get(&txn.id).map_or(now, |(since, _)| *since);
+            self.open.insert(txn.id, (since, Arc::clone(record)));
         } else if self.open.remove(&txn.id).is_some() || matches!(self.status(txn.id), Status::Absent) {
             self.retained.insert(txn.id, (now, Summary::new(txn, record.outcome(), record.vote.is_some())));
         }
@@ -136,7 +140,7 @@ mod tests {
     }
 
     fn step(entry: Entry) -> TxnStep {
-        TxnStep { entry, response: None, record: None, floor: Revision(0) }
+        TxnStep { entry, response: None, record: None, advanced: Vec::new(), floor: Revision(0) }
     }
 
     fn second(number: u64) -> Instant {
@@ -147,7 +151,7 @@ mod tests {
     fn commit(records: &mut Records, number: u64) {
         let (txn, revision) = (numbered(number), Revision(1 << 33));
         let outcome = Outcome::Committed { revision, branch: vec![0].into() };
-        let vote = Some(Vote { revision, evaluation: vec![0; 1000].into() });
+        let vote = Some(Vote { revision, evaluation: vec![0; 1000].into(), kind: txn::VoteKind::Complete });
         let record = Record { txn: txn.clone(), vote, progress: Progress::Closed(outcome.clone()) };
         records
             .follow(second(number), &TxnStep { record: Some(Arc::new(record)), ..step(Entry::Finish(txn, outcome)) });

@@ -92,7 +92,7 @@ impl Transactions {
             to_end.extend(
                 queued.filter(|txn| is_unresponsive(*group, txn.id) && !self.coordinators.has(txn.id)).cloned(),
             );
-            for (id, (since, record)) in &site.known.open {
+            for (id, (since, record)) in site.known.open.iter().filter(|(_, (_, record))| record.decided().is_none()) {
                 let is_trusted = || site.requested.get(id).is_some_and(|requested_at| is_connected(*id, *requested_at));
                 if (is_unresponsive(*group, *id) || now >= *since + abandoned_after && !is_trusted())
                     && !self.coordinators.has(*id)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::{GroupId, Instant, Revision};
 use mvcc::{TxnRecords, TxnStep};
-use txn::{Lookup, Participant, Role, Status, TxnId};
+use txn::{Lookup, Participant, Record, Role, Status, TxnId};
 
 use super::coordinators::COURSES_MAX;
 use super::records::Records;
@@ -99,10 +99,18 @@ impl Site {
     /// The state machine has taken a step.
     pub(super) fn applied(&mut self, step: &TxnStep, now: Instant) {
         self.known.follow(now, step);
-        let Some(record) = &step.record else { return };
+        for record in step.record.iter().chain(&step.advanced) {
+            self.on_record(record, now);
+        }
+    }
+
+    fn on_record(&mut self, record: &Record, now: Instant) {
         let id = record.txn.id;
+        if record.vote.is_some() {
+            self.step(now, id, |steps| &mut steps.prepared);
+        }
         if record.outcome().is_none() {
-            return self.step(now, id, |steps| &mut steps.prepared);
+            return;
         }
         self.requested.remove(&id);
         self.blocking.remove(&id);

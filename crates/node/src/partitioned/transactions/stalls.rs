@@ -1,26 +1,27 @@
-//! Keeps batches and the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because
-//! another of its partitions is lost.
+//! Keeps the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because another of
+//! its partitions is lost.
 //!
 //! The end of a lease may lock its whole partition, because the leader does not know the lease's keys. While it waits,
 //! so does every later write, and a joint end also holds the locks of its other partitions. So a partition with a
 //! stalled transaction refuses joint ends. The leader of group 0 then ends the lease in each partition separately, and
 //! here that takes no locks: the state machine skips the leases that open transactions use.
 //!
+//! An ordered end blocks only the keys of its leases, but all of them wait if one does, so it is refused too.
+//!
 //! Invariant: an end without locks is still ordered by revision with every transaction that uses its keys. One that
 //! prepares later has a higher revision and sees the end. One that has finished earlier committed below it, because no
 //! outcome overtakes the revisions that were requested before it arrived.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, Instant};
-use mvcc::cross_partition::batch::is_batch;
 use mvcc::cross_partition::{Evaluation, Part, choose_branches};
 use mvcc::{Command, LeaseInstance, LeaseStep, Reject};
-use txn::{Entry, Footprint, Message, Prepare, Progress, Record, TxnId, Vote};
+use txn::{Entry, Footprint, Message, Prepare, Progress, Record, Txn, TxnId, Vote};
 
 use super::Transactions;
-use super::batches::DECISION_TIMEOUT;
 use super::site::Site;
 use crate::partitioned::oracle_driver::{OracleDriver, Write};
 use crate::revision_oracle::split_authorized;
@@ -41,6 +42,25 @@ impl Site {
     pub(super) fn stall(&self) -> Option<Stall> {
         self.last_stall.filter(|stall| self.known.open.contains_key(&stall.txn))
     }
+
+    /// Keeps ordered transactions out of the queue behind the records that have been open for `age_max`. Returns the
+    /// ends of leases to veto, because they may be waiting there for a stalled one.
+    fn contain_stalls(&mut self, now: Instant, age_max: Duration) -> Vec<Txn> {
+        let is_stalled = self.stall().is_some();
+        let mut ends = Vec::new();
+        for (id, (since, record)) in &self.known.open {
+            if now >= *since + age_max {
+                self.participant.mark_stalled(*id);
+            }
+            if is_stalled
+                && let Record { txn, vote: None, progress: Progress::Open { operations, .. } } = &**record
+                && Part::decode(operations.clone()).is_ok_and(|part| !part.ends().is_empty())
+            {
+                ends.push(txn.clone());
+            }
+        }
+        ends
+    }
 }
 
 impl Transactions {
@@ -56,6 +76,12 @@ impl Transactions {
             let old = site.known.open.iter().find(|(_, (since, _))| now >= *since + timeout);
             let old = old.filter(|_| !planted(Defect::EndWaitsForStalled));
             site.last_stall = old.map(|(txn, _)| Stall { txn: *txn, allows_ends });
+            if site.participant.has_ordered() {
+                for txn in site.contain_stalls(now, turn.peers.silence_max) {
+                    self.append(turn, group, Entry::Veto(txn));
+                }
+                continue;
+            }
             if was_stalled || site.last_stall.is_none() {
                 continue;
             }
@@ -78,13 +104,18 @@ impl Transactions {
 
 /// Whether a write ends leases in one partition.
 pub(super) fn is_end(write: &Write) -> bool {
+    ends(write).is_some()
+}
+
+/// The copies of leases that a write ends, if it is such a write.
+pub(super) fn ends(write: &Write) -> Option<Vec<LeaseInstance>> {
     let payload = match write {
         Write::Client(queued) => &queued.payload,
         Write::Internal(payload) => payload,
-        Write::Prepare(_) => return false,
+        Write::Prepare(_) => return None,
     };
-    split_authorized(payload).0.is_none()
-        && matches!(Command::decode(payload.clone()), Ok(Command::LeaseStep(LeaseStep::End(_))))
+    // The mark of a client's write fails to decode at its first byte.
+    if let Ok(Command::LeaseStep(LeaseStep::End(ends))) = Command::decode(payload.clone()) { Some(ends) } else { None }
 }
 
 pub(super) fn refuse_joint_end(part: &mut Prepare) {
@@ -93,22 +124,8 @@ pub(super) fn refuse_joint_end(part: &mut Prepare) {
     }
 }
 
-/// Refuses a batch that needs the locks of a transaction that is older than a batch can be. It would wait for its
-/// timeout, with the keys of unrelated requests locked in other partitions. Now its requests run alone at once.
-pub(super) fn refuse_blocked_batch(site: &Site, now: Instant, part: &mut Prepare) {
-    let blocks = |Record { txn, progress, .. }: &Record| {
-        txn.id != part.txn.id
-            && matches!(progress, Progress::Open { footprint, .. } if footprint.conflicts(&part.footprint))
-    };
-    if is_batch(&split_authorized(&part.operations).1)
-        && site.known.open.values().any(|(since, record)| now >= *since + DECISION_TIMEOUT && blocks(record))
-    {
-        refuse(part);
-    }
-}
-
 /// Replaces a part by one that locks nothing and votes against its transaction.
-fn refuse(part: &mut Prepare) {
+pub(super) fn refuse(part: &mut Prepare) {
     (part.footprint, part.operations) = (Footprint::default(), Part::unauthorized().encode());
 }
 

@@ -3,26 +3,42 @@
 //! A report covers only the participants that this node holds. The host merges the reports of several nodes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use base::{GroupId, Instant, Revision};
-use txn::{Lookup, Outcome, Txn, TxnId};
+use txn::{Footprint, Lookup, Outcome, Txn, TxnId, Work};
 
 use super::Transactions;
 use super::site::Site;
-use crate::protocol::{Response, Ticket, TxnAtLeader, TxnPartView, TxnProgress, TxnQuery, TxnView};
+use crate::partitioned::oracle_driver::Write;
+use crate::protocol::{Response, Ticket, TxnAtLeader, TxnPartView, TxnProgress, TxnQuery, TxnView, TxnWait};
 use crate::turn::Turn;
 
 /// The most transactions in one response.
 const REPORTED_MAX: usize = 1000;
+/// The most transactions that are listed as ahead of an ordered one, and as behind it. On a hot key each conflicts with
+/// all others, so complete lists would grow quadratically.
+const NEIGHBOURS_MAX: usize = 8;
+/// A wait is reported once it has lasted this long.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 impl Site {
     fn progress(&self, id: TxnId) -> TxnProgress {
         if let Some((_, record)) = self.known.open.get(&id) {
-            return TxnProgress::Prepared(record.vote.as_ref().map_or(Revision::default(), |vote| vote.revision));
+            return match record.position() {
+                None => TxnProgress::Prepared(record.open_at().unwrap_or_default()),
+                Some(position) if position.branch.is_some() => TxnProgress::Decided(position.revision),
+                Some(position) if record.vote.is_some() => TxnProgress::Voted(position.revision),
+                Some(position) => TxnProgress::Queued(position.revision),
+            };
         }
         match self.known.outcome(id) {
             Some(Outcome::Committed { revision, .. }) => TxnProgress::Committed(revision),
             Some(Outcome::Aborted) => TxnProgress::Aborted,
+            None if self.participant.is_named(id) => TxnProgress::Named,
+            None if self.participant.has_ordered() && self.participant.queued().any(|txn| txn.id == id) => {
+                TxnProgress::Waiting
+            }
             None => TxnProgress::Unknown,
         }
     }
@@ -38,6 +54,13 @@ impl Site {
                     None => view.waiting_writes += 1,
                 }
             }
+            if self.participant.has_ordered() {
+                let revision = |id: &TxnId| self.known.open.get(id)?.1.open_at();
+                view.waits_for.sort_by_cached_key(|id| revision(id).unwrap_or(Revision(i64::MAX)));
+                view.waits_for.truncate(NEIGHBOURS_MAX);
+                view.waiting_omitted = view.waiting.len().saturating_sub(NEIGHBOURS_MAX);
+                view.waiting.truncate(NEIGHBOURS_MAX);
+            }
             view
         });
         TxnPartView { group, progress: self.progress(id), at_leader }
@@ -48,29 +71,53 @@ impl Site {
         self.known.txn(id).or_else(|| self.participant.queued().find(|txn| txn.id == id).cloned())
     }
 
-    /// When it was open first: since it has locks, or since it waits for them.
+    /// When its record was opened, or else when this leader received it. `None` once it has finished.
     fn since(&self, id: TxnId) -> Option<Instant> {
         let waits =
             || self.steps.get(&id).filter(|(_, steps)| steps.finished.is_none()).map(|(requested, _)| *requested);
         self.known.open.get(&id).map(|(since, _)| *since).or_else(waits)
     }
+
+    /// The requests that wait for others, with the time since their arrival, and their keys.
+    fn waits(&self, now: Instant, request_timeout: Duration) -> impl Iterator<Item = (Duration, &Footprint)> {
+        let received = move |id: &TxnId| self.steps.get(id).map(|(received, _)| *received);
+        let at_leader = self.participant.unadmitted().filter_map(move |work| match work {
+            Work::Prepare(part) => Some((now.since(received(&part.txn.id)?), &part.footprint)),
+            Work::Write(keys, Write::Client(write)) => Some(((now + request_timeout).since(write.deadline), keys)),
+            Work::Write(_, Write::Internal(_) | Write::Prepare(_)) => None,
+        });
+        let in_queue = self.participant.blocked().iter().filter_map(move |id| {
+            let (opened, record) = self.known.open.get(id)?;
+            Some((now.since(received(id).unwrap_or(*opened)), record.footprint()?))
+        });
+        at_leader.chain(in_queue)
+    }
 }
 
 impl Transactions {
+    /// The longest current wait in the partitions that this node leads, if it is long.
+    pub(crate) fn long_wait(&self, now: Instant, request_timeout: Duration) -> Option<TxnWait> {
+        let led = self.sites.iter().filter(|(_, site)| site.leads());
+        let waits = led.flat_map(|(group, site)| site.waits(now, request_timeout).map(move |wait| (*group, wait)));
+        let (group, (duration, footprint)) = waits.max_by_key(|(_, (duration, _))| *duration)?;
+        if duration < LONG_WAIT {
+            return None;
+        }
+        Some(TxnWait { group, key: self.sites[&group].participant.contended_key(footprint), duration })
+    }
+
     fn view(&self, turn: &Turn, id: TxnId) -> Option<TxnView> {
         let (now, site) = (turn.now, |group: &GroupId| self.held_site(turn, *group));
         let is_elsewhere = |txn: &&Txn| txn.participants().iter().all(|group| site(group).is_none());
-        let coordinated = || self.coordinators.find(id).filter(is_elsewhere).cloned();
+        let course = self.coordinators.course(now, id);
+        // Only the coordinator knows the revision of an early failure, perhaps before its own replicas have a record.
+        let has_failed_early = course.is_some_and(|course| course.has_failed_early);
+        let coordinated = || self.coordinators.find(id).filter(|txn| has_failed_early || is_elsewhere(txn)).cloned();
         let txn = self.held_sites(turn).find_map(|site| site.find(id)).or_else(coordinated)?;
         let parts = txn.participants().iter().filter_map(|group| Some(site(group)?.view(*group, id)));
         let parts = parts.collect();
         let since = self.held_sites(turn).filter_map(|site| site.since(id)).min();
-        Some(TxnView {
-            parts,
-            age: since.map(|since| now.since(since)),
-            course: self.coordinators.course(now, id),
-            txn,
-        })
+        Some(TxnView { parts, age: since.map(|since| now.since(since)), course, txn })
     }
 
     fn select(&self, turn: &Turn, query: TxnQuery) -> BTreeSet<TxnId> {

@@ -211,7 +211,12 @@ impl Cluster {
         let part = split(&whole, &|_, _| vec![group]).remove(&group).unwrap();
         let id = TxnId { node: NodeId(1), number: self.revision.get().0 as u64 };
         let txn = txn::Txn::new(id, self.revision.get(), [group], CommitProtocol::Parallel, &[group]).unwrap();
-        let prepare = Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode() };
+        let prepare = Prepare {
+            txn: txn.clone(),
+            footprint: part.footprint(),
+            operations: part.encode(),
+            isolation: txn::Isolation::Locking,
+        };
         self.stamp(group, &Command::Transaction(Box::new(Entry::Prepare(prepare))));
         self.open.replace(Some((group, txn, self.revision.get())));
     }

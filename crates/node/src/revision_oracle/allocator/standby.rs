@@ -29,6 +29,7 @@ impl Standby {
         self.waiting.extend(confirmed.map(|request| (self.appended, request)));
         let due = self.waiting.extract_if(.., |(end, _)| *end <= self.applied || planted(Defect::StaleImportCursor));
         let due = due.map(|(_, request)| request);
-        due.filter(|request| request.count() == 0 || planted(Defect::RevisionsWhileImporting)).collect()
+        let only_reads = |request: &Request| request.count() == 0 && request.names.is_empty();
+        due.filter(|request| only_reads(request) || planted(Defect::RevisionsWhileImporting)).collect()
     }
 }

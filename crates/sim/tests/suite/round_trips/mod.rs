@@ -55,7 +55,6 @@ fn at_200_ms_no_request_fails_and_no_leader_changes() {
     check_distant(Workload::ALL, 1);
 }
 
-/// There are so many that they run in batches.
 #[test]
 fn at_200_ms_no_concurrent_transaction_on_distinct_keys_fails() {
     check_distant(&[Workload::Transactions], 8);

@@ -1,0 +1,346 @@
+//! The leaders of the partitions, and the abstract oracle between them.
+//!
+//! Invariant Q5: no entry or event appears at or below a revision at which its store, or the frontier, was complete.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use base::{Ballot, GroupId, NodeId, Revision};
+use bytes::Bytes;
+use mvcc::cross_partition::footprint;
+use mvcc::{Command, OutcomeResult, Reject, SplitState, TxnStep};
+use node::revision_oracle::Frontier;
+use txn::participant::Effect;
+use txn::{Age, Entry, Message, Outcome, Participant, Prepare, Progress, Record, Role, TxnId, VoteKind, Work};
+
+use super::Config;
+use super::clients::{id_of, request_of};
+use super::replica::{Replica, stamped};
+use super::requests::{GROUPS, START, index_of};
+use super::world::{Situation, State};
+use crate::shared::Shared;
+use crate::split::store::fault;
+
+const LEADER: NodeId = NodeId(0);
+const BALLOT: Ballot = Ballot::new(1, LEADER);
+
+/// A message of the oracle.
+#[derive(Clone, Hash, Debug)]
+pub(super) enum Grant {
+    /// The revision of an ordinary write.
+    Write(usize, Revision),
+    /// That of a prepare with locks.
+    Locking(Box<Prepare>, Revision),
+    /// That of a named transaction.
+    Ordered(TxnId, Revision),
+    /// The response to a request that was sent after this transaction's revision had been issued.
+    Flush(TxnId),
+}
+
+#[derive(Clone, Hash)]
+pub(super) struct Logged {
+    payload: Bytes,
+    /// The request that gets a revision with this entry.
+    pub(super) stamp: Option<(Revision, usize)>,
+}
+
+impl Logged {
+    pub(super) fn unstamped(&self) -> Command {
+        Command::decode(self.payload.clone()).expect("an encoded command")
+    }
+
+    pub(super) fn command(&self) -> Command {
+        self.stamp.map_or_else(|| self.unstamped(), |(revision, _)| stamped(self.unstamped(), revision))
+    }
+}
+
+#[derive(Clone, Hash)]
+pub(super) struct Leader {
+    pub(super) replica: Shared<Replica>,
+    pub(super) participant: Participant<usize>,
+    /// The prepares that wait for their revision, each with the last one that was issued before it was named.
+    pub(super) named: BTreeMap<TxnId, (Prepare, Revision)>,
+    pub(super) inbox: VecDeque<Grant>,
+    /// The unapplied entries.
+    pub(super) log: VecDeque<Logged>,
+    /// How many of them are from earlier leaders.
+    inherited: usize,
+}
+
+impl Leader {
+    pub(super) fn new(group: GroupId) -> Self {
+        let mut participant = Participant::new(group, []);
+        participant.lead(Role::Leader(BALLOT));
+        Self {
+            replica: Shared::new(Replica::new(group)),
+            participant,
+            named: BTreeMap::new(),
+            inbox: VecDeque::new(),
+            log: VecDeque::new(),
+            inherited: 0,
+        }
+    }
+
+    pub(super) fn append(&mut self, command: &Command) {
+        self.log.push_back(Logged { payload: command.encode(), stamp: None });
+    }
+
+    pub(super) fn append_entry(&mut self, entry: Entry) {
+        self.append(&Command::Transaction(Box::new(entry)));
+    }
+
+    fn append_prepare(&mut self, part: Prepare, revision: Revision) {
+        let stamp = Some((revision, request_of(part.txn.id)));
+        self.log.push_back(Logged { payload: Command::Transaction(Box::new(Entry::Prepare(part))).encode(), stamp });
+    }
+
+    fn veto(&mut self, part: Prepare) {
+        self.participant.withdraw(&part);
+        self.append_entry(Entry::Veto(part.txn));
+    }
+}
+
+impl State {
+    pub(super) fn write(&mut self, config: &Config, partition: usize, request: usize) {
+        let age = Age { begin: self.revision, id: id_of(request) };
+        self.leaders[partition].participant.write(age, footprint(&config.requests[request].command), request);
+        self.react(partition, Vec::new());
+    }
+
+    pub(super) fn on_request(&mut self, partition: usize, from: NodeId, message: Message) {
+        if let Message::Propose(_, Entry::Prepare(part)) = &message {
+            let open = self.leaders[partition].replica.open().next().map(|record| record.position().is_some());
+            self.see(open == Some(true) && !part.is_ordered(), Situation::LocksMeetQueue);
+            self.see(open == Some(false) && part.is_ordered(), Situation::QueueMeetsLocks);
+        }
+        let leader = &mut *self.leaders[partition];
+        let mut effects = Vec::new();
+        leader.participant.receive(from, message, &leader.replica.known, &mut effects);
+        self.react(partition, effects);
+    }
+
+    /// Lets a participant advance, and performs its effects.
+    pub(super) fn react(&mut self, partition: usize, mut effects: Vec<Effect<usize>>) {
+        let leader = &mut *self.leaders[partition];
+        let requests = leader.inbox.iter().filter_map(|grant| match grant {
+            Grant::Write(_, revision) | Grant::Locking(_, revision) => Some(revision.0.unsigned_abs()),
+            Grant::Ordered(..) | Grant::Flush(_) => None,
+        });
+        let in_flight = requests.clone().min().zip(requests.max()).map(|(oldest, newest)| oldest..=newest);
+        leader.participant.append_ends(in_flight, &mut effects);
+        leader.participant.advance(&mut effects);
+        for effect in effects {
+            match effect {
+                Effect::Stamp(Work::Prepare(part)) if part.is_ordered() => {
+                    let id = part.txn.id;
+                    self.leaders[partition].named.entry(id).or_insert((part, self.revision));
+                    self.name(partition, id);
+                }
+                Effect::Stamp(work) => {
+                    self.revision.0 += 1;
+                    self.leaders[partition].inbox.push_back(match work {
+                        Work::Write(_, request) => Grant::Write(request, self.revision),
+                        Work::Prepare(part) => Grant::Locking(Box::new(part), self.revision),
+                    });
+                }
+                Effect::NameAgain(id) => self.name(partition, id),
+                Effect::ExpectRevision(id) => self.leaders[partition].inbox.push_back(Grant::Flush(id)),
+                Effect::Append(entry) => self.leaders[partition].append_entry(entry),
+                Effect::Send(to, message) => self.send(LEADER, to, message),
+                Effect::Write(..) => unreachable!("the model appends stamped work itself"),
+            }
+        }
+    }
+
+    fn name(&mut self, partition: usize, id: TxnId) {
+        if !self.leaders[partition].named.contains_key(&id) {
+            return;
+        }
+        let participants = self.txns[&id].participants();
+        let names = self.names.entry(id).or_default();
+        names.insert(GROUPS[partition]);
+        if names.len() == participants.len() {
+            self.names.remove(&id);
+            self.revision.0 += participants.len() as i64;
+            for group in participants {
+                self.leaders[index_of(*group)].inbox.push_back(Grant::Ordered(id, self.revision));
+            }
+        }
+    }
+
+    pub(super) fn on_grant(&mut self, config: &Config, partition: usize) {
+        let leader = &mut *self.leaders[partition];
+        match leader.inbox.pop_front().expect("a message of the oracle") {
+            Grant::Write(request, revision) => {
+                let payload = config.requests[request].command.encode();
+                leader.log.push_back(Logged { payload, stamp: Some((revision, request)) });
+            }
+            Grant::Locking(part, revision) => leader.append_prepare(*part, revision),
+            Grant::Ordered(id, revision) => match leader.named.remove(&id) {
+                Some((part, before)) if revision <= before => leader.veto(part),
+                Some((part, _)) if leader.participant.is_named(id) => leader.append_prepare(part, revision),
+                Some(_) | None => {}
+            },
+            Grant::Flush(id) => {
+                if let Some((part, _)) = leader.named.remove(&id) {
+                    leader.veto(part);
+                    self.see(true, Situation::MissedRevision);
+                }
+            }
+        }
+        self.react(partition, Vec::new());
+    }
+
+    /// The oracle keeps the names of the old leader. The clients of its lost writes stop waiting.
+    pub(super) fn elect(&mut self, partition: usize, kept: usize) {
+        self.see(!self.leaders[partition].participant.blocked().is_empty(), Situation::ElectedWhileBlocked);
+        let leader = &mut *self.leaders[partition];
+        let mut lost = leader.participant.lead(Role::Follower);
+        for grant in leader.inbox.drain(..) {
+            if let Grant::Write(request, _) = grant {
+                lost.push(request);
+            }
+        }
+        let writes = leader.log.drain(kept..).filter(|logged| !matches!(logged.unstamped(), Command::Transaction(_)));
+        lost.extend(writes.filter_map(|logged| Some(logged.stamp?.1)));
+        self.pending.retain(|request| !lost.contains(request));
+        leader.named.clear();
+        leader.inherited = kept;
+        // Every other leader has restarted.
+        if self.left.elections.is_multiple_of(2) {
+            leader.participant = Participant::new(GROUPS[partition], leader.replica.open().cloned());
+        }
+        leader.participant.lead(if kept == 0 { Role::Leader(BALLOT) } else { Role::Elected(BALLOT) });
+    }
+
+    pub(super) fn apply(&mut self, config: &Config, partition: usize) -> Result<(), String> {
+        let before = self.leaders[partition].replica.clone();
+        let complete = self.frontier().max(before.store.state().revision);
+        let leader = &mut *self.leaders[partition];
+        let logged = leader.log.pop_front().expect("an unapplied entry");
+        let applied = leader.replica.apply(&logged.command())?;
+        let revisions = applied.changes.iter().map(|change| change.revision);
+        let mut revisions = revisions.chain(logged.stamp.map(|(revision, _)| revision));
+        if let Some(revision) = revisions.find(|revision| *revision <= complete) {
+            return Err(format!("Q5: revision {revision} appears after everything up to {complete} was reported"));
+        }
+        let mut effects = Vec::new();
+        for step in &applied.steps {
+            for record in &step.advanced {
+                leader.participant.advanced(record, &mut effects);
+            }
+            leader.participant.applied(&step.entry, step.response.as_ref(), &leader.replica.known, &mut effects);
+        }
+        leader.inherited = leader.inherited.saturating_sub(1);
+        if leader.inherited == 0 {
+            leader.participant.lead(Role::Leader(BALLOT));
+        }
+        self.react(partition, effects);
+        if !applied.changes.is_empty() {
+            self.history.watch(&applied.changes);
+        }
+        for step in &applied.steps {
+            self.on_step(config, &before, step)?;
+        }
+        let result = &applied.outcome.result;
+        let is_blocked = before.open().any(|record| record.is_blocked());
+        self.see(is_blocked && matches!(result, OutcomeResult::Compact(_)), Situation::CompactedWhileBlocked);
+        match logged.stamp {
+            Some((revision, request)) if applied.steps.is_empty() => self.on_written(config, request, revision, result),
+            _ => Ok(()),
+        }
+    }
+
+    /// The revision up to which a node with all partitions considers them complete.
+    pub(super) fn frontier(&self) -> Revision {
+        let mut frontier = Frontier::default();
+        frontier.passed(START);
+        for (group, leader) in GROUPS.into_iter().zip(&self.leaders) {
+            frontier.applied(group, &leader.replica.revisions, &leader.replica.store.state());
+        }
+        frontier.complete_to()
+    }
+
+    fn on_written(
+        &mut self,
+        config: &Config,
+        request: usize,
+        at: Revision,
+        result: &OutcomeResult,
+    ) -> Result<(), String> {
+        match result {
+            OutcomeResult::Rejected(Reject::Conflict) => {
+                self.see(true, Situation::Conflict);
+                self.begin(config, request, None)
+            }
+            OutcomeResult::LeaseExpire(0) => {
+                self.see(self.has_copy(config, request, false)?, Situation::EndSkipped);
+                self.pending.remove(&request);
+                Ok(())
+            }
+            _ => self.respond(config, request, at, result),
+        }
+    }
+
+    /// Whether a participant of the request has a copy of its lease, sealed or not.
+    fn has_copy(&self, config: &Config, request: usize, is_sealed: bool) -> Result<bool, String> {
+        for group in config.requests[request].parts.keys() {
+            let copies = mvcc::leases(&*self.leaders[index_of(*group)].replica.store.view()).map_err(fault)?;
+            if copies.iter().any(|copy| copy.is_sealed == is_sealed) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether a reject has a cause that the single store lacks: a split, a compaction, or a lease that is ending.
+    pub(super) fn has_local_cause(&mut self, config: &Config, request: usize, reject: Reject) -> Result<bool, String> {
+        let parts = &config.requests[request].parts;
+        let states: Vec<_> = parts.keys().map(|group| self.leaders[index_of(*group)].replica.store.state()).collect();
+        Ok(match reject {
+            Reject::Moved => states.iter().any(|state| state.split != SplitState::Unused),
+            Reject::Compacted => states.iter().any(|state| state.compacted > START),
+            Reject::LeaseNotFound => {
+                self.see(self.has_copy(config, request, true)?, Situation::LeaseSealed);
+                let ends = self.txns.values().filter(|txn| config.requests[request_of(txn.id)].is_end());
+                ends.flat_map(txn::Txn::participants).any(|group| parts.contains_key(group))
+            }
+            _ => false,
+        })
+    }
+
+    fn on_step(&mut self, config: &Config, before: &Replica, step: &TxnStep) -> Result<(), String> {
+        for record in step.record.iter().chain(&step.advanced) {
+            self.see_record(config, before, &step.entry, record);
+            let Some(outcome) = record.decided() else { continue };
+            self.history.decide(record.txn.id, &outcome)?;
+            if let Outcome::Committed { revision, .. } = outcome {
+                self.history.execute(request_of(record.txn.id), revision)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn see_record(&mut self, config: &Config, before: &Replica, entry: &Entry, record: &Record) {
+        let id = record.txn.id;
+        let queued = before.known.records.get(&id).filter(|old| old.position().is_some());
+        let was_unvoted = queued.is_some_and(|old| old.vote.is_none());
+        let has_vote = record.vote.is_some();
+        let is_sealed = matches!(before.store.state().split, SplitState::Sealed(..));
+        let has_written = queued.is_some() && matches!(record.outcome(), Some(Outcome::Committed { .. }));
+        self.see(was_unvoted && has_vote, Situation::DelayedVote);
+        self.see(was_unvoted && has_vote && is_sealed, Situation::VoteAfterSeal);
+        self.see(was_unvoted && !has_vote && matches!(entry, Entry::Veto(_)), Situation::VetoedInQueue);
+        self.see(has_written && is_sealed, Situation::WriteAfterSeal);
+        let Progress::Open { footprint, operations, position: Some(position) } = &record.progress else { return };
+        self.see(position.branch.is_some(), Situation::DelayedWrite);
+        self.see(record.vote.as_ref().is_some_and(|vote| vote.kind == VoteKind::Incomplete), Situation::IncompleteVote);
+        self.see(!has_vote && config.requests[request_of(id)].is_end(), Situation::EndWaits);
+        let (Entry::Prepare(part), None) = (entry, queued) else { return };
+        let conflicts = before.open().filter_map(|earlier| earlier.footprint()).any(|keys| keys.conflicts(footprint));
+        self.see(has_vote && conflicts, Situation::EarlyVote);
+        self.see(*operations != part.operations, Situation::Narrowed);
+        let mut revisions = self.leaders.iter().filter_map(|leader| leader.replica.known.records.get(&id)?.open_at());
+        let differs = revisions.any(|revision| revision != position.revision);
+        self.see(differs, Situation::RevisionsDiffer);
+    }
+}

@@ -1,0 +1,129 @@
+//! Random walks, with random requests and all kinds of faults at once.
+//!
+//! Invariant: a walk is a function of its seed.
+
+use base::Prng;
+use txn::{CommitProtocol, Entry, Message};
+
+use super::lagging::Logs;
+use super::requests::Generator;
+use super::world::{State, Step, without_panic};
+use super::{Budget, Config, Situation};
+use crate::breadth::{Counterexample, Model};
+
+/// Takes random steps until nothing is in flight, and then heals. Returns the situations that it has covered.
+///
+/// # Errors
+/// An invariant was violated.
+pub fn walk(seed: u64) -> Result<Vec<Situation>, Counterexample> {
+    let mut random = Prng::new(seed);
+    let config = config(&mut random);
+    let mut state = State::initial(&config);
+    let mut taken = Vec::new();
+    match without_panic(|| run(&config, &mut state, &mut random, &mut taken)) {
+        Ok(()) => Ok(Situation::ALL.iter().copied().filter(|it| it.is_in(state.situations)).collect()),
+        Err(violation) => Err(Counterexample {
+            violation: format!("{violation} ({}, seed {seed})", config.protocol),
+            steps: describe(&config, &taken),
+        }),
+    }
+}
+
+fn config(random: &mut Prng) -> Config {
+    let has_faults = random.below(3) > 0;
+    // Each walk leaves out about half of the optional steps, so that they do not abort everything.
+    let mut up_to = |most: u64| (random.below(2) * (1 + random.below(most))) as u8;
+    let mut budget = Budget {
+        resends: up_to(30),
+        duplicates: up_to(6),
+        compactions: up_to(3),
+        seals: up_to(4) / 2,
+        ..Budget::default()
+    };
+    let mut locking = 0;
+    if has_faults {
+        budget.losses = up_to(6);
+        budget.lost_revisions = up_to(5);
+        budget.elections = up_to(3);
+        budget.recoveries = up_to(4);
+        budget.forgets = up_to(4);
+        locking = u64::from(up_to(6));
+    }
+    let keys = 2 + random.below(5) as usize;
+    let mut requests = Vec::new();
+    for number in 0..3 + random.below(7) {
+        let is_locking = number < locking && random.below(2) == 0;
+        requests.push(Generator { random, keys, is_locking }.request());
+    }
+    let protocol = CommitProtocol::ALL[random.below(3) as usize];
+    Config { name: "walk", protocol, requests, budget, is_coarse: false, goals: &[] }
+}
+
+fn run(config: &Config, state: &mut State, random: &mut Prng, taken: &mut Vec<Step>) -> Result<(), String> {
+    let speeds = Speeds::new(random);
+    let mut logs = Logs::default();
+    loop {
+        let can_resend = state.has_faults && state.left.resends > 0 && !state.coordinators.is_empty();
+        if state.progress(config).is_empty() && !can_resend {
+            break;
+        }
+        let steps = state.steps(config);
+        let weight = |step: &Step| speeds.weight(state, *step);
+        let mut left = random.below(steps.iter().map(weight).sum());
+        let is_chosen = |step: &Step| left.checked_sub(weight(step)).map(|rest| left = rest).is_none();
+        let step = steps.into_iter().find(is_chosen).expect("a number below the sum of the weights");
+        if let Step::Apply(partition) = step {
+            let leader = &state.leaders[partition];
+            logs.0[partition].push((leader.replica.clone(), leader.log[0].clone()));
+        }
+        taken.push(step);
+        state.take(config, step)?;
+    }
+    state.heal(config)?;
+    logs.check(config, state, random)
+}
+
+/// The weights that differ between walks. Slow outcomes make the queues long, and slow grants let names repeat.
+struct Speeds {
+    submit: u64,
+    finish: u64,
+    resend: u64,
+    grants: [u64; 3],
+}
+
+impl Speeds {
+    fn new(random: &mut Prng) -> Self {
+        let mut speed = || 4 << random.below(5);
+        Self { submit: 2 * speed(), finish: speed() / 2, resend: speed() / 4, grants: [speed(), speed(), speed()] }
+    }
+
+    fn weight(&self, state: &State, step: Step) -> u64 {
+        match step {
+            Step::Submit => self.submit,
+            Step::Deliver(packet) if matches!(state.net[packet].message, Message::Propose(_, Entry::Finish(..))) => {
+                self.finish
+            }
+            Step::Deliver(_) | Step::Apply(_) => 60,
+            Step::Grant(partition) => self.grants[partition],
+            Step::Resend(..) => self.resend,
+            Step::LoseRevision(_) | Step::Forget(..) | Step::Compact(_) | Step::Reopen(_) => 6,
+            Step::Lose(_) | Step::Duplicate(_) => 3,
+            Step::Elect(..) | Step::Recover(_) | Step::Crash(_) | Step::TimeOut(_) | Step::Seal(_) => 1,
+        }
+    }
+}
+
+fn describe(config: &Config, taken: &[Step]) -> Vec<String> {
+    let mut state = State::initial(config);
+    let mut lines = Vec::new();
+    for step in taken {
+        lines.push(match step {
+            Step::Submit => format!("Submit {}: {:?}", state.submitted, config.requests[state.submitted].command),
+            _ => state.describe(step),
+        });
+        if without_panic(|| state.take(config, *step)).is_err() {
+            break;
+        }
+    }
+    lines
+}

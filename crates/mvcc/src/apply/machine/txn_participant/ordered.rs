@@ -1,0 +1,163 @@
+//! Lets the queued records of ordered transactions vote and write.
+//!
+//! ```text
+//!  prepare ─► unvoted ──its compares are certain──► voted ──finish──► committed ──no earlier conflict──► written
+//!                └──────── veto, or a vote to abort ──┴── abort ─► aborted
+//! ```
+//!
+//! Invariant: conflicting records write in the order of their revisions. A record waits only for lower revisions, and
+//! is examined again whenever one of those changes, so the queue cannot deadlock.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::planted::{Defect, planted};
+use base::{Fault, Revision};
+use txn::{CommitProtocol, Entry, Footprint, Outcome, Position, Prepare, Progress, Record, Store as _, Vote, VoteKind};
+
+use super::super::txn_queue::{QUEUED, Queued};
+use super::super::txn_table::decoded;
+use super::super::{lease_copies, split};
+use super::Participant;
+use crate::apply::cross_partition::{
+    Chosen, EarlierWrites, EarlyVote, Evaluation, Part, choose_branches, complete, early_vote,
+};
+use crate::metadata::lease::SealedCopies;
+use crate::model::reject::Reject;
+use crate::store::state::State;
+
+impl Participant<'_> {
+    /// If the entry queues an end of leases, seals their copies, and returns it with the keys that it may delete. Its
+    /// coordinator does not know them, and sends an empty footprint.
+    pub(super) fn list_ending_keys(&mut self, entry: &Entry) -> Result<Option<Entry>, Fault> {
+        let Entry::Prepare(prepare) = entry else { return Ok(None) };
+        let is_new = || self.locate(prepare.txn.id).is_none() && prepare.txn.begin > self.floor();
+        let is_unlisted = prepare.is_ordered() && prepare.footprint == Footprint::default() && is_new();
+        if !is_unlisted || split::refuses_prepares(self.store) {
+            return Ok(None);
+        }
+        let copies = decoded(QUEUED, prepare.operations.clone(), Part::decode)?.ends().to_vec();
+        let mut keys = lease_copies::seal_and_list(&mut self.store.rows, self.leases, &copies)?;
+        if keys.is_none() {
+            // The listing has stopped early. A later put would vote for a lease that is gone when it writes.
+            for copy in &copies {
+                lease_copies::seal(&mut self.store.rows, self.leases, copy)?;
+            }
+        }
+        if let Some(keys) = &mut keys
+            && !copies.is_empty()
+            && !planted(Defect::EndMissesQueuedKeys)
+        {
+            let ending: BTreeSet<_> = copies.iter().map(|copy| copy.id).collect();
+            let attaching = self.queue.parts().flat_map(Part::puts).filter(|put| ending.contains(&put.lease));
+            keys.extend(attaching.map(|put| put.key.clone()));
+        }
+        let footprint = SealedCopies { copies, keys }.footprint();
+        Ok(Some(Entry::Prepare(Prepare { footprint, ..prepare.clone() })))
+    }
+
+    /// Follows an entry about `record`, which was open at `before`. Returns the records that vote or write as a result.
+    pub(super) fn advance(
+        &mut self,
+        record: &Arc<Record>,
+        before: Option<Revision>,
+    ) -> Result<Vec<Arc<Record>>, Fault> {
+        let first = match before.and_then(|revision| Some((revision, self.queue.get(revision)?))) {
+            Some((_, known)) if known.record == *record => None,
+            Some((revision, known)) => Some((revision, Queued { record: Arc::clone(record), ..known.clone() })),
+            None => Queued::decode(record)?,
+        };
+        let mut advanced = Vec::new();
+        let Some((revision, queued)) = first else { return Ok(advanced) };
+        let mut due: BTreeSet<_> = self.queue.blocked_by(revision).collect();
+        let next = self.examine(&queued, &mut advanced)?;
+        self.queue.set(revision, next.unwrap_or(queued));
+        while let Some(revision) = due.pop_first() {
+            let queued = self.queue.get(revision).expect("a blocked record is queued").clone();
+            if let Some(next) = self.examine(&queued, &mut advanced)? {
+                due.extend(self.queue.blocked_by(revision));
+                self.queue.set(revision, next);
+            }
+        }
+        Ok(advanced)
+    }
+
+    /// Lets a record vote and write as far as it can. If that changes it, stores and returns it.
+    fn examine(&mut self, queued: &Queued, advanced: &mut Vec<Arc<Record>>) -> Result<Option<Queued>, Fault> {
+        let voted = self.maybe_vote(queued)?;
+        let written = self.maybe_write(voted.as_ref().unwrap_or(queued))?;
+        let Some(next) = written.or(voted) else { return Ok(None) };
+        self.store_record(Arc::clone(&next.record));
+        advanced.push(Arc::clone(&next.record));
+        Ok(Some(next))
+    }
+
+    fn maybe_vote(&self, Queued { record, part }: &Queued) -> Result<Option<Queued>, Fault> {
+        let Record { txn, vote: None, progress: Progress::Open { footprint, operations, position: Some(position) } } =
+            &**record
+        else {
+            return Ok(None);
+        };
+        let Some(EarlyVote { evaluation, mut kind, narrowed }) = self.certain_vote(part, footprint, position)? else {
+            return Ok(None);
+        };
+        let mut position = position.clone();
+        // The only vote is the decision, so the record needs no further entry.
+        if txn.participants().len() == 1 && txn.protocol() == CommitProtocol::Parallel {
+            match choose_branches([&evaluation]) {
+                Ok(chosen) => position.branch = Some(chosen.encode()),
+                Err(_) => kind = VoteKind::Abort,
+            }
+        }
+        let vote = Some(Vote { revision: position.revision, evaluation: evaluation.encode(), kind });
+        let position = Some(position);
+        let progress = match &narrowed {
+            _ if kind == VoteKind::Abort => Progress::Closed(Outcome::Aborted),
+            Some(part) => Progress::Open { footprint: part.footprint(), operations: part.encode(), position },
+            None => Progress::Open { footprint: footprint.clone(), operations: operations.clone(), position },
+        };
+        let record = Arc::new(Record { txn: txn.clone(), vote, progress });
+        Ok(Some(Queued { record, part: narrowed.map_or_else(|| Arc::clone(part), Arc::new) }))
+    }
+
+    fn certain_vote(&self, part: &Part, footprint: &Footprint, at: &Position) -> Result<Option<EarlyVote>, Fault> {
+        if self.has_moved(part) {
+            return Ok(Some(EarlyVote::refusing(part, Reject::Moved)));
+        }
+        // Until it votes, an end can be vetoed, so that one stalled transaction does not keep all its leases alive.
+        if !part.ends().is_empty() && self.queue.blocks(at.revision, footprint) {
+            return Ok(None);
+        }
+        let earlier = match part.is_blind() || planted(Defect::VoteIgnoresQueue) {
+            true => EarlierWrites::default(),
+            false => self.queue.earlier_writes(at.revision, footprint)?,
+        };
+        early_vote(&self.store.rows, &self.state_before(at.revision), part, &earlier, at.fails_early)
+    }
+
+    fn maybe_write(&mut self, Queued { record, part }: &Queued) -> Result<Option<Queued>, Fault> {
+        let Some(footprint) = record.footprint() else { return Ok(None) };
+        let Some(Outcome::Committed { revision, branch }) = record.decided() else { return Ok(None) };
+        let is_blocked = match planted(Defect::WritePassesReader) {
+            true => self.queue.blocks(revision, &super::super::planted::as_reader(footprint)),
+            false => self.queue.blocks(revision, footprint),
+        };
+        if is_blocked && !planted(Defect::FinishOutOfOrder) {
+            return Ok(None);
+        }
+        let chosen = decoded(QUEUED, branch.clone(), Chosen::decode)?;
+        let mut closed = record.closed(Outcome::Committed { revision, branch });
+        if let Some(vote) = closed.vote.as_mut().filter(|vote| vote.kind == VoteKind::Incomplete) {
+            let early = decoded(QUEUED, vote.evaluation.clone(), Evaluation::decode)?;
+            vote.evaluation = complete(&self.store.rows, &self.state_before(revision), part, &chosen, early)?.encode();
+            vote.kind = VoteKind::Complete;
+        }
+        self.commit(part, &chosen, revision)?;
+        Ok(Some(Queued { record: Arc::new(closed), part: Arc::clone(part) }))
+    }
+
+    /// The state as a record sees it. No later command has written its keys.
+    const fn state_before(&self, revision: Revision) -> State {
+        State { revision: Revision(revision.0 - 1), ahead: 0, ..*self.store.state() }
+    }
+}

@@ -1,0 +1,176 @@
+//! When the queued records of ordered transactions vote, and their size limits. `explore::txn_queue` checks the results
+//! of random ones against a single store.
+
+use std::sync::Arc;
+
+use base::{GroupId, LeaseId, NodeId, Revision};
+use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, Part, choose_branches, split};
+use mvcc::{Command, Compare, CompareResult, CompareTarget, LeaseInstance, LeaseStep, MemEngine, Op, Put, Reject, Txn};
+use txn::{CommitProtocol, Entry, Footprint, Isolation, Outcome, Prepare, TxnId, Vote, VoteKind};
+
+use crate::group::Group;
+use crate::store::{bytes, compare, delete_of, get, put, put_leased, put_of, success};
+
+const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+
+/// The first of two participants. Transactions are identified by their revisions.
+struct Queue(Group);
+
+impl Queue {
+    fn new() -> Self {
+        Self(Group::open(&Arc::new(MemEngine::new()), 1))
+    }
+
+    fn prepare(&mut self, revision: i64, txn: Txn) {
+        let part = &split(&Command::Txn(txn), &|_, _| vec![GROUPS[0]])[&GROUPS[0]];
+        self.prepare_part(revision, part, part.footprint());
+    }
+
+    fn prepare_part(&mut self, revision: i64, part: &Part, footprint: Footprint) {
+        let isolation = Isolation::Ordered { fails_early: true };
+        let prepare = Prepare { txn: transaction(revision), footprint, operations: part.encode(), isolation };
+        self.0.apply_at(revision, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+    }
+
+    fn finish(&mut self, revision: i64, commits: bool) {
+        let commit = Outcome::Committed { revision: Revision(revision), branch: choose_branches([]).unwrap().encode() };
+        let outcome = if commits { commit } else { Outcome::Aborted };
+        self.0.apply(&Command::Transaction(Box::new(Entry::Finish(transaction(revision), outcome))));
+    }
+
+    fn vote(&self, revision: i64) -> Option<Vote> {
+        let records = mvcc::txn_records(&*self.0.view()).unwrap().records;
+        records.into_iter().find(|record| record.txn == transaction(revision)).unwrap().vote
+    }
+
+    /// Whether the compares hold, once it has voted.
+    fn holds(&self, revision: i64) -> Option<bool> {
+        self.vote(revision).map(|vote| vote.kind != VoteKind::Abort)
+    }
+
+    fn reject(&self, revision: i64) -> Option<Reject> {
+        choose_branches([&Evaluation::decode(self.vote(revision).unwrap().evaluation).unwrap()]).err()
+    }
+}
+
+fn transaction(revision: i64) -> txn::Txn {
+    let id = TxnId { node: NodeId(1), number: revision as u64 };
+    txn::Txn::new(id, Revision(1), GROUPS, CommitProtocol::Parallel, &GROUPS).unwrap()
+}
+
+fn only_if(compare: Compare) -> Txn {
+    Txn { compares: vec![compare], ..Txn::default() }
+}
+
+/// Compares of `a`, and of a range around it, with every target, result and relevant operand.
+fn all_compares() -> Vec<Compare> {
+    let mut targets = Vec::from([0, 1].map(|id| CompareTarget::Lease(LeaseId(id))));
+    targets.extend(["0", "1", "v"].map(|value| CompareTarget::Value(bytes(value))));
+    targets.extend((0..4).map(CompareTarget::Version));
+    for revision in [0, 2, 4, 6].map(Revision) {
+        targets.extend([CompareTarget::CreateRevision(revision), CompareTarget::ModRevision(revision)]);
+    }
+    let results = [CompareResult::Equal, CompareResult::NotEqual, CompareResult::Less, CompareResult::Greater];
+    let of_key = targets.iter().flat_map(|target| results.map(|result| compare("a", result, target.clone())));
+    of_key.flat_map(|it| [Compare { range_end: bytes("c"), ..it.clone() }, it]).collect()
+}
+
+/// Queues every compare behind two writes, which end in reverse order. Returns how many have voted at once.
+fn check_compares(exists: bool, writes: [(&Op, bool); 2]) -> usize {
+    let mut queue = Queue::new();
+    queue.0.apply(&Command::LeaseStep(LeaseStep::Copy(vec![LeaseInstance { id: LeaseId(1), instance: 1 }])));
+    queue.0.apply_at(2, put(if exists { "a" } else { "b" }, "0"));
+    queue.prepare(4, success(vec![writes[0].0.clone()]));
+    queue.prepare(6, success(vec![writes[1].0.clone()]));
+    let compares = all_compares();
+    for (revision, compare) in (10..).step_by(2).zip(&compares) {
+        queue.prepare(revision, only_if(compare.clone()));
+    }
+    let records = |queue: &Queue| mvcc::txn_records(&*queue.0.view()).unwrap().records.split_off(2);
+    let early = records(&queue).iter().filter(|record| record.vote.is_some()).count();
+    let order = if queue.vote(6).is_some() { [1, 0] } else { [0, 1] };
+    for nth in order {
+        let revision = [4, 6][nth];
+        queue.finish(revision, writes[nth].1 && queue.reject(revision).is_none());
+    }
+    for (record, compare) in records(&queue).into_iter().zip(compares) {
+        let txn = only_if(compare);
+        let expected = mvcc::read_txn(&*queue.0.view(), &txn, usize::MAX).unwrap().result;
+        let evaluation = Evaluation::decode(record.vote.unwrap().evaluation).unwrap();
+        let holds = choose_branches([&evaluation]) == choose_branches([]);
+        assert!(matches!(expected, mvcc::OutcomeResult::Txn(it) if it.succeeded == holds), "{txn:?} after {writes:?}");
+    }
+    early
+}
+
+#[test]
+fn every_compare_votes_as_it_would_after_any_outcome_of_two_earlier_writes() {
+    let ops = [
+        Op::Put(put_of("a", "1")),
+        Op::Put(Put { ignore_value: true, value: bytes(""), ..put_leased("a", 1) }),
+        Op::Put(Put { ignore_lease: true, ..put_of("a", "v") }),
+        Op::DeleteRange(delete_of("a", "")),
+    ];
+    let writes = || ops.iter().flat_map(|op| [(op, true), (op, false)]);
+    for pair in writes().flat_map(|first| writes().map(move |second| [first, second])) {
+        for exists in [false, true] {
+            let early = check_compares(exists, pair);
+            assert!(early > 0, "no early vote after {pair:?}");
+        }
+    }
+}
+
+#[test]
+fn fences_checks_of_existence_and_outdated_swaps_vote_at_once() {
+    let exists = compare("a", CompareResult::Greater, CompareTarget::Version(0));
+    let swap = |revision| compare("a", CompareResult::Equal, CompareTarget::ModRevision(Revision(revision)));
+    for (compare, expected) in [
+        (compare("a", CompareResult::Equal, CompareTarget::CreateRevision(Revision(2))), Some(true)),
+        (Compare { range_end: bytes("z"), ..exists.clone() }, Some(true)),
+        (exists, Some(true)),
+        (swap(2), Some(false)),
+        (swap(3), None),
+    ] {
+        let mut queue = Queue::new();
+        queue.0.apply_at(2, put("a", "0"));
+        queue.0.apply_at(3, put("a", "1"));
+        queue.prepare(5, success(vec![Op::Put(put_of("a", "2"))]));
+        queue.prepare(7, only_if(compare.clone()));
+        assert_eq!(queue.holds(7), expected, "{compare:?}");
+    }
+}
+
+#[test]
+fn a_vote_waits_if_an_earlier_write_decides_whether_it_reads_too_much() {
+    let large = "v".repeat(FOUND_BYTES_MAX * 2 / 3);
+    for (before, after) in [("v", &*large), (&*large, "v")] {
+        for commits in [false, true] {
+            let mut queue = Queue::new();
+            queue.0.apply_at(2, put("a", before));
+            queue.0.apply_at(3, put("b", &large));
+            queue.prepare(5, success(vec![Op::Put(put_of("a", after))]));
+            queue.prepare(7, success(vec![Op::Range(get("a"))]));
+            queue.prepare(9, success(vec![Op::Range(get("a")), Op::Range(get("b"))]));
+            assert_eq!([7, 9].map(|at| queue.vote(at).map(|vote| vote.kind)), [Some(VoteKind::Incomplete), None]);
+            queue.finish(5, commits);
+            let value = if commits { after } else { before };
+            assert_eq!(queue.reject(9), (value == large).then_some(Reject::TooMuchToRead));
+        }
+    }
+}
+
+#[test]
+fn an_end_with_too_many_keys_to_list_seals_all_its_leases() {
+    let mut queue = Queue::new();
+    let copies = [1, 2].map(|id| LeaseInstance { id: LeaseId(id), instance: id as u64 }).to_vec();
+    queue.0.apply(&Command::LeaseStep(LeaseStep::Copy(copies.clone())));
+    for revision in 2..600 {
+        queue.0.apply_at(revision, Command::Put(put_leased(&format!("{revision:01000}"), 1)));
+    }
+    queue.prepare_part(700, &Part::ending(copies), Footprint::default());
+    assert_eq!(queue.0.apply_at(701, put("other", "v")).result, mvcc::OutcomeResult::Rejected(Reject::Conflict));
+    queue.prepare(703, success(vec![Op::Put(put_leased("late", 2))]));
+    assert_eq!(queue.reject(703), Some(Reject::LeaseNotFound));
+    queue.finish(700, true);
+    assert_eq!(queue.0.machine.state().keys, 0);
+}

@@ -1,0 +1,123 @@
+//! Executes a command as a transaction: atomically in all its partitions, at one revision.
+//!
+//! Invariant: a transaction with puts is applied only if a holder of each written partition has admitted its size.
+//! Where that would take a call of its own, the leader that prepares the part does it instead.
+
+use std::collections::BTreeMap;
+
+use base::limits::ENTRY_BYTES_MAX;
+use base::{Fault, GroupId};
+use mvcc::cross_partition::{Evaluation, Part, build_response, split};
+use mvcc::{Command, Need, Outcome, OutcomeResult, Reject, Right};
+use txn::Span;
+
+use super::host::Host;
+use super::lease_copies::LeaseCopies;
+use super::query::{Query, Response};
+use super::scatter::{execute, scatter};
+use crate::TxnPart;
+use crate::member::Failure;
+use crate::revision_oracle::Authorization;
+use crate::routing::Routing;
+
+/// Upper bounds of what the encoding of a prepare adds: once, and for each span.
+const PREPARE_OVERHEAD_BYTES: usize = 4096;
+const SPAN_OVERHEAD_BYTES: usize = 16;
+
+/// A command with its parts.
+pub(super) struct Transaction<'a> {
+    command: &'a Command,
+    authorized: &'a Authorization,
+    parts: BTreeMap<GroupId, Part>,
+    written: Vec<GroupId>,
+    copies: LeaseCopies,
+}
+
+impl<'a> Transaction<'a> {
+    pub(super) fn new(command: &'a Command, routing: &Routing, authorized: &'a Authorization) -> Self {
+        let parts = split(command, &|span, revision| routing.groups(&routing.reach_of(span, revision)));
+        let parts: BTreeMap<_, _> =
+            parts.into_iter().map(|(group, part)| (group, part.routed(routing.known()))).collect();
+        let needs: Vec<_> = parts.iter().map(|(group, part)| (*group, part.needs())).collect();
+        let is_write = |need: &Need| matches!(need, Need::Keys(Right::Write, _));
+        let written = needs.iter().filter(|(_, needs)| needs.iter().any(is_write)).map(|(id, _)| *id).collect();
+        Self { command, authorized, parts, written, copies: LeaseCopies::of(needs) }
+    }
+
+    /// Whether each prepare fits in a log entry. It lists the keys again, so it is larger than the command.
+    pub(super) fn fits_in_entries(&self) -> bool {
+        let key_bytes = |span: &Span| match span {
+            Span::Key(start) | Span::Range(start, None) => start.len(),
+            Span::Range(start, Some(end)) => start.len() + end.len(),
+        };
+        self.parts.values().all(|part| {
+            let footprint = part.footprint();
+            let spans = footprint.shared.iter().chain(&footprint.exclusive);
+            let footprint_bytes: usize = spans.map(|span| SPAN_OVERHEAD_BYTES + key_bytes(span)).sum();
+            PREPARE_OVERHEAD_BYTES + footprint_bytes + part.encode().len() <= ENTRY_BYTES_MAX
+        })
+    }
+
+    /// Checks the quotas, makes the lease copies, and executes it.
+    pub(super) async fn admit_and_run<H: Host>(self, host: &H) -> Result<Outcome, H::Error> {
+        let space_bytes = self.command.space_bytes();
+        // Only puts need disk space or leases.
+        if space_bytes == 0 {
+            return self.run_admitted(host).await;
+        }
+        let prepare = Query::Prepare { space_bytes, copies: self.copies.clone() };
+        let unchecked = self.left_to_leaders(host);
+        let checked: Vec<_> = self.written.iter().copied().filter(|group| !unchecked.contains(group)).collect();
+        execute(host, &checked, &prepare).await?;
+        let outcome = self.run(host, &unchecked).await?;
+        if outcome.result != OutcomeResult::Rejected(Reject::NoSpace) {
+            return Ok(outcome);
+        }
+        // A leader has declined. The holders know the exact error, or admit it from their reserve.
+        execute(host, &unchecked, &prepare).await?;
+        self.run_admitted(host).await
+    }
+
+    /// Executes it without a check of the quotas.
+    pub(super) async fn run_admitted<H: Host>(&self, host: &H) -> Result<Outcome, H::Error> {
+        self.run(host, &[]).await
+    }
+
+    /// The written partitions that are remote, unless lease copies require a round of calls anyway.
+    fn left_to_leaders(&self, host: &impl Host) -> Vec<GroupId> {
+        if !host.has_remote_calls() || !host.leaders_check_space() {
+            return Vec::new();
+        }
+        let mut remote = self.written.clone();
+        host.locator(|locator| remote.retain(|group| locator.is_remote(*group)));
+        if self.copies.within(&remote).0.is_empty() { remote } else { Vec::new() }
+    }
+
+    async fn run<H: Host>(&self, host: &H, unchecked: &[GroupId]) -> Result<Outcome, H::Error> {
+        self.copies.write(|| self.attempt(host, unchecked), || renew_at_holders(host, &self.copies)).await
+    }
+
+    async fn attempt<H: Host>(&self, host: &H, unchecked: &[GroupId]) -> Result<Outcome, H::Error> {
+        let conditional = self.authorized.clone().with_unchecked_bytes(self.command.space_bytes());
+        let mut parts = BTreeMap::new();
+        for (group, part) in &self.parts {
+            let authorized = if unchecked.contains(group) { &conditional } else { self.authorized };
+            parts.insert(*group, TxnPart { footprint: part.footprint(), operations: authorized.mark(&part.encode()) });
+        }
+        let decision = host.transact(self.command, parts).await?;
+        let corrupt = |error: base::DecodeError| Fault::Corrupt {
+            place: "the result of a partition".to_owned(),
+            detail: error.to_string(),
+        };
+        let evaluations: Result<Vec<_>, _> = decision.evaluations.into_iter().map(Evaluation::decode).collect();
+        let revision = decision.committed_at.unwrap_or_default();
+        let outcome =
+            evaluations.map_err(corrupt).and_then(|evaluations| build_response(self.command, &evaluations, revision));
+        Ok(outcome.map_err(Failure::Fault)?)
+    }
+}
+
+async fn renew_at_holders<H: Host>(host: &H, copies: &LeaseCopies) -> Result<usize, H::Error> {
+    let expect = |response| if let Response::Renewed(existing) = response { Some(existing) } else { None };
+    Ok(scatter(host, &copies.partitions(), &Query::RenewCopies(copies.clone()), expect).await?.into_iter().sum())
+}
