@@ -80,6 +80,8 @@ fn run_searches(root: &Path) -> Result<(), String> {
 /// The black-box tests in the modules named `soak`, except those of the part `releases`. Those at full size need the
 /// whole machine.
 fn run_scenarios(root: &Path) -> Result<(), String> {
+    // Batches run only while a member has the previous release.
+    release::build(root, release::PREVIOUS)?;
     let selection = ["--ignored", "soak::", "--skip=upgrade::", "--test-threads=1"];
     cargo(root, &[&["test", "--test", "black_box", "--"], &selection[..]].concat(), &[])
 }

@@ -1,7 +1,9 @@
 //! The scenario `distance`: requests to clusters whose nodes are 50 ms apart. Clients connect without a delay.
 //!
-//! `requests` has the single requests, whose latency is reported in round trips. `operations` has the third table.
+//! `requests` has the single requests, whose latency is reported in round trips. `operations` and `contention` have
+//! the tables of those names.
 
+mod contention;
 mod operations;
 mod requests;
 
@@ -34,7 +36,7 @@ const STORES: [(&str, Setup); 4] = [
     ("six-nodes", Setup { size: 6, ..Setup::plain("serve --replication-factor=3") }),
     ("nine-nodes", Setup { size: 9, ..Setup::plain("serve --replication-factor=3") }),
 ];
-const TABLES: [&str; 3] = ["round-trips", "bulk", "operations"];
+const TABLES: [&str; 4] = ["round-trips", "bulk", "operations", "contention"];
 
 /// The results of one cluster, each with the label of its row.
 type Column = Vec<(&'static str, String)>;
@@ -48,7 +50,11 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     }
     let is_named = |name: &str| only.iter().any(|wanted| wanted == name);
     let is_chosen = |name: &str, among: &[&str]| is_named(name) || !among.iter().copied().any(is_named);
-    let [has_round_trips, has_bulk, has_operations] = TABLES.map(|table| is_chosen(table, &TABLES));
+    let [has_round_trips, has_bulk, has_operations, has_contention] = TABLES.map(|table| is_chosen(table, &TABLES));
+    let has_contention_flags = run.options.round_trip.is_some() || run.options.cpu_percent.is_some();
+    if has_contention_flags && (has_round_trips || has_bulk || has_operations) {
+        return Err("--round-trip and --cpu apply to one table: select it with --only contention".to_owned());
+    }
     let stores: Vec<_> = STORES.into_iter().filter(|(name, _)| is_chosen(name, &names)).collect();
     let scaled_out: Vec<_> = stores.iter().copied().filter(|(_, setup)| setup.size > 3).collect();
     if is_named("operations") && scaled_out.is_empty() {
@@ -57,13 +63,13 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     let keys = KEYS * run.options.data_percent / 100;
     if has_round_trips {
         print_table("round trips: idle, busy", &stores, |setup| {
-            let (deployment, _) = start(run, setup, keys)?;
+            let (deployment, _) = start(run, setup, keys, VALUE_BYTES)?;
             requests::measure(&deployment.cluster.http_ports(), keys, run.rounds(SAMPLES))
         })?;
     }
     if has_bulk {
         print_table(&format!("{keys} keys of {VALUE_BYTES} bytes"), &stores, |setup| {
-            let (deployment, relays) = start(run, setup, keys)?;
+            let (deployment, relays) = start(run, setup, keys, VALUE_BYTES)?;
             let reads = bulk_reads(run, &deployment, &relays)?;
             // The leases of the last load would expire during any later measurement.
             Ok([rates(run, &deployment, keys)?, reads].concat())
@@ -71,15 +77,18 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     }
     if has_operations && !scaled_out.is_empty() {
         print_table("with TLS", &scaled_out, |setup| {
-            let (deployment, relays) = start(run, Setup { is_secured: true, ..setup }, keys)?;
+            let (deployment, relays) = start(run, Setup { is_secured: true, ..setup }, keys, VALUE_BYTES)?;
             operations::measure(run, deployment, &relays, keys)
         })?;
+    }
+    if has_contention {
+        print_table(contention::title(run), &stores, |setup| contention::measure(run, setup))?;
     }
     Ok(())
 }
 
 /// Starts and fills a cluster, and then turns on the delay. It replaces the data of the previous one.
-fn start(run: &Run, setup: Setup, keys: u64) -> Result<(Deployment, Relays), String> {
+fn start(run: &Run, setup: Setup, keys: u64, value_bytes: usize) -> Result<(Deployment, Relays), String> {
     let relays = Relays::default();
     let client = &run.options.binary;
     let server = if setup.arguments.is_empty() { &run.options.etcd } else { client };
@@ -88,7 +97,7 @@ fn start(run: &Run, setup: Setup, keys: u64) -> Result<(Deployment, Relays), Str
         run.wait_settled(&deployment)?;
         deployment.split_evenly(keys, RANGES)?;
     }
-    deployment.prefill(&format!("--keys={keys} --value-size={VALUE_BYTES}"))?;
+    deployment.prefill(&format!("--keys={keys} --value-size={value_bytes}"))?;
     deployment.run(&format!("put {} {LAST_VALUE}", bench_key(keys)))?;
     if setup.size > 3 {
         run.wait_settled(&deployment)?;

@@ -63,5 +63,8 @@ fn expire(run: &Run, deployment: &Deployment) -> Result<(), String> {
     })?;
     let (took, longest_ms) = (gone_at.saturating_duration_since(due), number(&load, "/latency_us/max")? / 1e3);
     report(&format!("the keys of {LEASES} leases are gone {took:.2?} after they were due"))?;
-    report(&format!("requests that waited for locks: {}; the longest put took {longest_ms:.0} ms", waits()? - before))
+    report(&format!(
+        "requests that waited for a conflict: {}; the longest put took {longest_ms:.0} ms",
+        waits()? - before
+    ))
 }

@@ -1,6 +1,7 @@
 //! The command line of `cargo xtask bench`.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::cases::GROUPS;
 use super::scenario::{SCENARIOS, Scenario};
@@ -23,8 +24,10 @@ A scenario takes --binary, --duration and --rounds, whose defaults are its own, 
   --only NAME,...      size: measure only these operations
                        kubernetes: run only these of the parts calls, nodes, nodes-etcd and configmaps
                        distance: measure only these of etcd, one-partition, six-nodes and nine-nodes,
-                       and only these of the tables round-trips, bulk and operations
+                       and only these of the tables round-trips, bulk, operations and contention
                        scale-out: measure only these of the rows hashed, automatic, one-directory and factor-all
+  --round-trip MS      distance, table contention: the round trip between nodes, from 0 to 200 (default: 50)
+  --cpu PERCENT        distance, table contention: limit each node to this share of a core
   --against FILE       scale-out: also measure this Sinew binary; the flag may be repeated
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
   --etcd FILE          counts, distance, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
@@ -36,6 +39,8 @@ A scenario takes --binary, --duration and --rounds, whose defaults are its own, 
 const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
 const SCENARIO_FLAGS: [&str; 5] = ["--data", "--gb", "--apiserver", "--nodes", "--serve"];
+/// The flags that only `distance` takes.
+const DISTANCE_FLAGS: [&str; 2] = ["--round-trip", "--cpu"];
 
 pub(super) struct Options {
     pub(super) scenario: Option<&'static Scenario>,
@@ -50,6 +55,8 @@ pub(super) struct Options {
     pub(super) output: PathBuf,
     pub(super) data_percent: u64,
     pub(super) size_bytes: Option<u64>,
+    pub(super) round_trip: Option<Duration>,
+    pub(super) cpu_percent: Option<u32>,
     pub(super) nodes: u32,
     pub(super) serve_flags: String,
 }
@@ -78,12 +85,16 @@ impl Options {
             output: target.join(format!("bench/{name}.json")),
             data_percent: 100,
             size_bytes: None,
+            round_trip: None,
+            cpu_percent: None,
             nodes: 3,
             serve_flags: "--partitions=16".to_owned(),
         };
         for pair in flags.chunks(2) {
             match *pair {
-                [flag, _] if foreign_flags.contains(&flag) => return Err(format!("{flag} does not apply\n{USAGE}")),
+                [flag, _] if foreign_flags.contains(&flag) || name != "distance" && DISTANCE_FLAGS.contains(&flag) => {
+                    return Err(format!("{flag} does not apply\n{USAGE}"));
+                }
                 ["--only", names] => options.only.extend(names.split(',').map(str::to_owned)),
                 ["--binary", path] => options.binary = path.into(),
                 ["--etcd", path] => options.etcd = path.into(),
@@ -100,6 +111,11 @@ impl Options {
                     let gigabytes = text.parse::<f64>().ok().filter(|value| (0.01..=1000.0).contains(value));
                     options.size_bytes = Some((gigabytes.ok_or("--gb must be from 0.01 to 1000")? * 1e9) as u64);
                 }
+                ["--round-trip", text] => {
+                    let time = text.parse().ok().filter(|value| *value <= 200).map(Duration::from_millis);
+                    options.round_trip = Some(time.ok_or("--round-trip must be from 0 to 200 milliseconds")?);
+                }
+                [flag @ "--cpu", text] => options.cpu_percent = Some(count(flag, text)?),
                 [flag @ "--rounds", text] => options.rounds = Some(count(flag, text)?),
                 [flag @ "--data", text] => options.data_percent = count(flag, text)?.into(),
                 [flag @ "--nodes", text] => options.nodes = count(flag, text)?,
@@ -146,6 +162,11 @@ mod tests {
         assert_eq!(parse("kubernetes --only nodes,calls").unwrap().only, ["nodes", "calls"]);
         assert_eq!(parse("scale-out --only hashed --against old --against older").unwrap().against.len(), 2);
         assert!(parse("--against old --against older").is_err());
+        let options = parse("distance --round-trip 0 --cpu 20").unwrap();
+        assert_eq!((options.round_trip, options.cpu_percent), (Some(Duration::ZERO), Some(20)));
+        for line in ["--cpu 20", "edge --round-trip 5", "distance --round-trip 201", "distance --cpu 0"] {
+            assert!(parse(line).is_err(), "{line}");
+        }
         for line in ["--gb 1", "size --gb 0", "size --gb NaN", "size --against old", "moves --only page"] {
             assert!(parse(line).is_err(), "{line}");
         }

@@ -28,7 +28,7 @@ pub(super) struct Work {
     pub(super) counts: [f64; COUNTS.len()],
     /// The node that used the most CPU time.
     pub(super) busiest: ThreadTimes,
-    /// The leader of group 0, which runs the revision oracle and coordinates batches.
+    /// The leader of group 0, which runs the revision oracle.
     pub(super) leader: ThreadTimes,
 }
 
