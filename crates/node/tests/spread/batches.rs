@@ -279,7 +279,9 @@ fn conflicting_requests_of_an_aborted_batch_run_in_the_next_one() {
     let batched = batched_after_a_pause();
     assert!(batched > 280, "{batched}");
     plant(Some(Defect::ReturnedRequestsPileUp));
-    assert_eq!(batched_after_a_pause(), 1);
+    // One is from the set-up. The first batch has one request, and commits if its prepare survives the election.
+    let batched = batched_after_a_pause();
+    assert!(batched <= 2, "{batched}");
 }
 
 /// The response to a transaction whose result is lost, and how often it was applied.
