@@ -81,7 +81,7 @@ impl Hunt {
             Defect::AbsentPartitionEnded,
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
-            b'T' => (2, defect == Defect::SettleIgnoresNames),
+            b'T' => (2, false),
             b'G' | b'A' => (2, true),
             b'X' | b'N' | b'F' | b'E' | b'I' => (4, true),
             _ if over_partitions.contains(&defect) => (4, true),
@@ -100,8 +100,7 @@ impl Hunt {
             Defect::RevisionBeforeLocks | Defect::ReadLocksUntilVote | Defect::BatchIgnoresAuthIndex => {
                 Config { releases: Releases::LOCKING, ..config }
             }
-            Defect::SettleIgnoresNames
-            | Defect::VoteIgnoresQueue
+            Defect::VoteIgnoresQueue
             | Defect::FinishOutOfOrder
             | Defect::PutPassesQueue
             | Defect::ReadPassesUnvoted
@@ -300,7 +299,6 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ReadLocksUntilVote, By::Raft, On::Network, 120),
         hunt(D::LoneAbort, By::Raft, On::Crash, 40),
         hunt(D::ReadPastPrepared, By::Raft, On::Network, 20),
-        hunt(D::SettleIgnoresNames, By::Raft, On::Network, 40),
         hunt(D::VoteIgnoresQueue, By::Raft, On::Network, 40),
         hunt(D::FinishOutOfOrder, By::Raft, On::Network, 40),
         hunt(D::PutPassesQueue, By::Raft, On::Network, 40),

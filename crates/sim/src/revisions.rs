@@ -38,6 +38,8 @@ pub(crate) struct Revisions {
     assigned: BTreeMap<Revision, Owner>,
     /// The prepare of each ordered transaction in each partition.
     prepares: BTreeMap<(Revision, GroupId), LogPosition>,
+    /// The partition that has counted each of the lower revisions of an ordered transaction as applied.
+    counted: BTreeMap<Revision, GroupId>,
     /// The highest revision reported so far.
     reported: Revision,
     /// By command hash: the highest reported revision when the first such command arrived.
@@ -98,6 +100,22 @@ impl Revisions {
         let first = *self.prepares.entry((revision, position.group)).or_insert(position);
         if first != position {
             return Err(format!("{} uses revision {revision} at both {position:?} and {first:?}", txn.id));
+        }
+        Ok(())
+    }
+
+    /// Checks the revisions that a partition counts as applied. If it counted that of another participant, a node could
+    /// consider all partitions complete while that one lacks the prepare.
+    pub(crate) fn on_applied(&mut self, group: GroupId, revisions: &[Revision]) -> Result<(), String> {
+        for revision in revisions {
+            if let Some(Owner::Transaction(id, last)) = self.assigned.get(revision)
+                && revision < last
+            {
+                let first = *self.counted.entry(*revision).or_insert(group);
+                if first != group {
+                    return Err(format!("both {first} and {group} count revision {revision} of {id} as applied"));
+                }
+            }
         }
         Ok(())
     }

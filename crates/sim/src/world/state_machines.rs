@@ -177,6 +177,8 @@ impl World<'_> {
         }
         self.check(FailureKind::Agreement, unsettled);
         self.check_steps(machine, group, &steps);
+        let counted = self.revisions.on_applied(group, &revisions);
+        self.check(FailureKind::Agreement, counted);
         self.counters.count(Counter::Applies);
         // The first node to apply a command is almost always the leader.
         let absent = ended_in.iter().filter(|partitions| !self.machines[machine].holds_all(partitions));

@@ -83,7 +83,11 @@ fn a_single_leader_that_stays_at_a_broken_link_is_found() {
 }
 
 fn services(seed: u64, defect: Option<Defect>) -> Services {
-    let config = Config { defect, ..Config::new(seed) };
+    services_of(Config { defect, ..Config::new(seed) })
+}
+
+fn services_of(config: Config) -> Services {
+    let seed = config.seed;
     Services::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
 }
 
@@ -97,16 +101,21 @@ fn requests_that_wait_for_a_silent_node_are_found() {
 #[test]
 fn lost_partitions_stop_no_service_in_the_others() {
     for seed in 0..4 {
-        assert_eq!(services(seed, None).check_lost_partition(), Ok(()), "seed {seed}");
+        let releases = if seed == 0 { Releases::LOCKING } else { Releases::CURRENT };
+        let services = services_of(Config { releases, ..Config::new(seed) });
+        assert_eq!(services.check_lost_partition(), Ok(()), "seed {seed}");
     }
 }
 
 #[test]
 fn leases_and_compactions_that_wait_for_a_lost_partition_are_found() {
-    for (defect, symptom) in
-        [(Defect::EndWaitsForStalled, "no timely response"), (Defect::CompactionNeedsAll, "not compacted")]
-    {
-        let failure = services(0, Some(defect)).check_lost_partition().expect_err("the defect is found");
+    for (defect, releases, symptom) in [
+        // An ordered end waits only for the transactions on its own keys, and the stalled one has none of them.
+        (Defect::EndWaitsForStalled, Releases::LOCKING, "no timely response"),
+        (Defect::CompactionNeedsAll, Releases::CURRENT, "not compacted"),
+    ] {
+        let services = services_of(Config { defect: Some(defect), releases, ..Config::new(0) });
+        let failure = services.check_lost_partition().expect_err("the defect is found");
         assert!(failure.kind == FailureKind::Availability && failure.detail.contains(symptom), "{failure}");
     }
 }

@@ -31,13 +31,14 @@ fn blocked_by(fault: CommitFault, seeds: &[u64]) -> Vec<CommitProtocol> {
     CommitProtocol::ALL.into_iter().filter(blocks).collect()
 }
 
-#[test]
-fn only_three_phase_commit_tolerates_the_loss_of_the_deciding_partition() {
-    assert_eq!(blocked_by(CommitFault::DecisionSilent, &[7]), [CommitProtocol::Parallel, CommitProtocol::TwoPhase]);
-}
-
 mod soak {
     use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn only_three_phase_commit_tolerates_the_loss_of_the_deciding_partition() {
+        assert_eq!(blocked_by(CommitFault::DecisionSilent, &[7]), [CommitProtocol::Parallel, CommitProtocol::TwoPhase]);
+    }
 
     #[test]
     #[ignore = "soak"]
