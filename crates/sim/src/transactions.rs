@@ -125,8 +125,7 @@ impl Transactions {
 
     /// A replica of a partition has taken a step.
     pub(crate) fn step(&mut self, group: GroupId, step: &TxnStep, at: u64) -> Result<(), String> {
-        let Some(record) = &step.record else { return Ok(()) };
-        if let Entry::Prepare(prepare) = &step.entry
+        if let (Entry::Prepare(prepare), Some(record)) = (&step.entry, &step.record)
             && (record.vote.is_some() || record.outcome().is_none())
         {
             let id = prepare.txn.id;
@@ -144,7 +143,7 @@ impl Transactions {
                 return Err(format!("{id} has prepared {:?} and {:?} in {group}", part.operations, prepare.operations));
             }
         }
-        for record in step.advanced.iter().chain([record]) {
+        for record in step.advanced.iter().chain(&step.record) {
             self.states.entry(record.txn.id).or_default().on_record(group, record, at)?;
         }
         Ok(())

@@ -26,6 +26,7 @@ pub fn apply(store: &mut dyn Store, entry: &Entry, revision: Revision) -> Result
         Entry::Veto(txn) => veto(store, txn).map(Some),
         Entry::Promise(txn, attempt) => promise(store, txn, *attempt).map(Some),
         Entry::Accept(txn, attempt, outcome, is_late) => accept(store, txn, *attempt, outcome, *is_late).map(Some),
+        Entry::Resume => Ok(None),
         Entry::Forget(ids) => {
             forget(store, ids);
             Ok(None)

@@ -61,6 +61,7 @@ codec!(enum Entry {
     4 => Promise(txn, attempt),
     5 => Accept(txn, attempt, outcome, is_late),
     6 => Forget(ids),
+    8 => Resume,
 } put(out) {
     Self::Prepare(Prepare { txn, footprint, operations, isolation }) => match isolation {
         Isolation::Locking => put!(out, 1u8, txn, footprint, operations),
@@ -301,6 +302,7 @@ mod tests {
         let txn: &[u8] = &[1, 7, 10, 10, 1, 7, 2, 1, 2, 0];
         assert_eq!(entries()[6].encode(), [&[1, 7, 1], &entries()[0].encode()[2..]].concat());
         assert_eq!(reminder().encode(), [&[1, 4, 2], txn, &[16]].concat());
+        assert_eq!(Entry::Resume.encode(), [1, 8]);
         let vote = [1, 3, 16, 1, b'e'];
         assert_eq!(queued().encode(), [&[1], txn, &vote, &[3, 16, 1, 1, 1, b'b', 0, 0, 1, b'o']].concat());
     }

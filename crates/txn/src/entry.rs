@@ -59,6 +59,8 @@ pub enum Entry {
     Accept(Txn, Attempt, Outcome, bool),
     /// Removes transactions that have finished in every participant.
     Forget(Vec<TxnId>),
+    /// Examines the blocked records again, after an entry has released more of them than it could execute.
+    Resume,
 }
 
 impl Entry {
@@ -68,7 +70,7 @@ impl Entry {
         match self {
             Self::Prepare(part) => Some(&part.txn),
             Self::Finish(txn, _) | Self::Veto(txn) | Self::Promise(txn, _) | Self::Accept(txn, ..) => Some(txn),
-            Self::Forget(_) => None,
+            Self::Forget(_) | Self::Resume => None,
         }
     }
 }

@@ -150,8 +150,8 @@ pub struct Participant<W> {
     is_ordered: bool,
     /// The open records that [wait](Record::is_blocked) in the state machine.
     blocked: BTreeSet<TxnId>,
-    /// See [`Participant::mark_stalled`].
-    stalled: BTreeSet<TxnId>,
+    /// The [stalled](Participant::mark_stalled) records, each with the requests that are set aside until it finishes.
+    stalled: BTreeMap<TxnId, BTreeSet<QueuePosition>>,
     /// The keys of the holders. Empty on a follower.
     locks: Locks<TxnId>,
     holders: BTreeMap<TxnId, Holder>,
@@ -177,7 +177,7 @@ impl<W> Participant<W> {
             role: Role::Follower,
             is_ordered: false,
             blocked: BTreeSet::new(),
-            stalled: BTreeSet::new(),
+            stalled: BTreeMap::new(),
             locks: Locks::new(),
             holders: BTreeMap::new(),
             prepared: BTreeSet::new(),
@@ -271,7 +271,7 @@ impl<W> Participant<W> {
             Entry::Prepare(part) => self.take_prepare(part, effects),
             Entry::Finish(txn, _) if self.record(txn.id).is_some_and(|record| record.decided().is_some()) => {}
             Entry::Finish(..) if self.ends.iter().all(|(end, _)| *end != entry) => self.ends.push((entry, None)),
-            Entry::Finish(..) | Entry::Forget(_) => {}
+            Entry::Finish(..) | Entry::Forget(_) | Entry::Resume => {}
             Entry::Veto(_) | Entry::Promise(..) | Entry::Accept(..) => effects.push(Effect::Append(entry)),
         }
     }
@@ -333,6 +333,12 @@ impl<W> Participant<W> {
         if matches!(self.holders.get(&part.txn.id), Some(Holder::Admitted(_))) {
             self.release(part.txn.id);
         }
+    }
+
+    /// Drops the requests for the vote of a transaction that has no record, and whose coordinator is silent.
+    pub fn drop_requesters(&mut self, id: TxnId) {
+        let all = (id, Query::Vote, NodeId(0))..=(id, Query::Vote, NodeId(u64::MAX));
+        self.requesters.extract_if(all, |_| true).count();
     }
 
     /// Handles an applied entry and its result. `known` is the state after it. Called on every replica, not only on the
@@ -418,7 +424,7 @@ impl<W> Participant<W> {
             self.prepared.remove(&(revision, id));
         }
         self.blocked.remove(&id);
-        self.stalled.remove(&id);
+        self.end_stall(id);
         self.unlock(id);
         if self.open_count() + 1 == OPEN_MAX {
             self.due.extend(self.waiting.keys());
@@ -488,6 +494,7 @@ impl<W> Participant<W> {
                 self.queue.hold(position, waiting.work.footprint().clone());
                 begun += 1;
             }
+            self.maybe_set_aside(position);
         }
         assert!(self.queue.len() == self.waiting.len(), "{}: the queue and the waiting requests differ", self.group);
         begun
@@ -655,6 +662,6 @@ const fn query(entry: &Entry) -> Option<(&Txn, Query)> {
         Entry::Finish(txn, _) => (txn, Query::End),
         Entry::Promise(txn, attempt) => (txn, Query::Promise(*attempt)),
         Entry::Accept(txn, attempt, ..) => (txn, Query::Accept(*attempt)),
-        Entry::Forget(_) => return None,
+        Entry::Forget(_) | Entry::Resume => return None,
     })
 }

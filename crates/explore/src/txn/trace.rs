@@ -55,6 +55,7 @@ pub(crate) fn describe_entry(entry: &Entry) -> String {
         Entry::Accept(txn, attempt, outcome, _) => {
             format!("Accept {} {} {}", txn.id, describe_attempt(*attempt), describe_outcome(outcome))
         }
+        Entry::Resume => "Resume".to_owned(),
         Entry::Forget(ids) => format!("Forget {ids:?}"),
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::{Ballot, GroupId, NodeId, Revision};
+use base::{Ballot, GroupId, NodeId, Revision, Threshold};
 use bytes::Bytes;
 use mvcc::cross_partition::footprint;
 use mvcc::{Command, OutcomeResult, Reject, SplitState, TxnStep};
@@ -64,6 +64,8 @@ pub(super) struct Leader {
     pub(super) log: VecDeque<Logged>,
     /// How many of them are from earlier leaders.
     inherited: usize,
+    /// The queue may be paused, and this leader has not appended a resumption since.
+    must_resume: bool,
 }
 
 impl Leader {
@@ -77,6 +79,7 @@ impl Leader {
             inbox: VecDeque::new(),
             log: VecDeque::new(),
             inherited: 0,
+            must_resume: false,
         }
     }
 
@@ -121,6 +124,10 @@ impl State {
     /// Lets a participant advance, and performs its effects.
     pub(super) fn react(&mut self, partition: usize, mut effects: Vec<Effect<usize>>) {
         let leader = &mut *self.leaders[partition];
+        let leads = leader.inherited == 0;
+        if leads && std::mem::take(&mut leader.must_resume) && !leader.participant.blocked().is_empty() {
+            leader.append_entry(Entry::Resume);
+        }
         let requests = leader.inbox.iter().filter_map(|grant| match grant {
             Grant::Write(_, revision) | Grant::Locking(_, revision) => Some(revision.0.unsigned_abs()),
             Grant::Ordered(..) | Grant::Flush(_) => None,
@@ -128,6 +135,8 @@ impl State {
         let in_flight = requests.clone().min().zip(requests.max()).map(|(oldest, newest)| oldest..=newest);
         leader.participant.append_ends(in_flight, &mut effects);
         leader.participant.advance(&mut effects);
+        let is_kept_out = leads && leader.participant.has_ordered() && leader.participant.waiting() > 0;
+        self.see(is_kept_out, Situation::KeptOut);
         for effect in effects {
             match effect {
                 Effect::Stamp(Work::Prepare(part)) if part.is_ordered() => {
@@ -210,6 +219,8 @@ impl State {
             leader.participant = Participant::new(GROUPS[partition], leader.replica.open().cloned());
         }
         leader.participant.lead(if kept == 0 { Role::Leader(BALLOT) } else { Role::Elected(BALLOT) });
+        leader.must_resume = true;
+        self.react(partition, Vec::new());
     }
 
     pub(super) fn apply(&mut self, config: &Config, partition: usize) -> Result<(), String> {
@@ -225,6 +236,7 @@ impl State {
         }
         let mut effects = Vec::new();
         for step in &applied.steps {
+            leader.must_resume |= step.is_paused;
             for record in &step.advanced {
                 leader.participant.advanced(record, &mut effects);
             }
@@ -277,6 +289,11 @@ impl State {
                 self.pending.remove(&request);
                 Ok(())
             }
+            // No client gets this count. It includes a lease without keys that an earlier record is about to end.
+            OutcomeResult::LeaseExpire(_) => {
+                self.pending.remove(&request);
+                self.history.execute(request, at)
+            }
             _ => self.respond(config, request, at, result),
         }
     }
@@ -292,11 +309,12 @@ impl State {
         Ok(false)
     }
 
-    /// Whether a reject has a cause that the single store lacks: a split, a compaction, or a lease that is ending.
+    /// Whether a reject has a cause that the single store lacks: a limit, a split, a compaction, or an ending lease.
     pub(super) fn has_local_cause(&mut self, config: &Config, request: usize, reject: Reject) -> Result<bool, String> {
         let parts = &config.requests[request].parts;
         let states: Vec<_> = parts.keys().map(|group| self.leaders[index_of(*group)].replica.store.state()).collect();
         Ok(match reject {
+            Reject::TooMuchToRead => Threshold::FoundBytes.get() < Threshold::FoundBytes.production(),
             Reject::Moved => states.iter().any(|state| state.split != SplitState::Unused),
             Reject::Compacted => states.iter().any(|state| state.compacted > START),
             Reject::LeaseNotFound => {
@@ -309,6 +327,7 @@ impl State {
     }
 
     fn on_step(&mut self, config: &Config, before: &Replica, step: &TxnStep) -> Result<(), String> {
+        self.see(step.is_paused, Situation::Paused);
         for record in step.record.iter().chain(&step.advanced) {
             self.see_record(config, before, &step.entry, record);
             let Some(outcome) = record.decided() else { continue };

@@ -57,6 +57,7 @@ struct Budget {
     forgets: u8,
     compactions: u8,
     seals: u8,
+    stalls: u8,
 }
 
 /// The result of a search.

@@ -10,9 +10,16 @@ use txn::CommitProtocol;
 use super::requests::{GROUPS, Request, attach, put};
 use super::{Budget, Config, Situation as S};
 
-/// The searches of every test run: under parallel commit, with immediate responses.
+/// The searches of every test run.
 #[must_use]
 pub fn small() -> Vec<Config> {
+    let mut searches = coarse();
+    searches.retain(|config| !["pairs", "plain-end", "switch", "seal", "recovery"].contains(&config.name));
+    searches
+}
+
+/// Under parallel commit, with immediate responses.
+fn coarse() -> Vec<Config> {
     let none = Budget::default();
     let failing = txn(&[("c", "9")], vec![set("a", "3")], Vec::new());
     let branching = txn(&[("c", "9")], vec![set("c", "3")], vec![set("a", "3")]);
@@ -47,22 +54,21 @@ pub fn small() -> Vec<Config> {
     ]
 }
 
-/// The small searches under any protocol, and further ones with more faults or with every delay.
+/// The searches of the soak, including those with more faults or with every delay.
 #[must_use]
 pub fn large(protocol: CommitProtocol) -> Vec<Config> {
-    let none = Budget::default();
-    let mut searches = small();
-    // With three decision records, the others have too many states.
-    if protocol != CommitProtocol::ThreePhase {
-        let reader = txn(&[], vec![get("a", 0), set("d", "4")], Vec::new());
-        let losses = search("losses", &[blind(), reader], Budget { losses: 1, ..none }, &[S::IncompleteVote]);
-        searches.extend([
-            Config { is_coarse: false, ..losses },
-            search("recovery-in-queue", &[blind(), swap()], Budget { recoveries: 1, ..none }, &[S::RecoveryCommits]),
-            search("forgetting", &[blind()], Budget { duplicates: 1, forgets: 2, recoveries: 1, ..none }, &[S::Late]),
-        ]);
-    } else {
-        searches.retain(|config| ["swap", "abort", "write", "end", "recovery", "lost-revision"].contains(&config.name));
+    let mut searches = coarse();
+    // Decision records multiply the states, so the other combinations are left to the walks.
+    match protocol {
+        CommitProtocol::Parallel => {
+            let reader = txn(&[], vec![get("a", 0), set("d", "4")], Vec::new());
+            let budget = Budget { losses: 1, ..Budget::default() };
+            let losses = search("losses", &[blind(), reader], budget, &[S::IncompleteVote]);
+            searches.push(Config { is_coarse: false, ..losses });
+        }
+        CommitProtocol::TwoPhase | CommitProtocol::ThreePhase => {
+            searches.retain(|config| ["swap", "abort", "write", "end"].contains(&config.name));
+        }
     }
     searches.into_iter().map(|config| Config { protocol, ..config }).collect()
 }

@@ -3,6 +3,7 @@
 //! Invariant: a walk is a function of its seed.
 
 use base::Prng;
+use base::threshold::Thresholds;
 use txn::{CommitProtocol, Entry, Message};
 
 use super::lagging::Logs;
@@ -17,6 +18,11 @@ use crate::breadth::{Counterexample, Model};
 /// An invariant was violated.
 pub fn walk(seed: u64) -> Result<Vec<Situation>, Counterexample> {
     let mut random = Prng::new(seed);
+    let thresholds = if seed.is_multiple_of(3) { Thresholds::small(&mut random) } else { Thresholds::production() };
+    thresholds.apply(|| walk_with(seed, random)).0
+}
+
+fn walk_with(seed: u64, mut random: Prng) -> Result<Vec<Situation>, Counterexample> {
     let config = config(&mut random);
     let mut state = State::initial(&config);
     let mut taken = Vec::new();
@@ -37,6 +43,7 @@ fn config(random: &mut Prng) -> Config {
         resends: up_to(30),
         duplicates: up_to(6),
         compactions: up_to(3),
+        stalls: up_to(3),
         seals: up_to(4) / 2,
         ..Budget::default()
     };
@@ -107,7 +114,7 @@ impl Speeds {
             Step::Grant(partition) => self.grants[partition],
             Step::Resend(..) => self.resend,
             Step::LoseRevision(_) | Step::Forget(..) | Step::Compact(_) | Step::Reopen(_) => 6,
-            Step::Lose(_) | Step::Duplicate(_) => 3,
+            Step::Lose(_) | Step::Duplicate(_) | Step::Stall(..) => 3,
             Step::Elect(..) | Step::Recover(_) | Step::Crash(_) | Step::TimeOut(_) | Step::Seal(_) => 1,
         }
     }

@@ -26,6 +26,10 @@ situations! {
     DelayedVote,
     /// A committed record waits to write.
     DelayedWrite,
+    /// An entry releases more records than it may execute.
+    Paused,
+    /// An ordered prepare waits at its leader, behind a stalled record.
+    KeptOut,
     /// A vote lacks pairs.
     IncompleteVote,
     /// A false compare removes operations from a record.
@@ -103,6 +107,8 @@ pub(super) enum Step {
     /// The coordinator itself forces a decision.
     TimeOut(TxnId),
     Forget(usize, TxnId),
+    /// A leader considers an open record stalled.
+    Stall(usize, TxnId),
     Compact(usize),
     Seal(usize),
     Reopen(usize),
@@ -249,6 +255,9 @@ impl State {
             let over = leader.replica.known.records.values().filter(|record| self.is_over(&record.txn));
             steps.extend(over.map(|record| Step::Forget(partition, record.txn.id)));
         }
+        if self.left.stalls > 0 {
+            steps.extend(leader.replica.open().map(|record| Step::Stall(partition, record.txn.id)));
+        }
         if self.left.compactions > 0 && state.revision > state.compacted.max(START) {
             steps.push(Step::Compact(partition));
         }
@@ -288,6 +297,10 @@ impl State {
             Step::Recover(id) => self.recover(config, id)?,
             Step::Crash(id) => self.crash(config, id)?,
             Step::Forget(partition, id) => self.leaders[partition].append_entry(Entry::Forget(vec![id])),
+            Step::Stall(partition, id) => {
+                self.leaders[partition].participant.mark_stalled(id);
+                self.react(partition, Vec::new());
+            }
             Step::Compact(partition) => {
                 let revision = self.leaders[partition].replica.store.state().revision;
                 self.leaders[partition].append(&Command::Compact(Compact { revision }));
@@ -308,6 +321,7 @@ impl State {
             Step::Submit | Step::Deliver(_) | Step::Grant(_) | Step::Apply(_) => return,
             Step::Resend(..) => (&mut self.left.resends, false),
             Step::Duplicate(_) => (&mut self.left.duplicates, false),
+            Step::Stall(..) => (&mut self.left.stalls, false),
             Step::Compact(_) => (&mut self.left.compactions, false),
             Step::Seal(_) | Step::Reopen(_) => (&mut self.left.seals, false),
             Step::Lose(_) => (&mut self.left.losses, true),

@@ -47,7 +47,7 @@ fn x30_to_x46_are_found() {
         (Defect::RevisionsMayDiffer, "lost-revision", "Q1:"),
         (Defect::VoteIgnoresQueue, "swap", "Q2:"),
         (Defect::VoteExpectsNoAbort, "abort", "Q2:"),
-        (Defect::VetoAfterVote, "recovery", "Q1:"),
+        (Defect::VetoAfterVote, "walks", "Q1:"),
         (Defect::VetoLeavesRecord, "walks", "Q1:"),
         (Defect::EarlyFailureDropsWrites, "branches", "Q3:"),
         (Defect::FinishOutOfOrder, "write", "P5:"),
@@ -57,13 +57,13 @@ fn x30_to_x46_are_found() {
         (Defect::ReadPassesDecided, "pairs", "Q4:"),
         (Defect::WatchPassesUnvoted, "plain-end", "Q2:"),
         (Defect::EarlyPairsReturned, "pairs", "Q2:"),
-        (Defect::EndMissesQueuedKeys, "end", "Q3:"),
-        (Defect::OrderedBesideLocks, "switch", "Q2:"),
+        (Defect::EndMissesQueuedKeys, "end", "Q4:"),
+        (Defect::OrderedBesideLocks, "switch", "P5:"),
         (Defect::NoReminder, "lost-revision", "Q9:"),
         (Defect::RevisionCountedOnce, "swap", "Q5:"),
     ] {
         plant(Some(defect));
-        let found = match small().iter().find(|config| config.name == search) {
+        let found = match large(CommitProtocol::Parallel).iter().find(|config| config.name == search) {
             Some(config) => run(config).counterexample,
             None => (0..WALKS).find_map(|seed| walk(seed).err()),
         };
@@ -91,25 +91,4 @@ mod soak {
         let count = std::env::var("SINEW_QUEUE_WALKS").map_or(20_000, |count| count.parse().expect("a number"));
         check_walks(WALKS..WALKS + count);
     }
-}
-
-// SCRATCH
-#[test]
-#[ignore = "scratch"]
-fn scratch() {
-    let job = std::env::var("JOB").unwrap();
-    let words: Vec<&str> = job.split(' ').collect();
-    plant(Defect::ALL.iter().copied().find(|it| it.id() == words[0]));
-    if let Ok(from) = words[1].parse::<u64>() {
-        let mut counts = std::collections::BTreeMap::new();
-        for seed in from..words[2].parse().unwrap() {
-            match walk(seed) {
-                Ok(seen) => seen.iter().for_each(|it| *counts.entry(format!("{it:?}")).or_insert(0) += 1),
-                Err(found) => println!("{found}"),
-            }
-        }
-        println!("COUNTS {counts:?}");
-        return;
-    }
-    exhaust(large(words[1].parse().unwrap()).into_iter().filter(|it| words[2..].contains(&it.name)).collect());
 }

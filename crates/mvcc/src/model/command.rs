@@ -295,6 +295,7 @@ impl Command {
             Self::Transaction(entry) if matches!(&**entry, txn::Entry::Prepare(part) if part.is_ordered()) => {
                 ClusterVersion::ORDERED_TRANSACTIONS
             }
+            Self::Transaction(entry) if **entry == txn::Entry::Resume => ClusterVersion::ORDERED_TRANSACTIONS,
             Self::Transaction(entry) => {
                 let is_batch = matches!(&**entry, txn::Entry::Prepare(part) if part.operations.starts_with(&[BATCH]));
                 if is_batch { ClusterVersion::TRANSACTION_BATCHES } else { ClusterVersion::PARTITIONS }

@@ -2,9 +2,10 @@
 //! leads only group 0.
 
 use base::planted::{Defect, plant};
-use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision, Threshold};
+use kernel::Body;
 use mvcc::cross_partition::{Evaluation, split};
-use mvcc::{Command, DeleteRange, LeaseRevoke, Reject};
+use mvcc::{Command, DeleteRange, LeaseRevoke, Put, Reject};
 use node::protocol::OracleMessage;
 use node::revision_oracle::Authorization;
 use node::{Event, PeerMessage, Request, Response, Ticket, Transact, TxnCounts, TxnPart};
@@ -58,6 +59,35 @@ fn a_conflicting_put_is_rejected_and_then_writes_behind_the_open_record() {
     cluster.loses = Box::new(|_| false);
     assert_eq!(written(cluster, 1), revisions);
     assert_eq!(counts(cluster).committed, 1, "the put is no cross-partition transaction");
+}
+
+#[test]
+fn the_leader_resumes_the_records_that_one_outcome_releases_and_cannot_execute() {
+    let cluster = &mut granted(2);
+    cluster.loses = Box::new(is_finish);
+    let mut tickets = vec![start(cluster, "k", &[1, 2])];
+    let value = vec![7; Threshold::FoundBytes.get() / 3].into();
+    let parts = split(&Command::Put(Put { key: "k".into(), value, ..Put::default() }), &|_, _| vec![partition(1)]);
+    for _ in 0..5 {
+        let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
+        let transact = Transact { protocol: CommitProtocol::Parallel, may_batch: false, fails_early: false, parts };
+        tickets.push(cluster.request(ON, Request::Transact(Box::new(transact))));
+        cluster.run_for(seconds(1) / 50);
+    }
+    let revisions: Vec<_> = tickets.into_iter().map(|ticket| committed(cluster, ticket)).collect();
+    cluster.sent.clear();
+    cluster.loses = Box::new(|_| false);
+    cluster.run_until("the outcome", |cluster| !cluster.all_keys().is_empty());
+    assert_eq!(cluster.open_transactions(), 0, "a record waits for a timer");
+    assert_eq!(written(cluster, 1), revisions);
+    let resume = Command::Transaction(Box::new(Entry::Resume)).encode();
+    let has_resume = |message: &&PeerMessage| match message {
+        PeerMessage::Group(kernel::Message { body: Body::Append { entries, .. }, .. }) => {
+            entries.iter().any(|entry| entry.payload == resume)
+        }
+        _ => false,
+    };
+    assert_eq!(cluster.sent.iter().filter(has_resume).count(), 2 * 2, "two pauses, and two followers");
 }
 
 #[test]

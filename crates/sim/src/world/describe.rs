@@ -97,6 +97,7 @@ fn describe_entry(entry: &Entry) -> String {
         Entry::Veto(txn) => format!("fence {}", txn.id),
         Entry::Promise(txn, attempt) => format!("promise {attempt:?} for {}", txn.id),
         Entry::Accept(txn, attempt, outcome, _) => format!("accept {outcome:?} in {attempt:?} for {}", txn.id),
+        Entry::Resume => "resume the queue".to_owned(),
         Entry::Forget(ids) => format!("forget {} transactions", ids.len()),
     }
 }

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use base::Revision;
 use base::planted::{Defect, planted};
 
-use super::{Effect, Holder, Participant, Query, Role, Work};
+use super::{Effect, Holder, Participant, Query, QueuePosition, Role, Work};
 use crate::entry::{Entry, Message, Response, To};
+use crate::footprint::Footprint;
 use crate::record::{Record, VoteKind};
 use crate::transaction::{Txn, TxnId};
 
@@ -44,8 +45,36 @@ impl<W> Participant<W> {
     /// Keeps the transactions that conflict with an open record from being named until it finishes. In the queue, they
     /// would block their other keys too.
     pub fn mark_stalled(&mut self, id: TxnId) {
-        if self.record(id).is_some() {
-            self.stalled.insert(id);
+        if self.record(id).is_none() || self.stalled.contains_key(&id) {
+            return;
+        }
+        self.stalled.insert(id, BTreeSet::new());
+        if let Some(footprint) = self.locks.held_by(id) {
+            self.due.extend(self.queue.conflicts(footprint, Bound::Unbounded));
+        }
+    }
+
+    /// Lets younger requests overtake one that waits for a stalled record, or the stall would spread to its other keys.
+    pub(super) fn maybe_set_aside(&mut self, position: QueuePosition) {
+        if self.stalled.is_empty() {
+            return;
+        }
+        let Some(footprint) = self.queue.held_by(position) else { return };
+        let stalled = self.locks.conflicts(footprint, Bound::Unbounded).filter(|id| self.stalled.contains_key(id));
+        let Some(last) = stalled.max_by_key(|id| self.record(*id).and_then(Record::open_at)) else { return };
+        self.stalled.entry(last).or_default().insert(position);
+        let footprint = self.queue.release(position);
+        self.queue.hold(position, Footprint::default());
+        self.due.extend(self.queue.next(&footprint));
+    }
+
+    /// Returns the requests that were set aside for a finished record to their positions.
+    pub(super) fn end_stall(&mut self, id: TxnId) {
+        for position in self.stalled.remove(&id).unwrap_or_default() {
+            if let Some(waiting) = self.waiting.get(&position) {
+                self.queue.hold(position, waiting.work.footprint().clone());
+                self.due.insert(position);
+            }
         }
     }
 
@@ -87,7 +116,7 @@ impl<W> Participant<W> {
             if !matches!(&self.holders[&id], Holder::Admitted(txn) if txn.age > part.txn.age) {
                 ahead.insert(id);
             }
-            if ahead.len() == CONFLICTS_MAX || self.stalled.contains(&id) {
+            if ahead.len() == CONFLICTS_MAX || self.stalled.contains_key(&id) {
                 return false;
             }
         }

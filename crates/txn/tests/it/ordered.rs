@@ -144,3 +144,18 @@ fn two_revisions_abort_without_the_remaining_votes() {
     }
     assert!(effects.contains(&coordinator::Effect::Decided(Verdict::Decided(Outcome::Aborted))), "{effects:?}");
 }
+
+#[test]
+fn a_transaction_that_waits_for_a_stalled_record_does_not_block_its_other_keys() {
+    let mut leader = Leader::new();
+    leader.apply(&prepare(5, "a"), 5);
+    leader.participant.mark_stalled(txn(5, CommitProtocol::Parallel).id);
+    let mut both = ordered(&txn(6, CommitProtocol::Parallel), "a");
+    both.footprint.exclusive.push(txn::Span::Key("b".into()));
+    let message = Message::Propose(GroupId(1), Entry::Prepare(both));
+    leader.participant.receive(NodeId(1), message, &leader.store, &mut Vec::new());
+    leader.propose(7, "b");
+    assert_eq!(leader.named, [7].into());
+    leader.finish(5);
+    assert_eq!(leader.named, [6, 7].into());
+}

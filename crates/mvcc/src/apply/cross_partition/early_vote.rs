@@ -13,7 +13,7 @@ use super::earlier_writes::EarlierWrites;
 use super::evaluation::{Compared, Evaluation, evaluate_ops};
 use super::part::{Part, failure_of, success_of};
 use crate::apply::txn::needs_existing;
-use crate::model::command::Op;
+use crate::model::command::{Compare, Op};
 use crate::model::outcome::KeyValue;
 use crate::model::reject::Reject;
 use crate::model::span::Span;
@@ -46,7 +46,14 @@ pub(crate) fn early_vote(
     if part.is_unauthorized {
         return Ok(Some(EarlyVote::refusing(part, Reject::OldAuthRevision)));
     }
-    let Some((compared, dead)) = compare(view, part, earlier)? else { return Ok(None) };
+    // A record may be examined once for each earlier one, so it scans no range while it has to wait anyway.
+    if !part.compares.iter().all(|(_, _, compare)| is_of_key(compare)) {
+        let of_keys = compare(view, part, earlier, is_of_key)?;
+        if of_keys.is_none_or(|(_, dead)| pending_bytes(part, earlier, &dead).is_none()) {
+            return Ok(None);
+        }
+    }
+    let Some((compared, dead)) = compare(view, part, earlier, |_| true)? else { return Ok(None) };
     if fails_early && dead.contains(&success_of(0)) {
         let evaluation = Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() };
         return Ok(Some(EarlyVote { evaluation, kind: VoteKind::Abort, narrowed: None }));
@@ -57,7 +64,7 @@ pub(crate) fn early_vote(
         narrowed
     });
     let part = narrowed.as_ref().unwrap_or(part);
-    let Some(pending_bytes) = pending_bytes(part, earlier) else { return Ok(None) };
+    let Some(pending_bytes) = pending_bytes(part, earlier, &dead) else { return Ok(None) };
     let mut evaluation = Evaluation { compared, ..evaluate_ops(view, state, part)? };
     if pending_bytes == 0 || planted(Defect::EarlyPairsReturned) {
         return Ok(Some(EarlyVote { evaluation, kind: VoteKind::Complete, narrowed }));
@@ -72,22 +79,27 @@ pub(crate) fn early_vote(
 /// The lists that cannot run, whatever the other partitions find.
 type DeadLists = BTreeSet<u32>;
 
-/// The compares whose results are certain; `None` if another one matters.
+const fn is_of_key(compare: &Compare) -> bool {
+    compare.range_end.is_empty()
+}
+
+/// The selected compares whose results are certain; `None` if another one matters.
 fn compare(
     view: &dyn View,
     part: &Part,
     earlier: &EarlierWrites<'_>,
+    is_selected: fn(&Compare) -> bool,
 ) -> Result<Option<(Vec<Compared>, DeadLists)>, Fault> {
     let mut compared = Vec::with_capacity(part.compares.len());
     let mut uncertain = Vec::new();
     let mut dead = DeadLists::new();
-    for (number, level, compare) in &part.compares {
+    for (number, level, compare) in part.compares.iter().filter(|(_, _, compare)| is_selected(compare)) {
         let Some((found, holds)) = earlier.evaluate(view, compare)? else {
             uncertain.push(success_of(*level));
             continue;
         };
         // A range that is empty here may pass because of its keys in other partitions.
-        if !holds && (found || compare.range_end.is_empty()) {
+        if !holds && (found || is_of_key(compare)) {
             dead.insert(success_of(*level));
         }
         compared.push(Compared { number: *number, level: *level, found, holds });
@@ -102,9 +114,9 @@ fn compare(
 
 /// The most bytes of the pairs that the response needs and earlier writes may change. `None` if those writes decide
 /// whether an operation is rejected, as they do for the size of a range.
-fn pending_bytes(part: &Part, earlier: &EarlierWrites<'_>) -> Option<usize> {
+fn pending_bytes(part: &Part, earlier: &EarlierWrites<'_>, dead: &DeadLists) -> Option<usize> {
     let mut bytes = 0;
-    for (_, op) in &part.ops {
+    for (_, op) in part.ops.iter().filter(|(list, _)| !dead.contains(list)) {
         let (span, must_wait) = match op {
             Op::Put(put) if put.prev_kv || needs_existing(put) => (Span::Key(put.key.clone()), needs_existing(put)),
             Op::Range(range) => (Span::new(&range.key, &range.range_end), range.revision.0 > 0),

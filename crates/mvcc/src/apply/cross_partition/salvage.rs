@@ -84,6 +84,7 @@ fn after(shared: &Arc<dyn View>, space: Space, entries: impl Iterator<Item = Ent
     for entry in entries {
         apply.execute(&Command::Transaction(Box::new(entry)), false)?;
     }
+    apply.drain_queue()?;
     Ok(Box::new(Staged::with(space.part_of(shared), apply.finish(Bytes::new()).0)))
 }
 

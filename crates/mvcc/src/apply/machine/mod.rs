@@ -378,6 +378,11 @@ impl Apply<'_> {
         self.store.version = ClusterVersion::BUCKETS_BY_BYTES;
     }
 
+    /// See [`Participant::drain_queue`].
+    pub(crate) fn drain_queue(&mut self) -> Result<(), Fault> {
+        self.participant().drain_queue()
+    }
+
     /// Applies a step of an import without the checks of a command. Returns the cursor after it.
     pub(crate) fn step_import(&mut self, step: &Import) -> Result<ImportCursor, ReadError> {
         self.importer.step(&mut self.store, &mut self.settings, &mut self.leases, step)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, DecodeError, Fault, LeaseId, Revision, limits};
 use bytes::Bytes;
-use txn::{Decision, Entry, Outcome, Progress, Record, Store, TxnId};
+use txn::{Decision, Entry, Outcome, Progress, Record, Store, TxnId, VoteKind};
 
 use super::cluster::Settings;
 use super::leases::Leases;
@@ -28,6 +28,7 @@ use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
 use crate::store::engine::View;
 use crate::store::keys;
+use ordered::Cascade;
 
 const PREPARED: &[u8] = b"of a prepared transaction";
 const COMMITTED: &[u8] = b"of a committed transaction";
@@ -43,6 +44,8 @@ pub struct TxnStep {
     pub record: Option<Arc<Record>>,
     /// The queued records that have voted or written as a result, by revision. They may include its own.
     pub advanced: Vec<Arc<Record>>,
+    /// Whether further records could do so, but need an [`Entry::Resume`].
+    pub is_paused: bool,
     /// The [`Store::floor`] after it.
     pub floor: Revision,
 }
@@ -65,15 +68,16 @@ impl Participant<'_> {
         let listed = self.list_ending_keys(entry)?;
         let response = txn::apply(self, listed.as_ref().unwrap_or(entry), revision)?;
         let mut record = entry.txn().map(|txn| self.record(txn.id)).transpose()?.flatten();
-        let mut advanced = Vec::new();
-        if let Some(record) = &mut record {
-            advanced = self.advance(record, before)?;
-            if let Some(own) = advanced.first().filter(|first| first.txn.id == record.txn.id) {
-                *record = Arc::clone(own);
-            }
+        let Cascade { advanced, is_paused, .. } = match &record {
+            Some(record) => self.advance(record, before)?,
+            None if *entry == Entry::Resume => self.resume()?,
+            None => Cascade::default(),
+        };
+        if let Some(own) = advanced.first().filter(|first| Some(&first.txn) == entry.txn()) {
+            record = Some(Arc::clone(own));
         }
         let floor = self.floor();
-        self.steps.push(TxnStep { entry: entry.clone(), response, record, advanced, floor });
+        self.steps.push(TxnStep { entry: entry.clone(), response, record, advanced, is_paused, floor });
         split::drain(self.store, None);
         self.store.maybe_catch_up();
         Ok(())
@@ -83,6 +87,16 @@ impl Participant<'_> {
     pub(super) fn abort_open(&mut self, matches: fn(&Record) -> bool) -> Result<(), Fault> {
         for record in txn_records(&self.store.rows)?.open_newest_first().filter(|record| matches(record)) {
             self.apply(&Entry::Finish(record.txn.clone(), Outcome::Aborted))?;
+        }
+        self.drain_queue()
+    }
+
+    /// Executes all records that nothing blocks, however many they are. It is for a batch that is in no log.
+    pub(super) fn drain_queue(&mut self) -> Result<(), Fault> {
+        let mut is_paused = !self.queue.is_empty();
+        while is_paused {
+            self.apply(&Entry::Resume)?;
+            is_paused = self.steps.last().is_some_and(|step| step.is_paused);
         }
         Ok(())
     }
@@ -123,11 +137,13 @@ impl Participant<'_> {
     fn open_transactions(&self) -> Result<(BTreeSet<LeaseId>, Vec<txn::Span>), Fault> {
         let (mut attaching, mut locked) = (BTreeSet::new(), Vec::new());
         for id in self.store.prepared().ids() {
-            let record = self.record(id)?;
-            let Some(Progress::Open { footprint, operations, .. }) = record.as_ref().map(|it| &it.progress) else {
-                continue;
-            };
-            locked.extend(footprint.shared.iter().chain(&footprint.exclusive).cloned());
+            let Some(record) = self.record(id)? else { continue };
+            let Progress::Open { footprint, operations, .. } = &record.progress else { continue };
+            locked.extend_from_slice(&footprint.exclusive);
+            // With its final revision and a complete vote, it reads no more. So a fence does not keep its lock alive.
+            if record.vote.as_ref().is_none_or(|vote| vote.kind != VoteKind::Complete) {
+                locked.extend_from_slice(&footprint.shared);
+            }
             let parts = match is_batch(operations) {
                 true => decoded(PREPARED, operations.clone(), decode_batch)?.1,
                 false => vec![(0, decoded(PREPARED, operations.clone(), Part::decode)?)],

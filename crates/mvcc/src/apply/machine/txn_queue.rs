@@ -62,6 +62,11 @@ impl Queue {
         self.records.values().map(|queued| &*queued.part)
     }
 
+    /// The records that waited for earlier ones when they were last examined.
+    pub(super) fn blocked(&self) -> impl Iterator<Item = Revision> {
+        self.records.iter().filter(|(_, queued)| queued.record.is_blocked()).map(|(revision, _)| *revision)
+    }
+
     /// Adds or replaces a record, or removes it if it has finished.
     pub(super) fn set(&mut self, revision: Revision, queued: Queued) {
         self.blocked.release(revision);

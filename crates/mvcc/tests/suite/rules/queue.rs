@@ -174,3 +174,35 @@ fn an_end_with_too_many_keys_to_list_seals_all_its_leases() {
     queue.finish(700, true);
     assert_eq!(queue.0.machine.state().keys, 0);
 }
+
+#[test]
+fn an_entry_releases_a_bounded_size_of_records_and_later_ones_resume() {
+    let mut queue = Queue::new();
+    let large = "v".repeat(FOUND_BYTES_MAX / 3);
+    for number in 0..8 {
+        queue.0.apply_at(2 + number, put(&number.to_string(), &large));
+    }
+    for number in 0..8 {
+        queue.prepare(20 + number, success(vec![Op::Put(put_of("hot", "")), Op::Put(put_of(&number.to_string(), ""))]));
+    }
+    for revision in (20..28).rev() {
+        queue.finish(revision, true);
+    }
+    for written_to in [22, 25, 27] {
+        assert_eq!(mvcc::state(&*queue.0.view()).unwrap().revision, Revision(written_to));
+        queue.0.apply(&Command::Transaction(Box::new(Entry::Resume)));
+    }
+}
+
+#[test]
+fn a_fence_that_has_voted_does_not_keep_its_lock_alive() {
+    let mut queue = Queue::new();
+    let copies = vec![LeaseInstance { id: LeaseId(1), instance: 1 }];
+    queue.0.apply(&Command::LeaseStep(LeaseStep::Copy(copies.clone())));
+    queue.0.apply_at(2, Command::Put(put_leased("lock", 1)));
+    let fence = || only_if(compare("lock", CompareResult::Equal, CompareTarget::CreateRevision(Revision(2))));
+    queue.prepare(4, fence());
+    queue.0.apply_at(5, Command::LeaseStep(LeaseStep::End(copies)));
+    queue.prepare(7, fence());
+    assert_eq!([queue.holds(4), queue.holds(7)], [Some(true), Some(false)]);
+}

@@ -137,6 +137,12 @@ impl Transactions {
                 return;
             }
         }
+        if let Message::Remind(_, txn, _) = &message
+            && site.leads()
+            && site.known.open.contains_key(&txn.id)
+        {
+            site.requested.insert(txn.id, turn.now);
+        }
         self.deliver(group, from, message);
     }
 
@@ -179,6 +185,7 @@ impl Transactions {
         let is_due = |site: &Site| site.role != role || role == Role::Follower && site.participant.waiting() > 0;
         let Some(site) = self.sites.get_mut(&group).filter(|site| is_due(site)) else { return Vec::new() };
         site.role = role;
+        site.must_resume = true;
         site.requested.clear();
         (site.last_stall, site.held_end) = (None, None);
         site.unapplied = Unapplied::default();
@@ -193,7 +200,11 @@ impl Transactions {
         if self.sites.get(&group).is_some_and(|site| site.participant.has_ordered() && site.stall().is_none())
             && let Some(ends) = stalls::ends(&write)
         {
-            return self.parked.push_back(ending(now, now + QUEUED_END_TIMEOUT, BTreeMap::from([(group, ends)])));
+            let end = ending(now, now + QUEUED_END_TIMEOUT, BTreeMap::from([(group, ends)]));
+            if !self.parked.iter().chain(self.coordinators.undecided()).any(|other| other.transact == end.transact) {
+                self.parked.push_back(end);
+            }
+            return;
         }
         oracle.hold(&write);
         // A newly elected leader does not know all locks yet.
@@ -307,6 +318,7 @@ impl Transactions {
         {
             self.begin(turn, client);
         }
+        self.resume_queues(turn);
         loop {
             for (group, effect) in std::mem::take(&mut self.participant_effects) {
                 self.run_effect(turn, oracle, group, effect);
@@ -328,6 +340,21 @@ impl Transactions {
             // A request that has started to wait may need a delayed outcome.
             if self.participant_effects.is_empty() && self.waits == waits {
                 break;
+            }
+        }
+    }
+
+    /// Lets the state machines continue with the records that an entry has released, and could not execute.
+    fn resume_queues(&mut self, turn: &mut Turn) {
+        for id in &self.active {
+            let Some(site) = self.sites.get_mut(id).filter(|site| site.leads() && site.must_resume) else { continue };
+            if site.participant.blocked().is_empty() {
+                site.must_resume = false;
+            } else if let Some(group) = turn.groups.get_mut(*id)
+                && group.propose(turn.now, Command::Transaction(Box::new(Entry::Resume)).encode()).is_some()
+            {
+                turn.groups.mark_dirty(*id);
+                site.must_resume = false;
             }
         }
     }

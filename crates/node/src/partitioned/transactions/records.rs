@@ -140,7 +140,7 @@ mod tests {
     }
 
     fn step(entry: Entry) -> TxnStep {
-        TxnStep { entry, response: None, record: None, advanced: Vec::new(), floor: Revision(0) }
+        TxnStep { entry, response: None, record: None, advanced: Vec::new(), is_paused: false, floor: Revision(0) }
     }
 
     fn second(number: u64) -> Instant {

@@ -86,7 +86,13 @@ impl Transactions {
                     to_end.push(txn);
                 }
             }
-            site.requested.retain(|_, requested_at| now < *requested_at + TRUST_TIMEOUT);
+            for (id, _) in site.requested.extract_if(.., |_, requested_at| now >= *requested_at + TRUST_TIMEOUT) {
+                // One that still waits for locks will vote, and the response then shows that it is abandoned.
+                if !site.known.open.contains_key(&id) && (site.participant.has_ordered() || site.participant.is_idle())
+                {
+                    site.participant.drop_requesters(id);
+                }
+            }
             // Those in the queue too, or they would hold the locks one after another.
             let queued = site.participant.queued();
             to_end.extend(

@@ -28,6 +28,8 @@ pub(super) struct Site {
     pub(super) known: Records,
     pub(super) role: Role,
     pub(super) unapplied: Unapplied,
+    /// The queue may be [paused](TxnStep::is_paused), and this leader has not appended a resumption since.
+    pub(super) must_resume: bool,
     /// When the coordinator of each unfinished transaction last sent this leader a prepare.
     pub(super) requested: BTreeMap<TxnId, Instant>,
     /// Since when older requests wait for them.
@@ -54,6 +56,7 @@ impl Site {
             participant: Participant::new(group, known.open.values().map(|(_, record)| Arc::clone(record))),
             role: Role::Follower,
             unapplied: Unapplied::default(),
+            must_resume: false,
             requested: BTreeMap::new(),
             blocking: BTreeMap::new(),
             last_stall: None,
@@ -99,6 +102,7 @@ impl Site {
     /// The state machine has taken a step.
     pub(super) fn applied(&mut self, step: &TxnStep, now: Instant) {
         self.known.follow(now, step);
+        self.must_resume |= step.is_paused;
         for record in step.record.iter().chain(&step.advanced) {
             self.on_record(record, now);
         }

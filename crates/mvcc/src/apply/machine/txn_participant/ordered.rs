@@ -9,10 +9,11 @@
 //! is examined again whenever one of those changes, so the queue cannot deadlock.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{Fault, Revision};
+use base::{Fault, Revision, Threshold};
 use txn::{CommitProtocol, Entry, Footprint, Outcome, Position, Prepare, Progress, Record, Store as _, Vote, VoteKind};
 
 use super::super::txn_queue::{QUEUED, Queued};
@@ -24,7 +25,27 @@ use crate::apply::cross_partition::{
 };
 use crate::metadata::lease::SealedCopies;
 use crate::model::reject::Reject;
+use crate::model::span::Span;
+use crate::read::scan;
+use crate::store::rows::deleted_bytes;
 use crate::store::state::State;
+
+/// The records that one entry releases. A batch of the engine ends only between entries, so their size is bounded.
+#[derive(Default)]
+pub(super) struct Cascade {
+    /// See [`TxnStep`](super::TxnStep) for both.
+    pub(super) advanced: Vec<Arc<Record>>,
+    pub(super) is_paused: bool,
+    due: BTreeSet<Revision>,
+    /// What they have read, written and replaced. Unlike the size of the batch, this is the same on all replicas.
+    bytes: usize,
+}
+
+impl Cascade {
+    fn is_full(&self) -> bool {
+        self.bytes > Threshold::FoundBytes.get()
+    }
+}
 
 impl Participant<'_> {
     /// If the entry queues an end of leases, seals their copies, and returns it with the keys that it may delete. Its
@@ -56,40 +77,65 @@ impl Participant<'_> {
         Ok(Some(Entry::Prepare(Prepare { footprint, ..prepare.clone() })))
     }
 
-    /// Follows an entry about `record`, which was open at `before`. Returns the records that vote or write as a result.
-    pub(super) fn advance(
-        &mut self,
-        record: &Arc<Record>,
-        before: Option<Revision>,
-    ) -> Result<Vec<Arc<Record>>, Fault> {
+    /// Follows an entry about `record`, which was open at `before`.
+    pub(super) fn advance(&mut self, record: &Arc<Record>, before: Option<Revision>) -> Result<Cascade, Fault> {
         let first = match before.and_then(|revision| Some((revision, self.queue.get(revision)?))) {
             Some((_, known)) if known.record == *record => None,
             Some((revision, known)) => Some((revision, Queued { record: Arc::clone(record), ..known.clone() })),
             None => Queued::decode(record)?,
         };
-        let mut advanced = Vec::new();
-        let Some((revision, queued)) = first else { return Ok(advanced) };
-        let mut due: BTreeSet<_> = self.queue.blocked_by(revision).collect();
-        let next = self.examine(&queued, &mut advanced)?;
+        let mut cascade = Cascade::default();
+        let Some((revision, queued)) = first else { return Ok(cascade) };
+        cascade.due.extend(self.queue.blocked_by(revision));
+        let next = self.examine(&queued, &mut cascade)?;
         self.queue.set(revision, next.unwrap_or(queued));
-        while let Some(revision) = due.pop_first() {
+        self.examine_due(cascade)
+    }
+
+    pub(super) fn resume(&mut self) -> Result<Cascade, Fault> {
+        self.examine_due(Cascade { due: self.queue.blocked().collect(), ..Cascade::default() })
+    }
+
+    fn examine_due(&mut self, mut cascade: Cascade) -> Result<Cascade, Fault> {
+        while let Some(revision) = cascade.due.pop_first() {
+            if cascade.is_full() {
+                return Ok(Cascade { is_paused: true, ..cascade });
+            }
             let queued = self.queue.get(revision).expect("a blocked record is queued").clone();
-            if let Some(next) = self.examine(&queued, &mut advanced)? {
-                due.extend(self.queue.blocked_by(revision));
+            if let Some(next) = self.examine(&queued, &mut cascade)? {
+                cascade.due.extend(self.queue.blocked_by(revision));
                 self.queue.set(revision, next);
             }
         }
-        Ok(advanced)
+        Ok(cascade)
     }
 
     /// Lets a record vote and write as far as it can. If that changes it, stores and returns it.
-    fn examine(&mut self, queued: &Queued, advanced: &mut Vec<Arc<Record>>) -> Result<Option<Queued>, Fault> {
+    fn examine(&mut self, queued: &Queued, cascade: &mut Cascade) -> Result<Option<Queued>, Fault> {
         let voted = self.maybe_vote(queued)?;
-        let written = self.maybe_write(voted.as_ref().unwrap_or(queued))?;
+        let written = self.maybe_write(voted.as_ref().unwrap_or(queued), cascade)?;
         let Some(next) = written.or(voted) else { return Ok(None) };
         self.store_record(Arc::clone(&next.record));
-        advanced.push(Arc::clone(&next.record));
+        cascade.advanced.push(Arc::clone(&next.record));
+        cascade.bytes += next.part.puts().map(|put| put.key.len() + put.value.len()).sum::<usize>();
+        cascade.bytes += next.record.vote.as_ref().map_or(0, |vote| vote.evaluation.len());
         Ok(Some(next))
+    }
+
+    /// Counts the pairs that a write of these keys may move to history.
+    fn count_replaced(&self, footprint: &Footprint, cascade: &mut Cascade) -> Result<(), Fault> {
+        for span in &footprint.exclusive {
+            let span = match span.clone() {
+                txn::Span::Key(key) => Span::Key(key),
+                txn::Span::Range(from, Some(end)) => Span::Range(from, end),
+                txn::Span::Range(from, None) => Span::From(from),
+            };
+            scan::visit(&self.store.rows, &span, None, &mut |key, row| {
+                cascade.bytes += deleted_bytes(&key, &row);
+                Ok(if cascade.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
+        }
+        Ok(())
     }
 
     fn maybe_vote(&self, Queued { record, part }: &Queued) -> Result<Option<Queued>, Fault> {
@@ -135,7 +181,11 @@ impl Participant<'_> {
         early_vote(&self.store.rows, &self.state_before(at.revision), part, &earlier, at.fails_early)
     }
 
-    fn maybe_write(&mut self, Queued { record, part }: &Queued) -> Result<Option<Queued>, Fault> {
+    fn maybe_write(
+        &mut self,
+        Queued { record, part }: &Queued,
+        cascade: &mut Cascade,
+    ) -> Result<Option<Queued>, Fault> {
         let Some(footprint) = record.footprint() else { return Ok(None) };
         let Some(Outcome::Committed { revision, branch }) = record.decided() else { return Ok(None) };
         let is_blocked = match planted(Defect::WritePassesReader) {
@@ -151,6 +201,9 @@ impl Participant<'_> {
             let early = decoded(QUEUED, vote.evaluation.clone(), Evaluation::decode)?;
             vote.evaluation = complete(&self.store.rows, &self.state_before(revision), part, &chosen, early)?.encode();
             vote.kind = VoteKind::Complete;
+        }
+        if !cascade.due.is_empty() || self.queue.blocked_by(revision).next().is_some() {
+            self.count_replaced(footprint, cascade)?;
         }
         self.commit(part, &chosen, revision)?;
         Ok(Some(Queued { record: Arc::new(closed), part: Arc::clone(part) }))
