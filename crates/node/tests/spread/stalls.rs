@@ -104,7 +104,10 @@ fn an_open_joint_end_delays_only_writes_to_the_keys_of_its_leases() {
         let puts = ["free", "leased"].map(|key| cluster.propose(ON, partition(2), &put(key, LeaseId(0))));
         cluster.run_for(seconds(1) / 10);
         // An ordered end rejects the put, which its member then repeats in the queue.
-        let is_written = |ticket| matches!(cluster.completion(ticket), Some(Completion::Applied(it)) if it.result != OutcomeResult::Rejected(Reject::Conflict));
+        let is_written = |ticket| match cluster.completion(ticket) {
+            Some(Completion::Applied(outcome)) => outcome.result != OutcomeResult::Rejected(Reject::Conflict),
+            _ => false,
+        };
         assert_eq!(puts.map(is_written), [is_narrow, false], "{version}");
         recover(cluster);
     }
