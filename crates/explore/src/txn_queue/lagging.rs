@@ -93,6 +93,10 @@ fn check_refound(state: &mut State, replica: &Replica, have_leases_ended: bool) 
         let outcome = &state.history.outcomes[&record.txn.id];
         store.apply(&Command::Transaction(Box::new(Entry::Finish(record.txn.clone(), outcome.clone()))))?;
     }
+    // The leader resumes a paused queue, and each such entry executes at least one record.
+    for _ in replica.open() {
+        store.apply(&Command::Transaction(Box::new(Entry::Resume)))?;
+    }
     for record in mvcc::txn_records(&*store.view()).map_err(fault)?.records {
         let before = &replica.known.records[&record.txn.id];
         let may_abort = before.decided().is_none() && (before.vote.is_none() || have_leases_ended);

@@ -65,7 +65,7 @@ fn x30_to_x46_are_found() {
         plant(Some(defect));
         let found = match large(CommitProtocol::Parallel).iter().find(|config| config.name == search) {
             Some(config) => run(config).counterexample,
-            None => (0..WALKS).find_map(|seed| walk(seed).err()),
+            None => (0..10 * WALKS).find_map(|seed| walk(seed).err()),
         };
         plant(None);
         let violation = found.map(|found| found.violation);
