@@ -73,7 +73,9 @@ fn walks_with_all_faults_find_no_violation_and_end() {
 
 #[test]
 fn only_three_phase_commit_ends_without_one_group() {
-    let stays_open = |protocol| (0..WALKS / 2).find_map(|seed| walk(protocol, seed, STEPS, true).err());
+    // At the end of a long walk, a transaction is rarely still open.
+    let walks = || (0..WALKS / 2).flat_map(|seed| [(seed, STEPS / 4), (seed, STEPS)]);
+    let stays_open = |protocol| walks().find_map(|(seed, steps)| walk(protocol, seed, steps, true).err());
     if let Some(found) = stays_open(CommitProtocol::ThreePhase) {
         panic!("{found}");
     }
