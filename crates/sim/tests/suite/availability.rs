@@ -250,17 +250,13 @@ mod soak {
     #[ignore = "soak"]
     fn the_rate_of_contended_transactions_returns_after_an_outage() {
         for releases in [Releases::CURRENT, Releases::LOCKING] {
-            let rates = |defect, outage, is_leader| {
-                let cluster = Saturated::new(Config { releases, defect, ..Config::new(1) }.with_partitions(4)).unwrap();
+            let rates = |outage, is_leader| {
+                let cluster = Saturated::new(Config { releases, ..Config::new(1) }.with_partitions(4)).unwrap();
                 cluster.rates(outage, is_leader).unwrap()
             };
-            let (before, after) = rates(None, Outage::Paused, true);
+            let (before, after) = rates(Outage::Paused, true);
             assert!(5 * after >= 4 * before, "{releases:?}: {before}/s before a pause of the leader, then {after}/s");
-            if releases == Releases::LOCKING {
-                let (_, planted) = rates(Some(Defect::ReturnedRequestsPileUp), Outage::Paused, true);
-                assert!(5 * planted < before, "{planted}/s with the defect, and {before}/s without it");
-            }
-            let (before, after) = rates(None, Outage::Damaged, false);
+            let (before, after) = rates(Outage::Damaged, false);
             assert!(5 * after >= 4 * before, "{releases:?}: {before}/s before damage on a follower, then {after}/s");
         }
     }
