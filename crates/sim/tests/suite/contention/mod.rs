@@ -225,8 +225,9 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn ten_times_the_clients_keep_the_rate_and_x47_an_unbounded_queue_is_found() {
-        /// 256 for the hot key. About an eleventh of those transactions also use the other range of its leader.
-        const OPEN_MAX: usize = 300;
+        /// 256 for the hot key, and the older transactions that arrive while younger ones are only named. About an
+        /// eleventh of them also use the other range of its leader.
+        const OPEN_MAX: usize = 400;
         SIX_NODES.run(&|testbed| {
             let rates = [64, 160, 320].map(|clients| measure(testbed, SHORT, [(clients, Workload::Hot)])[0].rate);
             let (overloaded, open) = overload(testbed, LONG);
