@@ -75,6 +75,8 @@ thresholds! {
     BucketBytes = 512 * 1024, 16..=256;
     /// Bytes of rows after which a batch of the state machine takes no further command.
     BatchBytes = limits::APPLY_BYTES_MAX, 512..=4096;
+    /// Bytes of queued transactions that one entry executes. The production value is part of the data format.
+    CascadeBytes = 4 * 1024 * 1024, 40..=200;
 }
 
 const COUNT: usize = Threshold::ALL.len();

@@ -66,7 +66,7 @@ fn the_leader_resumes_the_records_that_one_outcome_releases_and_cannot_execute()
     let cluster = &mut granted(2);
     cluster.loses = Box::new(is_finish);
     let mut tickets = vec![start(cluster, "k", &[1, 2])];
-    let value = vec![7; Threshold::FoundBytes.get() / 3].into();
+    let value = vec![7; Threshold::CascadeBytes.get() / 3].into();
     let parts = split(&Command::Put(Put { key: "k".into(), value, ..Put::default() }), &|_, _| vec![partition(1)]);
     for _ in 0..5 {
         let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();

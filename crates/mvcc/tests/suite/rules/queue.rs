@@ -115,7 +115,7 @@ fn every_compare_votes_as_it_would_after_any_outcome_of_two_earlier_writes() {
     for pair in writes().flat_map(|first| writes().map(move |second| [first, second])) {
         for exists in [false, true] {
             let early = check_compares(exists, pair);
-            assert!(early > 0, "no early vote after {pair:?}");
+            assert!(early >= 19, "only {early} early votes after {pair:?}");
         }
     }
 }

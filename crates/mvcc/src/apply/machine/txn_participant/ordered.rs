@@ -43,7 +43,7 @@ pub(super) struct Cascade {
 
 impl Cascade {
     fn is_full(&self) -> bool {
-        self.bytes > Threshold::FoundBytes.get()
+        self.bytes > Threshold::CascadeBytes.get()
     }
 }
 
@@ -98,7 +98,7 @@ impl Participant<'_> {
 
     fn examine_due(&mut self, mut cascade: Cascade) -> Result<Cascade, Fault> {
         while let Some(revision) = cascade.due.pop_first() {
-            if cascade.is_full() {
+            if Threshold::CascadeBytes.record(cascade.is_full()) {
                 return Ok(Cascade { is_paused: true, ..cascade });
             }
             let queued = self.queue.get(revision).expect("a blocked record is queued").clone();
