@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Instant, NodeId, Revision};
+use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
 use kernel::Refusal;
 use mvcc::cross_partition::{Evaluation, Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
@@ -61,8 +61,9 @@ impl Transactions {
             return self.unlocated.push(client);
         }
         let id = self.new_id();
-        // The vote of a single participant is the decision.
-        let protocol = if participants.len() == 1 { CommitProtocol::Parallel } else { client.transact.protocol };
+        // The vote of a single participant decides an ordered transaction.
+        let is_alone = participants.len() == 1 && turn.groups.supported() >= ClusterVersion::ORDERED_TRANSACTIONS;
+        let protocol = if is_alone { CommitProtocol::Parallel } else { client.transact.protocol };
         let mut actions = Vec::new();
         let mut txn = Txn::new(id, self.newest, participants, protocol, &partitions);
         if matches!(client.requester, Requester::Batch(_)) && self.batches.are_decided_in_group_0(turn) {
@@ -196,7 +197,7 @@ impl Transactions {
     /// Admits a single-partition write on the partition's leader: it waits for conflicting locks, then for a revision.
     pub(crate) fn admit_write(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, write: Write) {
         assert!(group != GroupId::META, "a write to group 0 takes no locks and no revision from the oracle");
-        // The state machine would skip the leases in use, so writes under a fence could keep their lock alive.
+        // The state machine would skip the leases whose keys are in use, so constant writes could keep one alive.
         if self.sites.get(&group).is_some_and(|site| site.participant.has_ordered() && site.stall().is_none())
             && let Some(ends) = stalls::ends(&write)
         {
