@@ -333,8 +333,7 @@ impl Coordinator {
 }
 
 /// The outcome that the votes of all participants imply.
-#[must_use]
-pub fn outcome(votes: &BTreeMap<GroupId, Vote>, choose_branch: BranchRule) -> Outcome {
+fn outcome(votes: &BTreeMap<GroupId, Vote>, choose_branch: BranchRule) -> Outcome {
     let Some(revision) = commit_revision(votes) else { return Outcome::Aborted };
     choose_branch(votes).map_or(Outcome::Aborted, |branch| Outcome::Committed { revision, branch })
 }

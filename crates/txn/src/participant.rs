@@ -337,8 +337,12 @@ impl<W> Participant<W> {
 
     /// Drops the requests for the vote of a transaction that has no record, and whose coordinator is silent.
     pub fn drop_requesters(&mut self, id: TxnId) {
-        let all = (id, Query::Vote, NodeId(0))..=(id, Query::Vote, NodeId(u64::MAX));
-        self.requesters.extract_if(all, |_| true).count();
+        self.take_requesters(id, Query::Vote).for_each(drop);
+    }
+
+    fn take_requesters(&mut self, id: TxnId, query: Query) -> impl Iterator<Item = NodeId> {
+        let all = (id, query, NodeId(0))..=(id, query, NodeId(u64::MAX));
+        self.requesters.extract_if(all, |_| true).map(|(.., node)| node)
     }
 
     /// Handles an applied entry and its result. `known` is the state after it. Called on every replica, not only on the
@@ -371,9 +375,9 @@ impl<W> Participant<W> {
 
     /// Sends a response to every node that is waiting for it.
     fn respond(&mut self, id: TxnId, query: Query, response: &Response, effects: &mut Vec<Effect<W>>) {
-        let all = (id, query, NodeId(0))..=(id, query, NodeId(u64::MAX));
-        for requester in self.requesters.extract_if(all, |_| true) {
-            effects.push(Effect::Send(To::Node(requester.2), Message::Response(self.group, id, response.clone())));
+        let group = self.group;
+        for node in self.take_requesters(id, query) {
+            effects.push(Effect::Send(To::Node(node), Message::Response(group, id, response.clone())));
         }
     }
 
