@@ -19,7 +19,7 @@ use crate::deployment::{Deployment, Setup, bench_key};
 use crate::output_of;
 use crate::relay::Relays;
 
-const ROUND_TRIP: Duration = Duration::from_millis(50);
+const DEFAULT_ROUND_TRIP: Duration = Duration::from_millis(50);
 const KEYS: u64 = 20_000;
 const VALUE_BYTES: usize = 2500;
 const RANGES: u64 = 12;
@@ -51,9 +51,9 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     let is_named = |name: &str| only.iter().any(|wanted| wanted == name);
     let is_chosen = |name: &str, among: &[&str]| is_named(name) || !among.iter().copied().any(is_named);
     let [has_round_trips, has_bulk, has_operations, has_contention] = TABLES.map(|table| is_chosen(table, &TABLES));
-    let has_contention_flags = run.options.round_trip.is_some() || run.options.cpu_percent.is_some();
+    let has_contention_flags = round_trip(run).is_zero() || run.options.cpu_percent.is_some();
     if has_contention_flags && (has_round_trips || has_bulk || has_operations) {
-        return Err("--round-trip and --cpu apply to one table: select it with --only contention".to_owned());
+        return Err("--round-trip 0 and --cpu apply to one table: select it with --only contention".to_owned());
     }
     let stores: Vec<_> = STORES.into_iter().filter(|(name, _)| is_chosen(name, &names)).collect();
     let scaled_out: Vec<_> = stores.iter().copied().filter(|(_, setup)| setup.size > 3).collect();
@@ -64,7 +64,7 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     if has_round_trips {
         print_table("round trips: idle, busy", &stores, |setup| {
             let (deployment, _) = start(run, setup, keys, VALUE_BYTES)?;
-            requests::measure(&deployment.cluster.http_ports(), keys, run.rounds(SAMPLES))
+            requests::measure(&deployment.cluster.http_ports(), keys, run.rounds(SAMPLES), round_trip(run))
         })?;
     }
     if has_bulk {
@@ -87,6 +87,10 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     Ok(())
 }
 
+fn round_trip(run: &Run) -> Duration {
+    run.options.round_trip.unwrap_or(DEFAULT_ROUND_TRIP)
+}
+
 /// Starts and fills a cluster, and then turns on the delay. It replaces the data of the previous one.
 fn start(run: &Run, setup: Setup, keys: u64, value_bytes: usize) -> Result<(Deployment, Relays), String> {
     let relays = Relays::default();
@@ -102,7 +106,7 @@ fn start(run: &Run, setup: Setup, keys: u64, value_bytes: usize) -> Result<(Depl
     if setup.size > 3 {
         run.wait_settled(&deployment)?;
     }
-    relays.set_round_trip(ROUND_TRIP);
+    relays.set_round_trip(round_trip(run));
     Ok((deployment, relays))
 }
 

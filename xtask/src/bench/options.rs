@@ -26,7 +26,7 @@ A scenario takes --binary, --duration and --rounds, whose defaults are its own, 
                        distance: measure only these of etcd, one-partition, six-nodes and nine-nodes,
                        and only these of the tables round-trips, bulk, operations and contention
                        scale-out: measure only these of the rows hashed, automatic, one-directory and factor-all
-  --round-trip MS      distance, table contention: the round trip between nodes, from 0 to 200 (default: 50)
+  --round-trip MS      distance: the round trip between nodes, from 0 to 200 (default: 50)
   --cpu PERCENT        distance, table contention: limit each node to this share of a core
   --against FILE       scale-out: also measure this Sinew binary; the flag may be repeated
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::{Column, RANGES, ROUND_TRIP, start};
+use super::{Column, RANGES, round_trip, start};
 use crate::bench::cpu_quota::CpuQuota;
 use crate::bench::scenario::{Run, TIMEOUT};
 use crate::deployment::{Setup, bench_key};
@@ -70,9 +70,8 @@ pub(super) fn title(run: &Run) -> &'static str {
 }
 
 pub(super) fn measure(run: &Run, setup: Setup) -> Result<Column, String> {
-    let (deployment, relays) = start(run, setup, KEYS, VALUE_BYTES)?;
+    let (deployment, _) = start(run, setup, KEYS, VALUE_BYTES)?;
     let round_trip = round_trip(run);
-    relays.set_round_trip(round_trip);
     let limit = |percent: u32| -> Result<Vec<_>, String> {
         deployment.cluster.pids().map(|pid| CpuQuota::impose(pid, percent * 1000)).collect()
     };
@@ -92,10 +91,6 @@ pub(super) fn measure(run: &Run, setup: Setup) -> Result<Column, String> {
         column.push((label, cell));
     }
     Ok(column)
-}
-
-fn round_trip(run: &Run) -> Duration {
-    run.options.round_trip.unwrap_or(ROUND_TRIP)
 }
 
 #[derive(Default)]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{BULK_TIMEOUT, Column, RANGES, ROUND_TRIP, SAMPLES, VALUE_BYTES, timed};
+use super::{BULK_TIMEOUT, Column, RANGES, SAMPLES, VALUE_BYTES, round_trip, timed};
 use crate::bench::figures::number;
 use crate::bench::scenario::Run;
 use crate::cluster::{Process, clear};
@@ -69,7 +69,7 @@ fn backup(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<String,
             if process.has_exited()? || Instant::now() > deadline {
                 return Err(format!("the backup has stored no snapshot: {list:?}"));
             }
-            thread::sleep(2 * ROUND_TRIP);
+            thread::sleep(2 * round_trip(run));
         }
     })
 }
@@ -122,7 +122,7 @@ fn prepare<T>(
     relays.set_round_trip(Duration::ZERO);
     work()?;
     run.wait_settled(deployment)?;
-    relays.set_round_trip(ROUND_TRIP);
+    relays.set_round_trip(round_trip(run));
     Ok(())
 }
 
@@ -136,7 +136,7 @@ fn requests(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, Str
             let flags = format!("{flags} --keys={keys} --clients=1 --total=1 --seed={seed}");
             total_ms += number(&load(deployment, endpoint, &flags)?, "/latency_us/p50")? / 1e3;
         }
-        column.push((label, format!("{:.1}", total_ms / (samples * ROUND_TRIP).as_millis() as f64)));
+        column.push((label, format!("{:.1}", total_ms / (samples * round_trip(run)).as_millis() as f64)));
     }
     let writes = format!("--keys={keys} {HEAVY_WRITES} --value-size={HEAVY_VALUE_BYTES}");
     let flags = format!("--workload=watch --watchers=1 {writes} {}", run.duration(10.0));

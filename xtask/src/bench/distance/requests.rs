@@ -12,15 +12,15 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::{Column, ROUND_TRIP};
+use super::Column;
 use crate::bench::scenario::{TIMEOUT, items};
 use crate::deployment::bench_key;
 use crate::http::{Connection, send};
 
 /// The clients that put other keys in a busy cluster.
 const WRITERS: u64 = 16;
-/// Long enough for a new watch, or a request for a lock, to have nothing left to do but wait.
-const SETTLING_ROUND_TRIPS: u32 = 20;
+/// Long enough for a new watch, or a request for a lock, to have nothing left to do but wait, even at 200 ms.
+const SETTLING_TIME: Duration = Duration::from_secs(2);
 
 type Timed = Result<Duration, String>;
 type Measurement = fn(&Sample) -> Timed;
@@ -39,7 +39,7 @@ const ROWS: [(&str, Measurement); 10] = [
 ];
 
 /// The mean round trips of each row, over all nodes and keys of all ranges.
-pub(super) fn measure(ports: &[u16], keys: u64, samples: u32) -> Result<Column, String> {
+pub(super) fn measure(ports: &[u16], keys: u64, samples: u32, round_trip: Duration) -> Result<Column, String> {
     let all_rows = |phase: &str| -> Result<Vec<f64>, String> {
         let mut means = Vec::new();
         for (row, (label, measurement)) in ROWS.iter().enumerate() {
@@ -48,10 +48,14 @@ pub(super) fn measure(ports: &[u16], keys: u64, samples: u32) -> Result<Column, 
                 let sample = Sample::new(ports, keys, number.into(), &format!("{phase}-{row}"));
                 total += measurement(&sample).map_err(|cause| format!("{label}: {cause}"))?;
             }
-            means.push(total.div_duration_f64(samples * ROUND_TRIP));
+            means.push(total.div_duration_f64(samples * round_trip));
         }
         Ok(means)
     };
+    // The first read of a replica after a split takes one more round trip. Most of the few gets would be such reads.
+    for node in 0..ports.len() as u64 {
+        Sample::new(ports, keys, node, "first").list()?;
+    }
     let idle = all_rows("idle")?;
     let is_done = AtomicBool::new(false);
     let write = |writer: u64| {
@@ -130,7 +134,7 @@ impl Sample {
         let held = self.lock(&self.grant()?)?;
         thread::scope(|scope| {
             let waiter = scope.spawn(|| next.lock(&next_lease).map(|_| Instant::now()));
-            thread::sleep(SETTLING_ROUND_TRIPS * ROUND_TRIP);
+            thread::sleep(SETTLING_TIME);
             let start = Instant::now();
             self.call("lock/unlock", &json!({ "key": held["key"] }))?;
             let locked = waiter.join().expect("the waiter does not panic")?;
@@ -156,7 +160,7 @@ impl Sample {
         let is_own = |response: &Value| items(&response["events"]).any(|event| event["kv"]["key"] == self.key);
         thread::scope(|scope| {
             let watcher = scope.spawn(move || wait_for(&mut responses, is_own).map(|()| Instant::now()));
-            thread::sleep(SETTLING_ROUND_TRIPS * ROUND_TRIP);
+            thread::sleep(SETTLING_TIME);
             let start = Instant::now();
             self.put(&Value::Null)?;
             Ok(watcher.join().expect("the watcher does not panic")? - start)
