@@ -21,6 +21,7 @@ def test_wrong_settings_fail_with_their_cause(cluster: Cluster, tmp_path: Path) 
         ({"cert": None, "key": None}, sinew.Unavailable, "a certificate"),
         ({"cacert": None, "cert": None, "key": None}, sinew.Unavailable, "require TLS"),
         ({"user": "shop", "password": "wrong"}, sinew.Denied, "authentication failed"),
+        ({"user": "shop", "password": "wrong\r"}, sinew.Denied, "ends with a line break"),
     ]
     for settings, kind, cause in cases:
         started = time.monotonic()

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::support::auth::{Admin, DENIED, sign_in, sign_in_with, with};
+use crate::support::cli::Cli;
 use crate::support::client::{get_request, prefix_request, put_op, put_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::commands::{ctl, says};
@@ -252,5 +253,25 @@ fn auth_init_sets_the_password_of_root_only_while_authentication_is_disabled() {
             says(ctl(endpoint, "", &["get", "key"]), false, "user name is empty");
             says(ctl(endpoint, user, &["auth", "disable"]), true, "Authentication Disabled");
         }
+    });
+}
+
+#[test]
+fn a_final_line_break_in_credentials_is_kept_and_named() {
+    run(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost=4"]).await;
+        let check = |line: &str, variables: &[(&str, &str)], code: i32, named: &str| {
+            let command = Cli::new(line.split(' ')).endpoints(&cluster.endpoints());
+            let ran = command.envs(variables.iter().copied()).run_split();
+            assert_eq!(ran.code, Some(code), "{line}: {}", ran.err);
+            assert!(ran.err.contains(&format!("Warning: {named} ends with a line break")), "{line}: {}", ran.err);
+            assert!(!ran.err.contains("secret"), "{line}: {}", ran.err);
+            ran.out
+        };
+        check("user add ann:secret\r", &[], 0, "the new password");
+        assert_eq!(check("auth init", &[("SINEW_USER", "root:secret\n")], 0, "SINEW_USER"), "Authentication Enabled\n");
+        check("get key --user root", &[("SINEW_PASSWORD", "secret\n")], 0, "SINEW_PASSWORD");
+        check("get key", &[("ETCDCTL_USER", "root:secret\r")], 1, "ETCDCTL_USER");
+        check("get key --user root:secret\r", &[], 1, "--user");
     });
 }

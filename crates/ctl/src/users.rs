@@ -205,6 +205,9 @@ pub(crate) async fn user(arguments: &UserArgs, settings: &Settings, streams: &mu
                 (false, None, Some((name, password))) => (name, password.to_owned()),
                 (false, None, None) => (name.as_str(), read_new_password(name, *interactive, streams)?),
             };
+            if password.ends_with(['\r', '\n']) {
+                writeln!(streams.err, "Warning: the new password ends with a line break, which counts as part of it")?;
+            }
             let options = Some(UserAddOptions { no_password: *no_password });
             let add = pb::AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() };
             AuthOutput::UserAdd(name.to_owned(), client.call(Kind::Write, add).await?)

@@ -7,6 +7,7 @@ mod flag_order;
 mod groups;
 
 use std::ffi::{OsStr, OsString};
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use bench::BenchArgs;
@@ -159,7 +160,8 @@ pub(crate) enum Invocation {
     Client(Box<ctl::Command>, Box<Globals>),
 }
 
-/// Parses the arguments, which start with the program name. `lookup` reads one environment variable.
+/// Parses the arguments, which start with the program name. `lookup` reads one environment variable. Prints
+/// any warnings, except those of a server, which logs them.
 ///
 /// # Errors
 /// Returns usage errors, and also the output of `--help` and `--version`.
@@ -167,6 +169,13 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
     let (args, mut sources) = expand(args, lookup)?;
     let matches = match_arguments(&args).map_err(|error| with_sources(error, &sources))?;
     let cli = Cli::from_arg_matches(&matches)?;
+    sources.note_line_breaks(&args);
+    if !matches!(cli.action, Action::Serve(_) | Action::Edge(_)) {
+        for note in &sources.notes {
+            // If standard error is closed, the command can still do its work.
+            let _ = writeln!(io::stderr(), "Warning: {note}");
+        }
+    }
     let globals = || Globals::from_arg_matches(innermost(&matches)).map(Box::new);
     Ok(match cli.action {
         Action::Serve(flags) => {

@@ -117,7 +117,7 @@ impl Builder {
         Self { identity: Identity::Password { name: name.into(), password: password.into() }, ..self }
     }
 
-    /// Sets the timeout for connecting to one endpoint: 2 s by default.
+    /// Sets the timeout for connecting to one endpoint, including the lookup of its name: 2 s by default.
     pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
         Self { connect_timeout, ..self }
     }
@@ -137,9 +137,19 @@ impl Builder {
             }
             established => established,
         };
-        established.map_err(Error::of_read)?;
+        established.map_err(|error| self.explain(Error::of_read(error)))?;
         let client = Client::new(connection);
         Ok(if let Some((key, token)) = self.fence { client.with_fence(key, token) } else { client })
+    }
+
+    /// Adds a likely cause to a failed authentication: a variable from a file often keeps its line ending.
+    fn explain(&self, error: Error) -> Error {
+        let Identity::Password { name, password } = &self.identity else { return error };
+        let has_line_break = [name, password].iter().any(|text| text.ends_with(['\r', '\n']));
+        if error.kind() == ErrorKind::Authentication && has_line_break {
+            return Error::new(error.kind(), format!("{error}; the user name or password ends with a line break"));
+        }
+        error
     }
 
     pub(crate) fn config(&self) -> Result<Config, Error> {
@@ -180,6 +190,15 @@ mod tests {
 
     fn check(variables: &[(&str, &str)]) -> Result<Builder, Error> {
         Builder::from_variables(|name| variables.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned()))
+    }
+
+    #[test]
+    fn a_failed_authentication_names_a_final_line_break() {
+        for (user, is_named) in [("ann:secret\r", true), ("ann\n:secret", true), ("ann:secret", false)] {
+            let builder = check(&[("USER", user)]).expect("valid variables");
+            let error = builder.explain(Error::new(ErrorKind::Authentication, "failed"));
+            assert_eq!(error.to_string().contains("line break"), is_named, "{user:?}");
+        }
     }
 
     #[test]

@@ -59,7 +59,7 @@ tls:
 
 auth:
   # A Secret with the password of root, and its key there. It enables authentication. If that is enabled already, root
-  # keeps its password, and the Secret must have the same one.
+  # keeps its password, and the Secret must have the same one. A final line break counts as part of the password.
   rootPasswordSecret: ""
   rootPasswordKey: password
 

@@ -10,7 +10,7 @@ import grpc
 from ._client import Client
 from ._connection import Connection, after
 from ._endpoint import Endpoint
-from ._errors import Unreachable
+from ._errors import Denied, Unreachable
 from ._options import Options
 from ._transaction import Transactions
 
@@ -51,6 +51,8 @@ def connect(
         connection.close()
         if isinstance(error, Unreachable):
             error.message += "; check the endpoints, and whether they require TLS (cacert) or a certificate (cert, key)"
+        if isinstance(error, Denied) and any(text.endswith(("\r", "\n")) for text in credentials or ()):
+            error.message += "; the user name or password ends with a line break"
         raise
     return Client(Transactions(connection), options)
 

@@ -19,6 +19,19 @@ const CONFIG_FILE: &str = "config-file";
 /// etcd variables that are not member settings.
 const OTHER_VARIABLES: [&str; 2] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERSION"];
 
+/// The flags of clients and edges that contain credentials.
+const CREDENTIALS: [&str; 9] = [
+    "user",
+    "password",
+    "auth-jwt-token",
+    "from-user",
+    "from-password",
+    "against-user",
+    "against-password",
+    "upstream-user",
+    "upstream-password",
+];
+
 /// The origin of each setting, and warnings to emit once logging is initialised.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
@@ -32,6 +45,18 @@ impl Sources {
     /// Flags, and the variables they come from.
     pub(crate) fn from_variables(used: Vec<(String, String)>) -> Self {
         Self { written: used.into_iter().collect(), notes: Vec::new() }
+    }
+
+    /// Adds a warning for each credential in `args` that ends with a line break, as in a Secret that was made with
+    /// `echo`. The value is used unchanged, because the stored password may have the same ending.
+    pub(crate) fn note_line_breaks(&mut self, args: &[OsString]) {
+        let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
+        for flag in CREDENTIALS {
+            if value_of(&args[..end], flag).is_some_and(|value| value.to_string_lossy().ends_with(['\r', '\n'])) {
+                let note = format!("--{flag} ends with a line break, which counts as part of the credentials");
+                self.notes.push(self.substitute(&note));
+            }
+        }
     }
 
     /// Replaces each flag in `text` with the variable or file key that it came from. Text in backticks is for the user
