@@ -194,7 +194,11 @@ mod slow {
             site.archive.check(0, "backup extract ARCHIVE old.snap --to-revision=2", "Extracted 1 key").await;
             assert!(oldest.exists());
 
-            site.archive.start(&site.cluster, "--retention=6d12h").prints(DELETED).await;
+            // A shorter retention ends the pause. These dates could also come from jumps of all clocks, so only the
+            // operator's command deletes by them.
+            site.back_up(2, "--retention=6d12h").await;
+            assert!(oldest.exists());
+            site.archive.check(0, "backup prune ARCHIVE", "Deleted 1 snapshot").await;
             assert!(!oldest.exists());
         });
     }

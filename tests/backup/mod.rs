@@ -1,5 +1,6 @@
 //! Snapshots, archives and restores.
 
+mod archive_age;
 mod archive_bucket;
 mod archive_crashes;
 mod archive_damage;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,9 @@ pub(crate) const SECRET: &str = "the-secret-key";
 pub(crate) const ALWAYS: usize = usize::MAX;
 /// Small, so that most listings have several pages.
 const PAGE_KEYS: usize = 5;
+/// The size of a page in S3, which applies to a bucket with old segments.
+const REAL_PAGE_KEYS: usize = 1000;
+const SEGMENT_PREFIX: &str = "a/b/changes/";
 /// A slow transfer is divided into this many pieces.
 const STEPS: usize = 100;
 
@@ -61,6 +65,7 @@ struct State {
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
     /// While listings are frozen: the only keys that they show.
     listed: Option<Vec<String>>,
+    old_segments: Range<u64>,
 }
 
 impl Bucket {
@@ -95,10 +100,20 @@ impl Bucket {
     pub(crate) fn load(&self, root: &Path) {
         for directory in ["changes", "snapshots"] {
             for entry in root.join(directory).read_dir().expect("an archive").map(|entry| entry.expect("an entry")) {
-                let key = format!("a/b/{directory}/{}", entry.file_name().display());
-                self.state.lock().objects.insert(key, fs::read(entry.path()).expect("an object"));
+                let name = format!("{directory}/{}", entry.file_name().display());
+                self.insert(&name, fs::read(entry.path()).expect("an object"));
             }
         }
+    }
+
+    /// Stores an object of the archive.
+    pub(crate) fn insert(&self, name: &str, contents: Vec<u8>) {
+        self.state.lock().objects.insert(format!("a/b/{name}"), contents);
+    }
+
+    /// Lists these segments before the stored ones. They exist only in listings, so millions need no memory.
+    pub(crate) fn list_old_segments(&self, sequences: Range<u64>) {
+        self.state.lock().old_segments = sequences;
     }
 
     /// Applies a fault to the next `count` requests that match, and that no earlier fault affects.
@@ -120,7 +135,12 @@ impl Bucket {
 
     /// The number of matching requests so far, including those that failed.
     pub(crate) fn count(&self, filter: Filter) -> usize {
-        self.state.lock().requests.iter().filter(|request| filter(request)).count()
+        self.targets(filter).len()
+    }
+
+    /// Their paths and queries.
+    pub(crate) fn targets(&self, filter: Filter) -> Vec<String> {
+        self.state.lock().requests.iter().filter(|request| filter(request)).map(|it| it.word(1).to_owned()).collect()
     }
 }
 
@@ -229,12 +249,21 @@ impl State {
     }
 
     fn list(&self, request: &Request) -> Vec<u8> {
-        let [prefix, from] = ["prefix", "continuation-token"].map(|name| request.parameter(name).unwrap_or_default());
-        let is_listed = |key| self.listed.as_ref().is_none_or(|listed| listed.contains(key));
-        let mut objects = self.objects.range(from..).filter(|(key, _)| key.starts_with(&prefix) && is_listed(*key));
+        let prefix = request.parameter("prefix").unwrap_or_default();
+        let after = request.parameter("start-after").unwrap_or_default();
+        let from = request.parameter("continuation-token").unwrap_or_else(|| after.clone());
+        let first: u64 = from.strip_prefix(SEGMENT_PREFIX).map_or(0, |number| number.parse().expect("a segment"));
+        let old =
+            if prefix == SEGMENT_PREFIX { first.max(self.old_segments.start)..self.old_segments.end } else { 0..0 };
+        let old = old.map(|sequence| (format!("{SEGMENT_PREFIX}{sequence:012}"), 1));
+        let stored = self.objects.range(from..).map(|(key, object)| (key.clone(), object.len()));
+        let is_listed = |key: &String| self.listed.as_ref().is_none_or(|listed| listed.contains(key));
+        let mut objects =
+            old.chain(stored).filter(|(key, _)| key.starts_with(&prefix) && *key > after && is_listed(key));
         let (mut xml, time) = (String::new(), "<LastModified>2027-01-01T00:00:00Z</LastModified>");
-        for (key, object) in objects.by_ref().take(PAGE_KEYS) {
-            xml += &format!("<Contents><Key>{key}</Key><Size>{}</Size>{time}</Contents>", object.len());
+        let page_keys = if self.old_segments.is_empty() { PAGE_KEYS } else { REAL_PAGE_KEYS };
+        for (key, bytes) in objects.by_ref().take(page_keys) {
+            xml += &format!("<Contents><Key>{key}</Key><Size>{bytes}</Size>{time}</Contents>");
         }
         xml.extend(objects.next().map(|(key, _)| format!("<NextContinuationToken>{key}</NextContinuationToken>")));
         response(200, "", format!("<ListBucketResult>{xml}</ListBucketResult>").as_bytes())

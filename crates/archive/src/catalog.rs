@@ -23,7 +23,7 @@ pub struct SnapshotName {
     pub is_compressed: bool,
 }
 
-/// The objects of an archive.
+/// The objects of an archive, or those that were listed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Catalog {
     /// The sequence numbers of the segments.
@@ -32,6 +32,33 @@ pub struct Catalog {
     pub snapshots: BTreeSet<SnapshotName>,
     /// The size of all of them.
     pub bytes: u64,
+}
+
+/// The part of a subdirectory that is listed. Names begin with their padded sequence number, so they sort by it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Span {
+    /// Both bounds are exclusive.
+    pub(crate) after: Option<String>,
+    before: Option<String>,
+}
+
+impl Span {
+    /// The segments from this one on, or the snapshots that they continue.
+    pub(crate) fn starting_at(sequence: u64) -> Self {
+        Self { after: sequence.checked_sub(1).map(|previous| format!("{previous:012}")), before: None }
+    }
+
+    pub(crate) fn before(sequence: u64) -> Self {
+        Self { after: None, before: Some(format!("{sequence:012}")) }
+    }
+
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.after.as_deref().is_none_or(|after| name > after) && !self.ends_before(name)
+    }
+
+    pub(crate) fn ends_before(&self, name: &str) -> bool {
+        self.before.as_deref().is_some_and(|before| name >= before)
+    }
 }
 
 impl SnapshotName {

@@ -18,7 +18,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::process::geteuid;
 use tempfile::NamedTempFile;
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Span};
 use crate::error::Error;
 use crate::objects::{CHANGES, SNAPSHOTS, Sink};
 use crate::upload::Upload;
@@ -35,6 +35,7 @@ const SNAPSHOT_DRAFT_AGE: Duration = Duration::from_secs(10 * 60);
 const SEGMENT_DRAFT_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An archive in a directory.
+#[derive(Clone)]
 pub(crate) struct Directory {
     root: PathBuf,
     /// `None` for root, who can read the files of any user. A volume of Kubernetes belongs to root, for example.
@@ -75,10 +76,11 @@ impl Directory {
         }
     }
 
-    pub(crate) async fn list(&self, subdirectory: &str) -> Result<Vec<(String, u64)>, Error> {
+    /// A directory has no order, so all names are read, but only the files of the span are accessed.
+    pub(crate) async fn list(&self, subdirectory: &str, span: Span) -> Result<Vec<(String, u64)>, Error> {
         // An archive whose volume has disappeared must not look empty.
         blocking("list", &self.root, |root| root.metadata()).await?;
-        let sizes = |path: &Path| files(path, &|_| true, |metadata| Ok(metadata.len()));
+        let sizes = move |path: &Path| files(path, &|name| span.contains(name), |metadata| Ok(metadata.len()));
         blocking("list", &self.root.join(subdirectory), sizes).await
     }
 
@@ -262,6 +264,9 @@ fn failed(action: &str, path: &Path, error: &io::Error) -> Error {
     {
         let subject = if nearest == path { "it".into() } else { nearest.to_string_lossy() };
         text = format!("{text}; {}", wrong_user(&subject, user));
+    }
+    if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+        text += "; add disk space, shorten the retention, or run `sinew backup prune`";
     }
     Error::Unavailable(text)
 }

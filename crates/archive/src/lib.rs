@@ -3,9 +3,11 @@
 //! `location` names an archive, and `objects` reads and writes it. `segment` is the format of changes, and `catalog`
 //! that of names. `survey` finds what can be restored, and `plan` how. `docs/formats/archive.md` has the format.
 //! `writer` decides which cluster may continue an archive, `retention` what expires, and `clocks` which time counts.
+//! `ages` keeps a jump of all clocks from shortening the retention.
 //!
 //! Invariant: the objects are the only state. Each is complete when it becomes visible, and is never changed.
 
+mod ages;
 mod bucket;
 mod catalog;
 mod clocks;
@@ -24,6 +26,7 @@ pub mod time;
 mod upload;
 mod writer;
 
+pub use ages::Ages;
 pub use catalog::{Catalog, SnapshotName};
 pub use clocks::Clocks;
 pub use error::{Damage, Error};

@@ -10,7 +10,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, LocalBoxStream, StreamExt as _};
 
 use crate::bucket::Bucket;
-use crate::catalog::{Catalog, SnapshotName, segment_damage, segment_name};
+use crate::catalog::{Catalog, SnapshotName, Span, segment_damage, segment_name};
 use crate::directory::Directory;
 use crate::error::Error;
 use crate::location::Location;
@@ -88,17 +88,49 @@ impl Archive {
         }
     }
 
-    /// Lists its objects.
+    /// Lists all its objects. A year has millions, so recurring work lists only a part.
     ///
     /// # Errors
     /// The store failed.
     pub async fn list(&self) -> Result<Catalog, Error> {
-        let mut catalog = Catalog::default();
+        self.list_from(0).await
+    }
+
+    /// Lists the segments from this one on, and the snapshots that they continue.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn list_from(&self, sequence: u64) -> Result<Catalog, Error> {
         // Snapshots come first, so that the segment which one names is listed too.
-        for subdirectory in [SNAPSHOTS, CHANGES] {
-            for (name, bytes) in self.store.list(subdirectory).await? {
-                catalog.add(&format!("{subdirectory}/{name}"), bytes);
-            }
+        let snapshots = self.extend(Catalog::default(), SNAPSHOTS, Span::starting_at(sequence)).await?;
+        self.extend(snapshots, CHANGES, Span::starting_at(sequence)).await
+    }
+
+    /// Lists only the snapshots.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn list_snapshots(&self) -> Result<Catalog, Error> {
+        self.extend(Catalog::default(), SNAPSHOTS, Span::default()).await
+    }
+
+    /// Lists only the segments that are older than a snapshot.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn list_segments_before(&self, kept: SnapshotName) -> Result<Catalog, Error> {
+        self.extend(Catalog::default(), CHANGES, Span::before(kept.sequence)).await
+    }
+
+    /// Adds a part of a subdirectory to a catalog.
+    pub(crate) async fn extend(
+        &self,
+        mut catalog: Catalog,
+        subdirectory: &'static str,
+        span: Span,
+    ) -> Result<Catalog, Error> {
+        for (name, bytes) in self.store.list(subdirectory, span).await? {
+            catalog.add(&format!("{subdirectory}/{name}"), bytes);
         }
         Ok(catalog)
     }
@@ -181,10 +213,14 @@ impl Archive {
     ///
     /// # Errors
     /// A file cannot be removed.
-    pub fn remove_unfinished(&self) -> Result<(), Error> {
+    pub async fn remove_unfinished(&self) -> Result<(), Error> {
         match &self.store {
             Store::Bucket(_) => Ok(()),
-            Store::Directory(directory) => directory.remove_abandoned_drafts(),
+            Store::Directory(directory) => {
+                let directory = directory.clone();
+                let task = tokio::task::spawn_blocking(move || directory.remove_abandoned_drafts());
+                task.await.expect("a file operation neither panics nor is cancelled")
+            }
         }
     }
 }
@@ -192,10 +228,10 @@ impl Archive {
 /// The futures are boxed, so that they are compiled only in this crate.
 impl Store {
     /// The names within a subdirectory, with their sizes.
-    fn list(&self, subdirectory: &'static str) -> LocalBoxFuture<'_, Result<Vec<(String, u64)>, Error>> {
+    fn list(&self, subdirectory: &'static str, span: Span) -> LocalBoxFuture<'_, Result<Vec<(String, u64)>, Error>> {
         match self {
-            Self::Bucket(bucket) => bucket.list(subdirectory).boxed_local(),
-            Self::Directory(directory) => directory.list(subdirectory).boxed_local(),
+            Self::Bucket(bucket) => bucket.list(subdirectory, span).boxed_local(),
+            Self::Directory(directory) => directory.list(subdirectory, span).boxed_local(),
         }
     }
 

@@ -103,7 +103,7 @@ impl Policy {
         (now_ms < until_ms).then_some(Hold::Adopted(until_ms))
     }
 
-    /// The oldest snapshot that the retention needs, if any object is older. It does not consider the [`Self::hold`].
+    /// The oldest snapshot that the retention needs by its date, if any is old enough. It ignores the [`Self::hold`].
     #[must_use]
     pub fn oldest_needed(&self, catalog: &Catalog, snapshot_every: Duration, now_ms: u64) -> Option<SnapshotName> {
         if self.retention_ms == 0 {
@@ -120,8 +120,7 @@ impl Policy {
             let kept = *older.iter().max_by_key(|snapshot| snapshot.unix_ms)?;
             let distance_ms = newer.first().map_or(now_ms, |next| next.unix_ms) - kept.unix_ms;
             if distance_ms <= interruption_ms {
-                let has_expired_objects = catalog.objects_before(kept).next().is_some();
-                return has_expired_objects.then_some(kept);
+                return Some(kept);
             }
             // Either no backup ran for longer than the retention, or all clocks have jumped, as they do when the
             // process runs beside the only member. That time does not count, or everything would expire at once.
@@ -158,11 +157,12 @@ mod tests {
     fn the_newest_snapshot_before_the_retention_is_kept_whatever_the_other_dates_are() {
         let policy = Policy { retention_ms: 3 * DAY_MS, ..Policy::default() };
         for (days, today, expected) in [
-            (&[10, 11, 12, 13][..], 13, None),
+            (&[10, 11, 12][..], 12, None),
+            (&[10, 11, 12, 13], 13, Some(10)),
             (&[10, 11, 12, 13], 14, Some(11)),
             (&[10, 400, 12, 13, 14], 15, Some(12)),
             (&[10, 11, 1, 13], 14, Some(11)),
-            (&[10, 11, 12, 13], 400, None),
+            (&[10, 11, 12, 13], 400, Some(10)),
             (&[10, 11, 12, 13, 400], 401, Some(11)),
             (&[10, 11, 12, 13, 400, 401], 403, Some(400)),
         ] {

@@ -261,10 +261,13 @@ impl World {
 
     fn prune(&mut self, process: &Process, observation: &Observation) -> Result<(), Violation> {
         let Ok(Some(kept)) = process.writer.oldest_needed(&self.end, observation) else { return Ok(()) };
+        let mut names: Vec<_> = self.end.catalog.objects_before(kept).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
         if process.cluster != self.owner {
             return Err(Violation::DeletedByAnotherCluster);
         }
-        let mut names: Vec<_> = self.end.catalog.objects_before(kept).collect();
         if self.request_fails() {
             names.truncate(self.prng.below(names.len() as u64) as usize);
         }

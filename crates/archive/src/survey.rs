@@ -8,9 +8,9 @@ use std::ops::RangeInclusive;
 
 use base::HistoryId;
 
-use crate::catalog::{Catalog, SnapshotName, segment_damage, segment_name};
+use crate::catalog::{Catalog, SnapshotName, Span, segment_damage, segment_name};
 use crate::error::{Damage, Error};
-use crate::objects::Archive;
+use crate::objects::{Archive, CHANGES};
 use crate::retention::Policy;
 use crate::segment::{Mark, Segment};
 use crate::time;
@@ -55,7 +55,7 @@ pub struct Survey {
 /// Where an archive continues.
 #[derive(Debug, Clone, PartialEq)]
 pub struct End {
-    /// Its objects, as they were last listed.
+    /// Its snapshots, as they were last listed. The segments are omitted.
     pub catalog: Catalog,
     /// The [successor](crate::Stored::successor) of the last readable segment.
     pub next: Option<Segment>,
@@ -83,8 +83,10 @@ impl Archive {
     /// # Errors
     /// The store failed.
     pub async fn end(&self) -> Result<End, Error> {
-        let Survey { catalog, mut runs, .. } = self.survey().await?;
-        let mut end = End { next: runs.pop().map(|run| run.next), sequence: catalog.next_sequence(), catalog };
+        let catalog = self.list_snapshots().await?;
+        let mut recent = self.survey_part(catalog.clone(), i64::MAX).await?;
+        let mut end =
+            End { next: recent.runs.pop().map(|run| run.next), sequence: recent.catalog.next_sequence(), catalog };
         loop {
             match self.find_segment(end.sequence).await {
                 Ok(Some(stored)) => (end.sequence, end.next) = (end.sequence + 1, Some(stored.successor())),
@@ -101,6 +103,27 @@ impl Archive {
     /// The store failed.
     pub async fn survey(&self) -> Result<Survey, Error> {
         self.survey_without(self.list().await?, Vec::new()).await
+    }
+
+    /// Like [`Self::survey`], but omits what precedes the newest snapshot below a revision.
+    ///
+    /// # Errors
+    /// The store failed.
+    pub async fn survey_from(&self, revision: i64) -> Result<Survey, Error> {
+        self.survey_part(self.list_snapshots().await?, revision).await
+    }
+
+    async fn survey_part(&self, listed: Catalog, revision: i64) -> Result<Survey, Error> {
+        let mut snapshots = listed.snapshots;
+        let first = snapshots.iter().rfind(|it| it.revision < revision).map_or(0, |it| it.sequence);
+        snapshots.retain(|snapshot| snapshot.sequence >= first);
+        let part = self.extend(Catalog { snapshots, ..Catalog::default() }, CHANGES, Span::starting_at(first)).await?;
+        let survey = self.survey_without(part, Vec::new()).await?;
+        if survey.runs.is_empty() && first > 0 {
+            // The last readable segment, which names the cluster and has the policy, is an earlier one.
+            return self.survey().await;
+        }
+        Ok(survey)
     }
 
     /// Finds the ranges, given that some of the objects are damaged.

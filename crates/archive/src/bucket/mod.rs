@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use self::failure::{Action, Failure};
 use self::variables::Variables;
+use crate::catalog::Span;
 use crate::error::Error;
 use crate::location::Location;
 use crate::objects::Sink;
@@ -50,6 +51,8 @@ pub(crate) struct Bucket {
     client: AmazonS3,
     location: Location,
     prefix: Path,
+    /// The directory buckets of S3 Express list in any order, and only from the start.
+    has_sorted_listings: bool,
     variables: Variables,
     stall_timeout: Duration,
     has_responded: AtomicBool,
@@ -66,21 +69,30 @@ impl Bucket {
             client: variables.client(name).map_err(invalid)?,
             location,
             prefix: prefix.clone(),
+            has_sorted_listings: !name.ends_with("--x-s3"),
             variables,
             has_responded: AtomicBool::new(false),
         })
     }
 
-    pub(crate) async fn list(&self, subdirectory: &str) -> Result<Vec<(String, u64)>, Error> {
+    pub(crate) async fn list(&self, subdirectory: &str, span: Span) -> Result<Vec<(String, u64)>, Error> {
         let prefix = format!("{}/", self.key(subdirectory));
         let (mut objects, mut options) = (Vec::new(), PaginatedListOptions::default());
+        if self.has_sorted_listings {
+            options.offset = span.after.as_ref().map(|after| format!("{prefix}{after}"));
+        }
         loop {
             let request = async || Ok(self.client.list_paginated(Some(&prefix), options.clone()).await?);
             let page = self.retry(Action::List, request).await?;
             for object in page.result.objects {
-                let name = object.location.as_ref().strip_prefix(&prefix);
-                objects.extend(name.map(|name| (name.to_owned(), object.size)));
+                let Some(name) = object.location.as_ref().strip_prefix(&prefix) else { continue };
+                if span.contains(name) {
+                    objects.push((name.to_owned(), object.size));
+                } else if self.has_sorted_listings && span.ends_before(name) {
+                    return Ok(objects);
+                }
             }
+            options.offset = None;
             options.page_token = page.page_token.filter(|token| !token.is_empty());
             if options.page_token.is_none() {
                 return Ok(objects);

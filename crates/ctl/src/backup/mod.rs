@@ -46,7 +46,7 @@ use crate::times::parse_time;
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// A backup with a greater lag needs attention, and so does a standby that follows one.
 pub(crate) const LAG_MS_MAX: u64 = 3 * IDLE_INTERVAL.as_millis() as u64;
-/// How often the archive is listed, to find lost objects and to apply the retention.
+/// How often the snapshots and the newest segments are listed, to find lost objects and to apply the retention.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 const HELP: &str = "An ARCHIVE is s3://BUCKET/PREFIX or an existing directory. A bucket is configured by the variables

@@ -5,8 +5,9 @@
 
 use std::convert::Infallible;
 use std::io::Write;
+use std::time::{Duration, Instant};
 
-use archive::{Archive, Catalog, Hold, Policy, SnapshotName, time};
+use archive::{Ages, Archive, Catalog, Damage, Hold, Policy, SnapshotName, time};
 use connect::{Failure, signals};
 use serde_json::json;
 use tokio::time::sleep;
@@ -22,15 +23,41 @@ use crate::quote::counted;
 use crate::snapshot::SnapshotFiles;
 use crate::store::Error;
 
-/// The objects of an archive, and the snapshot before which they have expired.
+/// The snapshots of an archive, and the one before which all objects have expired.
 type Expired = Option<(Catalog, SnapshotName)>;
+
+/// The result of the last verification. Objects never change, so a retry does not download that snapshot again.
+#[derive(Default)]
+struct Verified(Option<(SnapshotName, Result<(), Damage>)>);
+
+impl Verified {
+    async fn check(
+        &mut self,
+        archive: &Archive,
+        name: SnapshotName,
+        files: &'static dyn SnapshotFiles,
+    ) -> Result<(), archive::Error> {
+        let result = match &self.0 {
+            Some((verified, result)) if *verified == name => result.clone(),
+            _ => match verify_snapshot(archive, name, files).await {
+                Ok(()) => Ok(()),
+                Err(archive::Error::Damaged(damage)) => Err(damage),
+                Err(error) => return Err(error),
+            },
+        };
+        self.0 = Some((name, result.clone()));
+        Ok(result?)
+    }
+}
 
 /// The retention of `backup run`.
 pub(super) async fn run(process: &Process<'_>) -> Infallible {
     let interval = process.arguments.snapshot_every.min(SURVEY_INTERVAL);
     let mut backoff = Backoff::for_downloads(interval);
+    let mut ages = Ages::default();
+    let mut verified = Verified::default();
     loop {
-        let result = prune(process).await;
+        let result = prune(process, &mut ages, &mut verified).await;
         process.has_pruned.set(true);
         match result {
             Ok(()) => process.succeeded(Duty::ApplyRetention),
@@ -46,44 +73,63 @@ pub(super) async fn run(process: &Process<'_>) -> Infallible {
     }
 }
 
-async fn prune(process: &Process<'_>) -> Result<(), Error> {
+async fn prune(process: &Process<'_>, ages: &mut Ages, verified: &mut Verified) -> Result<(), Error> {
     let decide = async || {
         // A flag is dropped once the archive has stored it, so the flags are read first.
         let writer = process.writer.borrow().clone();
         let end = process.archive.end().await?;
+        ages.update(&end.catalog, process.arguments.snapshot_every, Instant::now());
         let observation = match observe(process, &end).await {
             // The recorder reports an outage of the cluster, during which nothing expires.
             Err(Error::Unavailable(_)) if process.tail.get().is_none() => return Ok(None),
             observation => observation?,
         };
-        match writer.oldest_needed(&end, &observation) {
-            Ok(kept) => Ok(kept.map(|kept| (end.catalog, kept))),
-            Err(Hold::Adopted(_)) => Ok(None),
-            Err(hold @ Hold::Unconfirmed) => Err(Error::fatal(hold.to_string())),
-        }
+        let by_date = match writer.oldest_needed(&end, &observation) {
+            Ok(Some(by_date)) => by_date,
+            Ok(None) | Err(Hold::Adopted(_)) => return Ok(None),
+            Err(hold @ Hold::Unconfirmed) => return Err(Error::fatal(hold.to_string())),
+        };
+        let policy = writer.admit(&end, &observation).expect("only an admitted cluster may delete").policy;
+        let kept = ages.oldest_needed(by_date, Duration::from_millis(policy.retention_ms));
+        expired_before(&process.archive, end.catalog, kept).await
     };
-    if let Some((catalog, kept)) = delete(&process.archive, process.files, decide).await? {
+    if let Some((catalog, kept)) = delete(&process.archive, process.files, verified, decide).await? {
         let objects = catalog.objects_before(kept).count();
         info!(objects, oldest_snapshot = %kept, "deleted the objects before the retention");
     }
     Ok(())
 }
 
-/// Deletes what `decide` returns, and returns that.
+/// Returns `None` if no object is older than `kept`. An interrupted deletion may have left only segments.
+async fn expired_before(archive: &Archive, snapshots: Catalog, kept: Option<SnapshotName>) -> Result<Expired, Error> {
+    let Some(kept) = kept else { return Ok(None) };
+    let has_older_snapshot = snapshots.objects_before(kept).next().is_some();
+    if !has_older_snapshot && archive.list_segments_before(kept).await?.segments.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some((snapshots, kept)))
+}
+
+/// Deletes what `decide` returns, and returns that with the deleted segments.
 async fn delete(
     archive: &Archive,
     files: &'static dyn SnapshotFiles,
-    decide: impl AsyncFn() -> Result<Expired, Error>,
+    verified: &mut Verified,
+    mut decide: impl AsyncFnMut() -> Result<Expired, Error>,
 ) -> Result<Expired, Error> {
     // Neither step waits for the success of the other.
-    let cleaned = archive.remove_unfinished();
+    let cleaned = archive.remove_unfinished().await;
     let mut expired = decide().await?;
-    if let Some((catalog, kept)) = &expired {
-        let verified = verify_snapshot(archive, *kept, files).await;
+    if let Some((catalog, kept)) = &mut expired {
+        let verification = verified.check(archive, *kept, files).await;
         // That may have taken hours. Another process may have changed the policy, or deleted the snapshot.
-        if decide().await?.is_some_and(|(current, oldest)| oldest >= *kept && current.snapshots.contains(kept)) {
-            verified?;
+        if decide().await?.is_some_and(|(current, oldest)| oldest >= *kept && current.snapshots.contains(&*kept)) {
+            verification?;
             archive.delete(catalog.objects_before(*kept).collect()).await?;
+            // They are listed only now, because they accumulate while deletions are refused.
+            let older = archive.list_segments_before(*kept).await?;
+            archive.delete(older.objects_before(*kept).collect()).await?;
+            catalog.segments = older.segments;
         } else {
             expired = None;
         }
@@ -101,10 +147,15 @@ pub(super) async fn command(
 ) -> Result<(), Failure> {
     let archive = open_archive(&arguments.archive.archive)?;
     let decide = async || decide_by_hand(&archive, arguments).await;
-    let expired = match arguments.dry_run {
+    let mut expired = match arguments.dry_run {
         true => decide().await?,
-        false => signals::interruptible(delete(&archive, files, decide)).await?,
+        false => signals::interruptible(delete(&archive, files, &mut Verified::default(), decide)).await?,
     };
+    if arguments.dry_run
+        && let Some((catalog, kept)) = &mut expired
+    {
+        catalog.segments = archive.list_segments_before(*kept).await.map_err(Error::from)?.segments;
+    }
     let (snapshots, segments) = expired.as_ref().map_or((0, 0), |(catalog, kept)| {
         (catalog.snapshots.range(..kept).count() as u64, catalog.segments.range(..kept.sequence).count() as u64)
     });
@@ -145,7 +196,8 @@ async fn decide_by_hand(archive: &Archive, arguments: &PruneArgs) -> Result<Expi
         }
         policy.set_retention(retention);
     }
-    let Some(kept) = policy.oldest_needed(&end.catalog, interval, now_ms) else { return Ok(None) };
+    let kept = policy.oldest_needed(&end.catalog, interval, now_ms);
+    let Some(expired) = expired_before(archive, end.catalog, kept).await? else { return Ok(None) };
     hold.map_or(Ok(()), |hold| refuse(hold.to_string()))?;
-    Ok(Some((end.catalog, kept)))
+    Ok(Some(expired))
 }

@@ -378,12 +378,13 @@ impl<'a> Recorder<'a> {
         let retention_ms = self.policy().map(|policy| policy.retention_ms).filter(|retention_ms| *retention_ms > 0);
         // Another process may have written this number and deleted it again, also after shortening the retention.
         if began_ms.abs_diff(self.confirmed_ms) >= retention_ms.unwrap_or(u64::MAX).min(LAG_MS_MAX) {
-            let current = archive.end().await?;
-            self.confirmed_ms = began_ms;
-            if current.sequence > sequence {
-                self.end = current;
+            if archive.list_from(sequence).await?.next_sequence() > sequence {
+                self.end = archive.end().await?;
+                self.confirmed_ms = began_ms;
                 return Ok(self.start(false));
             }
+            // The time from before the listing counts, because the process may have been suspended since.
+            self.confirmed_ms = began_ms;
         }
         if archive.create_segment(sequence, encoded).await? {
             self.confirmed_ms = began_ms;

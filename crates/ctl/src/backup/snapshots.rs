@@ -23,6 +23,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 const OVERDUE_MIN: Duration = Duration::from_secs(30);
 /// How long a store may take to list a new object.
 const LISTING_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
+const FILE_NAME: &str = "new.snap";
 
 /// The last snapshot that this process has stored.
 #[derive(Clone, Copy)]
@@ -32,11 +33,20 @@ struct Taken {
     at: Instant,
 }
 
+/// A snapshot that is not stored yet. It outlasts a failed upload, so that a retry costs the cluster nothing.
+struct Downloaded {
+    name: SnapshotName,
+    chain: u64,
+    at: Instant,
+    scratch: Scratch,
+}
+
 pub(super) async fn run(process: &Process<'_>) -> Infallible {
     let (mut backoff, mut taken) = (Backoff::for_downloads(RETRY_DELAY_MAX), None);
+    let mut downloaded = None;
     loop {
         let chain = process.wait_for_tail().await.chain;
-        let pause = match maintain(process, chain, &mut taken).await {
+        let pause = match maintain(process, chain, &mut taken, &mut downloaded).await {
             Ok(pause) => {
                 backoff.reset();
                 pause
@@ -55,12 +65,19 @@ pub(super) async fn run(process: &Process<'_>) -> Infallible {
 }
 
 /// Takes a snapshot if one is due. Returns the time until the next call.
-async fn maintain(process: &Process<'_>, chain: u64, taken: &mut Option<Taken>) -> Result<Duration, Error> {
-    let survey = process.archive.survey().await?;
+async fn maintain(
+    process: &Process<'_>,
+    chain: u64,
+    taken: &mut Option<Taken>,
+    downloaded: &mut Option<Downloaded>,
+) -> Result<Duration, Error> {
+    let survey = process.archive.survey_from(i64::MAX).await?;
     for damage in &survey.damage {
         error!(%damage, "the archive is damaged; see `sinew backup verify`");
     }
-    let (mut usable, mut is_lost) = (usable_snapshots(&survey, chain), false);
+    let mut usable: Vec<_> =
+        survey.catalog.snapshots.iter().copied().filter(|it| is_usable(&survey, chain, it)).collect();
+    let mut is_lost = false;
     let is_listed = |own: &Taken| survey.catalog.snapshots.last() >= Some(&own.name);
     let unlisted = taken.filter(|own| own.chain == chain && !is_listed(own));
     match unlisted {
@@ -75,8 +92,12 @@ async fn maintain(process: &Process<'_>, chain: u64, taken: &mut Option<Taken>) 
     process.restorable_chain.set((!usable.is_empty()).then_some(chain));
     let interval = process.arguments.snapshot_every;
     let mut wait = until_due(&usable, interval, process.now_ms().await?);
+    let is_useful = |it: &Downloaded| it.at.elapsed() < interval && is_usable(&survey, chain, &it.name);
+    if !wait.is_zero() || !downloaded.as_ref().is_some_and(is_useful) {
+        *downloaded = None;
+    }
     if wait.is_zero() {
-        let own = taken.insert(take_or_report(process).await?);
+        let own = taken.insert(take_or_report(process, downloaded).await?);
         process.restorable_chain.set(Some(own.chain));
         wait = until_due(&[own.name], interval, process.now_ms().await?);
     }
@@ -86,10 +107,9 @@ async fn maintain(process: &Process<'_>, chain: u64, taken: &mut Option<Taken>) 
     Ok(wait.min(SURVEY_INTERVAL))
 }
 
-/// The snapshots from which the end of the archive can be restored, if that is in this chain.
-fn usable_snapshots(survey: &Survey, chain: u64) -> Vec<SnapshotName> {
-    let run = survey.runs.last().filter(|run| run.next.chain == chain);
-    survey.catalog.snapshots.iter().filter(|it| run.is_some_and(|run| run.continues(it))).copied().collect()
+/// Whether the end of the archive is in this chain, and can be restored from a snapshot.
+fn is_usable(survey: &Survey, chain: u64, snapshot: &SnapshotName) -> bool {
+    survey.runs.last().is_some_and(|run| run.next.chain == chain && run.continues(snapshot))
 }
 
 fn until_due(snapshots: &[SnapshotName], interval: Duration, now_ms: u64) -> Duration {
@@ -100,9 +120,9 @@ fn until_due(snapshots: &[SnapshotName], interval: Duration, now_ms: u64) -> Dur
 }
 
 /// A transfer that makes progress never fails, so one that takes far too long is reported while it continues.
-async fn take_or_report(process: &Process<'_>) -> Result<Taken, Error> {
-    let (mut taking, overdue) =
-        (pin!(take(process)), process.arguments.snapshot_every.saturating_mul(3).max(OVERDUE_MIN));
+async fn take_or_report(process: &Process<'_>, downloaded: &mut Option<Downloaded>) -> Result<Taken, Error> {
+    let mut taking = pin!(take(process, downloaded));
+    let overdue = process.arguments.snapshot_every.saturating_mul(3).max(OVERDUE_MIN);
     if let Ok(result) = timeout(overdue, &mut taking).await {
         return result;
     }
@@ -111,9 +131,24 @@ async fn take_or_report(process: &Process<'_>) -> Result<Taken, Error> {
     taking.await
 }
 
-async fn take(process: &Process<'_>) -> Result<Taken, Error> {
+async fn take(process: &Process<'_>, downloaded: &mut Option<Downloaded>) -> Result<Taken, Error> {
+    let snapshot = match downloaded.take() {
+        Some(snapshot) => snapshot,
+        None => download(process).await?,
+    };
+    let Downloaded { name, chain, .. } = snapshot;
+    let file = snapshot.scratch.path().join(FILE_NAME);
+    if let Err(error) = process.archive.upload(name, &file).await {
+        *downloaded = Some(snapshot);
+        return Err(error.into());
+    }
+    info!(%name, "stored a snapshot");
+    Ok(Taken { name, chain, at: Instant::now() })
+}
+
+async fn download(process: &Process<'_>) -> Result<Downloaded, Error> {
     let (before, scratch) = (process.wait_for_tail().await, Scratch::temporary()?);
-    let file = scratch.path().join("new.snap");
+    let file = scratch.path().join(FILE_NAME);
     let downloaded = process.files.download(&file, &process.settings).await;
     let (cluster, revision) = downloaded.map_err(|failure| Error::Unavailable(failure.reason()))?;
     // A cluster without a history ID can still be rolled back to release 0.4, which must then find the snapshot.
@@ -125,9 +160,7 @@ async fn take(process: &Process<'_>) -> Result<Taken, Error> {
         return Err(Error::Unavailable(reason));
     }
     process.check_history(before.history_id).await?;
-    process.archive.upload(name, &file).await?;
-    info!(%name, "stored a snapshot");
-    Ok(Taken { name, chain: before.chain, at: Instant::now() })
+    Ok(Downloaded { name, chain: before.chain, at: Instant::now(), scratch })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::sinew::v1::ImportStatusResponse;
-use archive::{Archive, Segment, Settings, Stored, time};
+use archive::{Archive, Run, Segment, Settings, Stored, Survey, time};
 use base::{HistoryId, Revision};
 use connect::follow::revision_of;
 use connect::{Failure, signals};
@@ -25,7 +25,7 @@ use crate::store::{Error, Store, from_wire};
 
 /// How often the next segment is requested.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long it may be absent before the archive is listed again, which shows whether it was lost.
+/// How long it may be absent before the end of the archive is listed, which shows whether it was lost.
 const ABSENCE_MAX: Duration = Duration::from_secs(90);
 
 /// Follows the archive until the import is finished, or with `stops_at_end` until its last segment. Returns the cursor,
@@ -43,7 +43,7 @@ pub(super) async fn run(
         return importer.follow().await.map(Some);
     }
     // A wrong address or a wrong key is an error at the start, and an outage afterwards.
-    tokio::try_join!(context::status(target), async { Ok(archive.list().await?) })?;
+    tokio::try_join!(context::status(target), async { Ok(archive.list_snapshots().await?) })?;
     tokio::select! {
         cursor = follow::until_finished(target, monitor, print, async || importer.follow().await) => cursor.map(Some),
         () = signals::stop() => Ok(None),
@@ -85,7 +85,23 @@ impl Importer<'_> {
 
     /// The first segment that reaches the cursor, or the last one; and the sequence number at which the archive ends.
     async fn locate(&self, cursor: i64, pinned: Option<HistoryId>) -> Result<(u64, u64), Error> {
-        let (survey, mut found) = (self.archive.survey().await?, None);
+        let mut survey = self.archive.survey_from(cursor).await?;
+        let run = match self.find_run(&survey, cursor, pinned).await {
+            // Revisions only rise within a chain, so a better run can be omitted only if there is an earlier chain.
+            Ok(run) if run.next.after >= cursor || run.next.chain == 1 => run,
+            Ok(_) | Err(Error::Fatal(_)) => {
+                survey = self.archive.survey().await?;
+                self.find_run(&survey, cursor, pinned).await?
+            }
+            Err(error) => return Err(error),
+        };
+        let first = self.archive.first_segment_where(run.segments, |it| it.through >= cursor).await?;
+        Ok((first, survey.catalog.next_sequence()))
+    }
+
+    /// The newest run that contains the cursor, or else the last one if the target is ahead of it.
+    async fn find_run(&self, survey: &Survey, cursor: i64, pinned: Option<HistoryId>) -> Result<Run, Error> {
+        let mut found = None;
         if pinned.is_some() && survey.runs.iter().any(|run| run.next.history_id() == pinned) {
             self.monitor.confirm();
         }
@@ -112,8 +128,7 @@ impl Importer<'_> {
                 survey.describe_ranges()
             )));
         };
-        let first = self.archive.first_segment_where(run.segments.clone(), |it| it.through >= cursor).await?;
-        Ok((first, survey.catalog.next_sequence()))
+        Ok(run.clone())
     }
 
     async fn import_from(&self, status: &ImportStatusResponse) -> Result<Pause, Error> {
@@ -162,10 +177,16 @@ impl Importer<'_> {
         }
     }
 
-    /// Returns `None` if the segment stays absent, or the import is finished.
+    /// Returns `None` if the archive no longer ends before the absent segment, or the import is finished.
     async fn wait_for(&self, sequence: u64) -> Result<Option<Stored>, Error> {
-        let started = Instant::now();
-        while started.elapsed() < ABSENCE_MAX && context::status(self.target).await?.importing {
+        let mut listed = Instant::now();
+        while context::status(self.target).await?.importing {
+            if listed.elapsed() >= ABSENCE_MAX {
+                if self.archive.end().await?.sequence != sequence {
+                    break;
+                }
+                listed = Instant::now();
+            }
             sleep(POLL_INTERVAL).await;
             if let Some(stored) = self.archive.find_segment(sequence).await? {
                 return Ok(Some(stored));
@@ -203,7 +224,7 @@ impl Importer<'_> {
         if has_followed || first.settings.is_some() {
             return Ok(());
         }
-        let snapshots = self.archive.list().await?.snapshots.into_iter();
+        let snapshots = self.archive.list_snapshots().await?.snapshots.into_iter();
         let earlier =
             snapshots.filter(|it| it.revision <= cursor && (first.chain..first.sequence).contains(&it.sequence));
         let Some(after) = earlier.map(|snapshot| snapshot.sequence).max() else { return Ok(()) };
