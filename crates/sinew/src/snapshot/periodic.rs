@@ -62,9 +62,10 @@ fn pause(series: &[Name], every: Duration, now: Duration) -> Duration {
     times.max().map_or(Duration::ZERO, |last| (last + every).saturating_sub(now).min(every))
 }
 
-/// The snapshots to remove so that `keep` remain. The new one is always kept.
+/// The snapshots to remove so that `keep` remain. The new one is always kept. Those with a later date are kept and
+/// not counted: after a clock was wrong, they would take the places of all recent ones.
 fn surplus(mut series: Vec<Name>, new: Name, keep: usize) -> Vec<Name> {
-    series.retain(|name| *name != new);
+    series.retain(|name| *name != new && name.time_s <= new.time_s);
     series.sort_unstable();
     series.truncate((series.len() + 1).saturating_sub(keep));
     series
@@ -246,8 +247,9 @@ mod tests {
             (&[3, 1, 2], 3, 1, &[1, 2]),
             (&[1], 1, 1, &[]),
             // The clock was set back.
-            (&[8, 9, 3], 3, 2, &[8]),
-            (&[8, 9, 3], 3, 1, &[8, 9]),
+            (&[8, 9, 1, 2, 3], 3, 2, &[1]),
+            (&[8, 9, 3], 3, 1, &[]),
+            (&[8, 9, 3, 4], 4, 3, &[]),
         ] {
             let surplus = surplus(times.iter().copied().map(name).collect(), name(new), keep);
             let gone: Vec<u64> = surplus.iter().map(|name| name.time_s).collect();
