@@ -16,7 +16,8 @@ use crate::disk::{Disk, read_file, replace_file};
 
 const FILE: &str = "PEERS";
 const FORMAT: &str = "sinew-peers 1";
-const FILE_BYTES_MAX: usize = 1 << 20;
+/// The file keeps a line for every removed member, and a member cannot start with a larger one.
+const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// The file `PEERS` of a data directory.
 pub struct KnownPeers {
@@ -132,5 +133,14 @@ mod tests {
             assert_eq!(decode(&bad), None, "byte {at}");
             assert_eq!(decode(&text.as_bytes()[..at]), None, "cut at {at}");
         }
+    }
+
+    #[test]
+    fn years_of_removed_members_do_not_prevent_a_start() {
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new(1));
+        let incarnations = (1..=5 * 365 * 24).map(|id| (NodeId(id), id)).collect();
+        let mut peers = KnownPeers { disk: Arc::clone(&disk), incarnations };
+        assert_eq!(peers.note(NodeId(u64::MAX), 7), Ok(7));
+        assert_eq!(KnownPeers::open(disk).unwrap().noted().len(), peers.noted().len());
     }
 }

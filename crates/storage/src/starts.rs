@@ -20,7 +20,8 @@ use crate::disk::{Disk, read_file, replace_file};
 
 const FILE: &str = "STARTS";
 const FORMAT: &str = "sinew-starts 1";
-const FILE_BYTES_MAX: usize = 1 << 20;
+/// The file keeps a line for every removed member, and a member cannot start with a larger one.
+const FILE_BYTES_MAX: usize = 64 << 20;
 /// How many of its own starts a member remembers.
 pub const STARTS_MAX: usize = 64;
 
@@ -334,5 +335,14 @@ mod tests {
             assert_eq!(decode(&bad), None, "byte {at}");
             assert_eq!(decode(&text.as_bytes()[..at]), None, "cut at {at}");
         }
+    }
+
+    #[test]
+    fn years_of_removed_members_do_not_prevent_a_start() {
+        let disk = MemDisk::new(1);
+        let mut starts = begin(&disk, 1);
+        starts.noted.met = (1..=5 * 365 * 24).map(|id| (NodeId(id), Start { number: 1, id })).collect();
+        starts.renew(2).expect("noted");
+        assert_eq!(begin(&disk, 3).noted.met.len(), starts.noted.met.len());
     }
 }

@@ -222,4 +222,14 @@ mod tests {
             }
         });
     }
+
+    #[test]
+    fn a_year_of_logins_leaves_only_recent_tokens() {
+        let mut uses = Uses::default();
+        for login in 0..365 * 24 * 6_u64 {
+            let now = Instant(login * 600_000_000);
+            assert_eq!(uses.record(login.to_be_bytes().to_vec(), true, Duration::from_secs(3600), now), Some(()));
+            assert!(uses.last.len() < PRUNE_ENTRIES_MIN);
+        }
+    }
 }

@@ -73,3 +73,24 @@ pub fn read(state: &MemberState, query: &ListEventsRequest, is_root: bool) -> Re
     let history_id = Replication::load(&*view)?.history.map_or(0, HistoryId::get);
     Ok(ListEventsResponse { events: events.collect(), last_sequence, incomplete: incomplete.to_owned(), history_id })
 }
+
+#[cfg(test)]
+mod tests {
+    use mvcc::{Command, Engine as _, JournalAppend, Machine, MemEngine};
+
+    use super::*;
+
+    #[test]
+    fn a_year_of_events_leaves_only_the_latest() {
+        let engine = MemEngine::new();
+        let mut machine = Machine::open(&engine).expect("a machine");
+        let mut apply = machine.begin(engine.view()).expect("a batch");
+        for day in 0..365 {
+            let append = JournalAppend { entries: vec![entry(day, "node", "a started", ""); 100], observation: None };
+            apply.execute(&Command::Journal(Box::new(append)), false).expect("no fault");
+        }
+        engine.write(apply.finish(bytes::Bytes::new()).0).expect("no fault");
+        let count_after = |after| Journal::entries(&*engine.view(), after).expect("no fault").len() as u64;
+        assert_eq!([0, 36_499, 36_500].map(count_after), [Journal::ENTRIES_MAX, 1, 0]);
+    }
+}

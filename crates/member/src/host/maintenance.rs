@@ -166,6 +166,11 @@ impl Maintenance {
         *self.requests.lock().discards.entry(group).or_default()
     }
 
+    /// Forgets the finished discards of deleted replicas, which every poll of the compaction thread would read.
+    fn forget_discards(&self, replicas: &[GroupId]) {
+        self.requests.lock().discards.retain(|group, is_done| !*is_done || replicas.contains(group));
+    }
+
     pub(super) fn next_discard(&self) -> Option<GroupId> {
         self.requests.lock().discards.iter().find(|(_, is_done)| !**is_done).map(|(group, _)| *group)
     }
@@ -277,7 +282,9 @@ fn sweep(maintenance: &Maintenance, stores: &Stores, unswept: &mut Option<Revisi
     };
     // A member without partitions has nothing to sweep, whatever the floor.
     let (held, mut lowest) = (stores.held(), Some(Revision(i64::MAX)));
-    for group in stores.each().into_keys() {
+    let replicas: Vec<GroupId> = stores.each().into_keys().collect();
+    maintenance.forget_discards(&replicas);
+    for group in replicas {
         let floor = match sweep_one(maintenance, stores, group, pace) {
             // The history of this group stays until the damage is repaired.
             Err(fault) if stores.engine().is_damage(&fault) => None,
@@ -338,5 +345,23 @@ fn sweep_one(
             // The sweep continues when disk space is available.
             return Ok(None);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_year_of_retired_groups_leaves_no_discards() {
+        let maintenance = Maintenance::new();
+        for group in (1..=365 * 24).map(GroupId) {
+            assert!(!maintenance.is_discarded(group));
+            assert_eq!(maintenance.next_discard(), Some(group));
+            maintenance.discarded(group);
+            maintenance.forget_discards(&[GroupId::META, group]);
+            assert!(maintenance.is_discarded(group), "the replica still exists");
+        }
+        assert_eq!(maintenance.requests.lock().discards.len(), 1);
     }
 }

@@ -147,7 +147,7 @@ impl MemberList {
             return;
         }
         let mut known = self.known.lock();
-        let Members { members, removed, reported, .. } = &mut *known;
+        let Members { members, removed, reported, advertised, supported } = &mut *known;
         reported.retain(|id| records.iter().all(|record| record.id != *id));
         members.retain(|id, _| reported.contains(id));
         removed.clear();
@@ -158,6 +158,8 @@ impl MemberList {
                 members.insert(record.id, Arc::new(record.into()));
             }
         }
+        advertised.retain(|id, _| *id == self.me.id || !removed.contains(id));
+        supported.retain(|id, _| !removed.contains(id));
         drop(known);
         self.version.fetch_add(1, Ordering::Release);
     }
@@ -391,5 +393,20 @@ mod tests {
         assert_eq!(ids(), [1, 2, 3]);
         list.load(vec![record(1, false), record(2, true), record(3, true)]);
         assert_eq!(ids(), [1]);
+    }
+
+    #[test]
+    fn a_year_of_removed_members_leaves_only_their_ids() {
+        let list = MemberList::empty(ClusterId(1), NodeId(1));
+        let mut records = Vec::new();
+        for id in (1..=365 * 24).map(NodeId) {
+            list.record_handshake(id, "name".to_owned(), vec!["url".to_owned()]);
+            list.record_support(id, ClusterVersion::LATEST);
+            records.push(MemberRecord { id, removed: id.0 > 3, ..MemberRecord::default() });
+        }
+        list.load(records);
+        assert!(list.was_removed(NodeId(4)));
+        let known = list.known.lock();
+        assert_eq!([known.members.len(), known.advertised.len(), known.supported.len()], [3; 3]);
     }
 }

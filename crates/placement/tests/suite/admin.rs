@@ -60,6 +60,19 @@ fn settings_and_tokens_leave_a_cluster_unmanaged() {
 }
 
 #[test]
+fn a_year_of_join_tokens_leaves_only_the_valid_ones() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut cluster = unmanaged(3);
+    for hour in 0..365 * 24_u64 {
+        let mut hash = [0; 32];
+        hash[..8].copy_from_slice(&hour.to_be_bytes());
+        let token = JoinToken { hash, expires_unix_ms: (hour + 24) * HOUR_MS };
+        cluster.topology = cluster.add_token(token, hour * HOUR_MS).unwrap();
+    }
+    assert_eq!(cluster.topology.tokens.len(), 24);
+}
+
+#[test]
 fn values_beyond_their_limits_are_refused() {
     let mut cluster = unmanaged(3);
     assert_eq!(cluster.set(None, Some(Duration::ZERO)), Err(Refusal::BadGracePeriod(Duration::ZERO)));

@@ -160,11 +160,15 @@ fn a_merge_needs_disk_space_for_both_sources_but_no_quota() {
 
 #[test]
 fn two_hundred_splits_and_merges_leave_nothing_in_the_topology() {
+    check_topology_after(200);
+}
+
+fn check_topology_after(splits_and_merges: u32) {
     let (mut ranges, mut random) = (Ranges::new(3, Factor::Three, 1), Prng::new(7));
     [500, 250].into_iter().for_each(|number| ranges.split_at(number));
     ranges.settle();
     let size = ranges.fake.topology.encode().len();
-    while ranges.fake.topology.epoch < 202 {
+    while ranges.fake.topology.epoch < splits_and_merges + 2 {
         ranges.split_at(random.below(1000));
         let pairs: Vec<_> = ranges.fake.topology.neighbours().collect();
         if pairs.len() > 2 {
@@ -365,4 +369,14 @@ fn a_pause_and_off_freeze_the_layout_and_hashing_is_refused_while_on() {
     ranges.fake.change(|cluster| Ok(cluster.pause(false)));
     ranges.settle();
     assert_eq!(ranges.count(), 1);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_year_of_splits_and_merges_leaves_nothing_in_the_topology() {
+        check_topology_after(365 * 24);
+    }
 }
