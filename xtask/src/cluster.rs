@@ -74,6 +74,11 @@ impl Process {
         }
     }
 
+    /// Sends it the signal of Ctrl-C.
+    pub fn interrupt(&self) -> Result<(), String> {
+        kill_process(Pid::from_child(&self.0), Signal::INT).map_err(|cause| format!("sending SIGINT: {cause}"))
+    }
+
     /// Kills it, and waits until it has exited.
     pub fn kill(&mut self) {
         // An error means that the process has already exited.
@@ -155,10 +160,15 @@ impl Cluster {
 
     /// Adds a node of Sinew with `--join`, and waits until it is healthy.
     pub fn join(&mut self, binary: &Path, token: &str) -> Result<(), String> {
-        let peers: Vec<String> = self.nodes.iter().map(|node| self.url(node.peer_port)).collect();
-        let arguments = ["serve", "--join", &peers.join(","), "--join-token", token];
-        self.spawn(Command::new(binary).args(arguments), free_ports(1)?[0])?;
+        self.begin_join(binary, &["serve"], token)?;
         self.wait_ready()
+    }
+
+    /// Starts a node of Sinew with `arguments` and `--join`. Does not wait until it is healthy.
+    pub fn begin_join(&mut self, binary: &Path, arguments: &[&str], token: &str) -> Result<(), String> {
+        let peers: Vec<String> = self.nodes.iter().map(|node| self.url(node.peer_port)).collect();
+        let flags = ["--join", &peers.join(","), "--join-token", token];
+        self.spawn(Command::new(binary).args(arguments).args(flags), free_ports(1)?[0])
     }
 
     /// Kills the node at this position, which remains a member.

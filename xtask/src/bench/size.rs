@@ -59,10 +59,11 @@ pub(super) fn with_cleanup<T>(run: &Run, work: impl FnOnce(&Path) -> Result<T, S
 
 /// No process is left when this returns.
 fn measure_all(run: &Run, selected: &[&Operation], bytes: u64, folder: &Path) -> Result<(), String> {
-    let data = Data::new(bytes)?;
+    let mut data = Data::new(bytes)?;
     report(&format!("{} keys, {} MB of live data\n", data.keys, data.bytes / 1_000_000))?;
     report(&meter::header())?;
-    for operations in selected.chunk_by(|a, b| a.members == b.members) {
+    for operations in selected.chunk_by(|a, b| a.members == b.members && a.compression == b.compression) {
+        data.compression = operations[0].compression;
         clear(folder)?;
         let mut store = Store::load(run, &data, folder, operations[0].members)?;
         operations.iter().try_for_each(|operation| store.measure(operation))?;

@@ -21,11 +21,19 @@ const PAIR_BYTES: u64 = 2550;
 /// Far more than the window of a compression algorithm.
 const NOISE_BYTES: usize = 12 << 20;
 
+/// About how well the values compress.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Compression {
+    Twofold,
+    Tenfold,
+}
+
 pub(super) struct Data {
+    pub(super) compression: Compression,
     pub(super) keys: u64,
     /// The size of all keys and values.
     pub(super) bytes: u64,
-    /// The halves of values are slices of these two. They are in base64 already, because this program is not optimized
+    /// The parts of values are slices of these two. They are in base64 already, because this program is not optimized
     /// and would otherwise need more CPU time than the members.
     noise: String,
     text: String,
@@ -40,7 +48,14 @@ impl Data {
         read.map_err(|cause| format!("reading /dev/urandom: {cause}"))?;
         let text = BASE64.encode(r#"{"f:metadata":{"f:labels":{}}},"#.repeat(VALUE_BYTES_MAX));
         let keys = (bytes / PAIR_BYTES).next_multiple_of(10);
-        let mut data = Self { keys, bytes: 0, noise: BASE64.encode(noise), text, draws: AtomicU64::new(0) };
+        let mut data = Self {
+            compression: Compression::Twofold,
+            keys,
+            bytes: 0,
+            noise: BASE64.encode(noise),
+            text,
+            draws: AtomicU64::new(0),
+        };
         data.bytes = (0..keys).map(|number| data.pair_bytes(number)).sum();
         Ok(data)
     }
@@ -60,11 +75,16 @@ impl Data {
         self.draw() % self.keys
     }
 
-    /// A new value for this key, in base64. Its first half is random.
+    /// A new value for this key, in base64. Its first part is random.
     pub(super) fn value(&self, number: u64) -> String {
-        let half = value_bytes(number) / 6 * 4;
-        let start = self.draw() as usize % (self.noise.len() - half);
-        [&self.noise[start..start + half], &self.text[..half]].concat()
+        let length = value_bytes(number) / 3 * 4;
+        let random = match self.compression {
+            Compression::Twofold => length / 2,
+            // Less than a tenth, because the key and the text also take some space.
+            Compression::Tenfold => (length / 16).next_multiple_of(4),
+        };
+        let start = self.draw() as usize % (self.noise.len() - random);
+        [&self.noise[start..start + random], &self.text[..length - random]].concat()
     }
 
     pub(super) fn pair_bytes(&self, number: u64) -> u64 {
@@ -119,5 +139,11 @@ mod tests {
         assert_eq!((old.len(), new.len()), (2 * half, 2 * half));
         assert_ne!(old[..half], new[..half]);
         assert_eq!(old[half..], new[half..]);
+
+        let data = Data { compression: Compression::Tenfold, ..data };
+        let [old, new] = [7, 7].map(|number| BASE64.decode(data.value(number)).unwrap());
+        assert_eq!(old.len(), 2 * half);
+        assert_ne!(old, new);
+        assert_eq!(old[half / 5..], new[half / 5..]);
     }
 }

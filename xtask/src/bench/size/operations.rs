@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use super::client::{Client, range_request};
-use super::data::{Data, prefix};
+use super::data::{Compression, Data, prefix};
 use super::meter::{self, Costs, Counters, MEMBERS};
 use super::{POLL_INTERVAL, check_signal, sleep, wait};
 use crate::bench::figures::number;
@@ -20,6 +20,7 @@ use crate::bench::format_number;
 use crate::bench::scenario::{Run, items, metrics, report};
 use crate::cluster::{Cluster, Process, clear, free_ports};
 use crate::http::get;
+use crate::output_of;
 
 /// Without a quota, because releases differ in what it counts.
 const SERVE: [&str; 2] = ["serve", "--quota-backend-bytes=-1"];
@@ -39,6 +40,8 @@ const GETS: u64 = 1000;
 const PAGE_KEYS: u64 = 500;
 const UNRELATED_WRITES: u64 = 3000;
 const MISSED_BYTES: u64 = 100_000_000;
+/// How long the checked load continues once a new member serves reads.
+const JOINED_PERIOD: Duration = Duration::from_secs(10);
 /// The time between the start of `defrag` and SIGTERM.
 const STOP_DELAY: Duration = Duration::from_millis(500);
 /// The default `--split-bytes` of 512 MiB, relative to 4 GB.
@@ -51,6 +54,7 @@ pub(in crate::bench) struct Operation {
     /// The operation that must run just before.
     pub(super) follows: Option<&'static str>,
     pub(super) members: usize,
+    pub(super) compression: Compression,
     measure: fn(&mut Store) -> Result<(), String>,
 }
 
@@ -72,6 +76,7 @@ pub(in crate::bench) const OPERATIONS: &[Operation] = &[
     Operation::new("delete", 3, delete),
     Operation::new("split", 5, split),
     Operation { members: 3, ..Operation::new("catch-up", 7, catch_up) },
+    Operation { compression: Compression::Tenfold, ..Operation::new("join", 1, join) },
 ];
 
 /// A running cluster that holds the data. Requests go to its first member.
@@ -84,7 +89,7 @@ pub(super) struct Store<'a> {
 
 impl Operation {
     const fn new(name: &'static str, disk_factor: u64, measure: fn(&mut Store) -> Result<(), String>) -> Self {
-        Self { name, disk_factor, follows: None, members: 1, measure }
+        Self { name, disk_factor, follows: None, members: 1, compression: Compression::Twofold, measure }
     }
 
     const fn after(self, name: &'static str) -> Self {
@@ -354,6 +359,39 @@ fn catch_up(store: &mut Store) -> Result<(), String> {
         wait_until_idle()
     })?;
     store.report("catch-up", &costs, &format!("missed {} MB; serves after {absence:.1?}", missed_bytes / 1_000_000))
+}
+
+/// Measures the addition of a second member under the load of `sinew check cluster`, and then compares the members.
+fn join(store: &mut Store) -> Result<(), String> {
+    let token = output_of(&mut store.run.command(&format!("node token --endpoints={}", store.cluster.endpoints())))?;
+    let history = store.run.data.join("history.jsonl");
+    let mut check = store.spawn(&format!("check cluster --duration=24h --rate=100 --record={}", history.display()))?;
+    let started = Instant::now();
+    let mut joined_after = Duration::ZERO;
+    let costs = store.serving(|store| {
+        store.cluster.begin_join(&store.run.options.binary, &SERVE, token.trim())?;
+        wait("the new member to serve reads", STATUS_INTERVAL, || {
+            if check.has_exited() != Ok(false) {
+                return Err("`sinew check cluster` has ended early: see command.log".to_owned());
+            }
+            store.cluster.is_healthy(1)
+        })?;
+        joined_after = started.elapsed();
+        sleep(JOINED_PERIOD)?;
+        check.interrupt()?;
+        wait("the verdict of `sinew check cluster` in command.log", POLL_INTERVAL, || check.has_exited())?;
+        wait_until_idle()
+    })?;
+    store.report("join", &costs, &format!("serves after {joined_after:.1?}; the history is possible"))?;
+
+    let revision = store.client().put_small(0)?;
+    wait("the new member to apply the last write", POLL_INTERVAL, || store.cluster.is_healthy(1))?;
+    let arguments = format!("endpoint hashkv --rev={revision} --command-timeout=24h");
+    let responses = store.run.json(&store.cluster.endpoints(), &arguments)?;
+    match items(&responses).map(|response| response["HashKV"]["hash"].as_u64()).collect::<Vec<_>>()[..] {
+        [Some(first), Some(second)] if first == second => Ok(()),
+        _ => Err(format!("the members have different data: {responses}")),
+    }
 }
 
 fn written_per(costs: &Costs, bytes: u64, kind: &str) -> String {
