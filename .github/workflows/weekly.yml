@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [clusters, kernel, searches, defects, scenarios, releases, conformance, install, new-machine]
+        part: [clusters, kernel, searches, defects, scenarios, endurance, releases, conformance, install, new-machine]
     uses: ./.github/workflows/debian.yml
     with:
       command: cargo xtask soak --only ${{ matrix.part }}

@@ -11,4 +11,5 @@ mod full_disks;
 mod last_copies;
 mod links;
 mod lost_entries;
+mod names;
 mod regressions;

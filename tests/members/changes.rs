@@ -157,6 +157,29 @@ fn membership_changes_that_risk_the_majority_are_refused() {
 }
 
 #[test]
+fn a_removed_member_leaves_no_metric_series() {
+    run(async {
+        let cluster = Cluster::start(3).await;
+        let leader = cluster.leader().await;
+        let id = cluster.client((leader + 1) % 3).id().await;
+        let label = format!("=\"{id:x}\"");
+        let before = metrics(&cluster, leader).await;
+        assert!(before.0.contains(&label), "{}", before.0);
+        eventually("the removal", || async { cluster.client(leader).remove(id).await.map_err(|it| it.to_string()) })
+            .await;
+        for at in [leader, (leader + 2) % 3] {
+            eventually("no series of the member", || async {
+                let text = metrics(&cluster, at).await.0;
+                text.lines().find(|line| line.contains(&label)).map_or(Ok(()), |line| Err(line.to_owned()))
+            })
+            .await;
+        }
+        let total = "sinew_peer_sent_bytes_total";
+        assert!(metrics(&cluster, leader).await.sum(total) >= before.sum(total));
+    });
+}
+
+#[test]
 fn a_removed_member_stops_and_says_why() {
     run(async {
         let mut cluster = Cluster::start(3).await;

@@ -11,3 +11,4 @@ mod node_commands;
 mod peer_calls;
 mod recovery;
 mod restarts;
+mod settings;

@@ -2,9 +2,11 @@
 //!
 //! Invariant: a cut link drops packets silently. Connections are neither refused nor reset, as with a pulled cable.
 
+use std::os::fd::AsFd as _;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use test_machine::{probe, run, skip_for_lack_of};
 
 use crate::support::cluster::Cluster;
@@ -13,7 +15,8 @@ use crate::support::cluster::Cluster;
 pub(crate) struct Namespaces {
     /// Part of all names, so that runs side by side do not meet.
     run: u32,
-    size: usize,
+    /// The positions that have a namespace.
+    machines: Vec<usize>,
 }
 
 /// Creates a link in a namespace that disappears at once.
@@ -35,8 +38,8 @@ impl Namespaces {
             return None;
         }
         let run = std::process::id() * 100 + CREATED.fetch_add(1, Ordering::Relaxed);
-        let namespaces = Self { run, size: cluster.nodes.len() };
-        namespaces.build();
+        let mut namespaces = Self { run, machines: Vec::new() };
+        namespaces.build(cluster.nodes.len());
         let moves: Vec<(String, String)> = (cluster.nodes.iter().enumerate())
             .flat_map(|(at, node)| [node.client_port, node.peer_port].map(|port| (at, port)))
             .map(|(at, port)| (format!("127.0.0.1:{port}"), format!("{}:{port}", namespaces.address(at))))
@@ -52,7 +55,7 @@ impl Namespaces {
         Some(namespaces)
     }
 
-    fn name(&self, at: usize) -> String {
+    pub(crate) fn name(&self, at: usize) -> String {
         format!("sinew{}-{at}", self.run)
     }
 
@@ -61,21 +64,23 @@ impl Namespaces {
     }
 
     /// The third byte tells runs apart; the last is the node's place, after the bridge's own address.
-    fn address(&self, at: usize) -> String {
+    pub(crate) fn address(&self, at: usize) -> String {
         format!("10.213.{}.{}", self.run % 251, at + 2)
     }
 
-    fn build(&self) {
+    fn build(&mut self, size: usize) {
         let bridge = self.bridge();
         ip(&format!("link add {bridge} type bridge"));
         ip(&format!("addr add 10.213.{}.1/24 dev {bridge}", self.run % 251));
         ip(&format!("link set {bridge} up"));
-        for at in 0..self.size {
+        for at in 0..size {
             self.add(at);
         }
     }
 
-    fn add(&self, at: usize) {
+    /// Adds a machine at this position.
+    pub(crate) fn add(&mut self, at: usize) {
+        self.machines.push(at);
         let name = self.name(at);
         let cable = format!("{}v{at}", self.bridge());
         ip(&format!("netns add {name}"));
@@ -84,6 +89,23 @@ impl Namespaces {
         ip(&format!("-n {name} addr add {}/24 dev eth0", self.address(at)));
         ip(&format!("-n {name} link set eth0 up"));
         ip(&format!("-n {name} link set lo up"));
+    }
+
+    /// Makes packets to a position without a machine vanish. Otherwise the sender would notice that ARP fails.
+    pub(crate) fn silence(&self, at: usize) {
+        for from in &self.machines {
+            ip(&format!("-n {} neigh add {} lladdr 02:00:00:00:00:01 dev eth0", self.name(*from), self.address(at)));
+        }
+    }
+
+    /// Creates sockets on the machine at this position.
+    pub(crate) fn inside<T: Send>(&self, at: usize, create: impl FnOnce() -> T + Send) -> T {
+        let namespace = std::fs::File::open(format!("/var/run/netns/{}", self.name(at))).expect("the namespace");
+        let enter = || {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("permission");
+            create()
+        };
+        std::thread::scope(|scope| scope.spawn(enter).join().expect("the sockets"))
     }
 
     /// Cuts or restores the route from one node to another.
@@ -107,7 +129,7 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         // After a failed setup, some of these do not exist.
-        for at in 0..self.size {
+        for &at in &self.machines {
             let _ = Command::new("ip").args(["netns", "del", &self.name(at)]).output();
         }
         let _ = Command::new("ip").args(["link", "del", &self.bridge()]).output();

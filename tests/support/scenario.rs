@@ -17,22 +17,27 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a scenario, unless the program under test is etcd.
 pub(crate) fn run(scenario: impl Future<Output = ()>) {
+    run_with_timeout(SCENARIO_TIMEOUT, scenario);
+}
+
+/// Like [`run`], for a scenario that is meant to take longer.
+pub(crate) fn run_with_timeout(timeout: Duration, scenario: impl Future<Output = ()>) {
     if !is_reference() {
-        block_on(Box::pin(scenario));
+        block_on(timeout, Box::pin(scenario));
     }
 }
 
 /// Runs a scenario that etcd must pass too.
 pub(crate) fn run_also_on_etcd(scenario: impl Future<Output = ()>) {
-    block_on(Box::pin(scenario));
+    block_on(SCENARIO_TIMEOUT, Box::pin(scenario));
 }
 
 /// Gives the scenario its own runtime, on which it may spawn local tasks. Not generic, so that it is compiled once.
-fn block_on(scenario: Pin<Box<dyn Future<Output = ()> + '_>>) {
+fn block_on(timeout: Duration, scenario: Pin<Box<dyn Future<Output = ()> + '_>>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let tasks = LocalSet::new();
-        tokio::time::timeout(SCENARIO_TIMEOUT, tasks.run_until(scenario)).await.expect("the scenario is stuck");
+        tokio::time::timeout(timeout, tasks.run_until(scenario)).await.expect("the scenario is stuck");
     });
 }
 

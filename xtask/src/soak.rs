@@ -24,6 +24,7 @@ const PARTS: &[(&str, Part)] = &[
     ("searches", run_searches),
     ("defects", |root| simulate(root, &["--seeds", "0", "--planted", "all", "--once"])),
     ("scenarios", run_scenarios),
+    ("endurance", run_endurance),
     ("releases", |root| release::test_upgrades(root, true)),
     ("conformance", |root| conformance::run(root, &["--all-protocols"])),
     ("install", install_from_git),
@@ -77,12 +78,18 @@ fn run_searches(root: &Path) -> Result<(), String> {
     cargo(root, &arguments.iter().map(String::as_str).collect::<Vec<_>>(), &[])
 }
 
-/// The black-box tests in the modules named `soak`, except those of the part `releases`. Those at full size need the
-/// whole machine.
+/// The black-box tests in the modules named `soak`, except those of the parts `releases` and `endurance`. Those at full
+/// size need the whole machine.
 fn run_scenarios(root: &Path) -> Result<(), String> {
     // Batches run only while a member has the previous release.
     release::build(root, release::PREVIOUS)?;
-    let selection = ["--ignored", "soak::", "--skip=upgrade::", "--test-threads=1"];
+    let selection = ["--ignored", "soak::", "--skip=upgrade::", "--skip=endurance::", "--test-threads=1"];
+    cargo(root, &[&["test", "--test", "black_box", "--"], &selection[..]].concat(), &[])
+}
+
+/// An hour of steady load, after a short run with a planted leak. Both print their samples as they go.
+fn run_endurance(root: &Path) -> Result<(), String> {
+    let selection = ["--ignored", "endurance::soak::", "--nocapture", "--test-threads=1"];
     cargo(root, &[&["test", "--test", "black_box", "--"], &selection[..]].concat(), &[])
 }
 

@@ -60,7 +60,10 @@ impl Side {
             let channel = probe(endpoints, number % endpoints.len(), &mut generator);
             let channel = match tokio::time::timeout(plan.drive.timeout, channel).await {
                 Ok(channel) => channel?,
-                Err(_) => return Err(format!("{}: no response within {:?}", endpoint.address(), plan.drive.timeout)),
+                Err(_) => {
+                    let address = endpoint.address();
+                    return Err(format!("{address}: {}", address.describe_timeout(plan.drive.timeout)));
+                }
             };
             channels.push(channel);
         }
@@ -165,7 +168,11 @@ impl Side {
 async fn authenticate(endpoints: &[Arc<Endpoint>], plan: &Plan) -> Result<(), String> {
     let timeout = plan.drive.timeout;
     let result = tokio::time::timeout(timeout, token::authenticate(endpoints, &plan.identity)).await;
-    result.unwrap_or_else(|_| Err(format!("authentication: no response within {timeout:?}")))
+    result.unwrap_or_else(|_| {
+        let problem = endpoints.iter().find_map(|endpoint| tls::dial::lookup_problem(endpoint.address().authority()));
+        let problem = problem.map(|problem| format!(", and {problem}")).unwrap_or_default();
+        Err(format!("authentication: no response within {timeout:?}{problem}"))
+    })
 }
 
 /// Connects to the endpoint at `home` and reads one key, to verify that it serves the etcd API.

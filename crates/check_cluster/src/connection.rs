@@ -82,7 +82,7 @@ impl Connection {
         let open = async {
             let (target, dialler) = client.target(endpoint)?;
             let once = ConnectOnce { dialler, is_used: false };
-            let channel = target.connect_with_connector(once).await.map_err(|error| error.to_string())?;
+            let channel = target.connect_with_connector(once).await.map_err(|error| connect::root_cause(&error))?;
             let token = client.token(channel.clone()).await.map_err(|status| status.message().to_owned())?;
             Ok((channel, token))
         };
@@ -327,7 +327,8 @@ mod tests {
     async fn a_connection_is_never_reopened_silently() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = connect::transport::Address::Tcp(listener.local_addr().expect("bound").to_string());
-        let mut once = ConnectOnce { dialler: Dialler::new(address, None, Default::default()), is_used: false };
+        let mut once =
+            ConnectOnce { dialler: Dialler::new(address, None, Default::default(), Duration::MAX), is_used: false };
         once.call(Uri::default()).await.expect("somebody listens");
         once.call(Uri::default()).await.expect_err("a second connection");
     }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use api::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use api::methods::UnaryRequest;
 use sinew_client::raw::records::{self, Purpose};
-use sinew_client::raw::{AttemptError, CallError, Identity, Token, unary};
+use sinew_client::raw::transport::{Address, Dialler, TlsRejection};
+use sinew_client::raw::{AttemptError, CallError, Identity, Token, root_cause, unary};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -87,16 +88,23 @@ impl Wire {
         let Options { credentials, connect_timeout, request_timeout } = options;
         let failed = |reason: String| Error::Address(format!("cannot connect to {address}: {reason}"));
         let endpoint = Channel::from_shared(address.to_owned()).map_err(|error| failed(error.to_string()))?;
-        let endpoint = endpoint.connect_timeout(connect_timeout).timeout(request_timeout);
+        let endpoint = endpoint.timeout(request_timeout);
+        let uri = endpoint.uri();
+        let (scheme, host) =
+            uri.scheme_str().zip(uri.host()).ok_or_else(|| failed("expected http://host:port".to_owned()))?;
+        let port = uri.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
+        let target = Address::Tcp(format!("{host}:{port}"));
+        let dialler = Dialler::new(target.clone(), None, TlsRejection::default(), connect_timeout);
         let connecting = async {
-            let channel = endpoint.connect().await.map_err(|error| failed(error.to_string()))?;
+            let channel = endpoint.connect_with_connector(dialler).await.map_err(|error| failed(root_cause(&error)))?;
             match credentials {
                 Some(credentials) => Self::signed_in(channel, credentials).await,
                 None => Ok(Self::new(channel)),
             }
         };
         let connected = tokio::time::timeout(connect_timeout, connecting).await;
-        connected.map_err(|_| failed(format!("no response within {connect_timeout:?}")))?
+        let connected = connected.unwrap_or_else(|_| Err(failed(target.describe_timeout(connect_timeout))));
+        connected.inspect_err(|_| target.rotate())
     }
 
     async fn call<M: UnaryRequest + Clone>(&self, message: M) -> Result<M::Response, Status> {

@@ -29,4 +29,4 @@ pub use follow::Follow;
 pub use output::{Format, Style, abridged, describe_step, escaped, grouped, key_name};
 pub use progress_bar::{begin_step, progress_bar, set_progress, step_bar};
 pub use settings::{Globals, Settings};
-pub use sinew_client::raw::{Session, follow, server_error, transport};
+pub use sinew_client::raw::{Session, follow, root_cause, server_error, transport};

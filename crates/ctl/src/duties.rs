@@ -1,13 +1,9 @@
 //! Which duties of a long-running command keep failing. `backup run` and `migrate` report those to their cluster.
-//!
-//! Invariant: a duty that has failed persistently counts as failing until it succeeds, whatever the others do.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// A duty keeps failing after this many consecutive failures, over at least this time.
-const FAILURES_MIN: u32 = 3;
-const FAILING_TIME_MIN: Duration = Duration::from_secs(5);
+use duty::Failures;
 
 /// Something that a command does repeatedly, in the order of importance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,42 +58,35 @@ impl Duty {
 /// The duties whose last attempt has failed.
 #[derive(Default)]
 pub(crate) struct Duties {
-    /// The time of the first of the consecutive failures, and their number.
-    failures: BTreeMap<Duty, (Instant, u32)>,
-    /// The last reason of each duty that keeps failing.
-    failing: BTreeMap<Duty, String>,
+    failures: BTreeMap<Duty, Failures>,
 }
 
 impl Duties {
     pub(crate) fn on_success(&mut self, duty: Duty) {
         self.failures.remove(&duty);
-        self.failing.remove(&duty);
     }
 
     /// Records a failure that may be temporary.
     pub(crate) fn on_failure(&mut self, duty: Duty, reason: String, now: Instant) {
-        let (since, count) = self.failures.entry(duty).or_insert((now, 0));
-        *count = count.saturating_add(1);
-        if *count >= FAILURES_MIN && now - *since >= FAILING_TIME_MIN {
-            self.on_lasting_failure(duty, reason);
-        }
+        self.failures.entry(duty).or_default().add(reason, now);
     }
 
     /// Records a failure that a retry does not fix.
     pub(crate) fn on_lasting_failure(&mut self, duty: Duty, reason: String) {
-        if !duty.shows_as_lag() {
-            self.failing.insert(duty, reason);
-        }
+        self.failures.entry(duty).or_default().add_lasting(reason);
     }
 
     /// A clause for each duty that keeps failing.
     pub(crate) fn failing(&self) -> impl Iterator<Item = String> {
-        self.failing.iter().map(|(duty, reason)| duty.failure(reason))
+        let reported = self.failures.iter().filter(|(duty, _)| !duty.shows_as_lag());
+        reported.filter_map(|(duty, failures)| Some(duty.failure(failures.reason()?)))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]

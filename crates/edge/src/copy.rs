@@ -13,6 +13,7 @@ use base::{Fault, GroupId, Revision, limits};
 use bytes::Bytes;
 use member::clock;
 use member::shared::feed::SharedFeed;
+use member::timers::Timers;
 use member::watch::{CountLimit, LocalHub, Partitions, PendingBarrier, Publisher};
 use mvcc::{
     Apply, Change, Command, Compact, Engine as _, EventCache, Import, ImportChanges, ImportCursor, Machine, Outcome,
@@ -34,6 +35,8 @@ const MARK: Bytes = Bytes::from_static(b"edge");
 /// The rows of a copy.
 pub(crate) struct Store {
     pub(crate) engine: LsmEngine,
+    /// The revisions of one copy say nothing about the age of the next one's, so each has its own.
+    pub(crate) timers: Timers,
     writer: Mutex<Writer>,
     event_cache: EventCache,
     /// Dropped after the engine.
@@ -93,7 +96,9 @@ impl Store {
         let options = EngineOptions { cache_bytes, ..EngineOptions::default() };
         let engine = LsmEngine::open(files.path.join(ENGINE), options)?;
         let writer = Writer { machine: Machine::open(&engine)?, journal: None, confirmed: None };
-        Ok(Self { engine, writer: Mutex::new(writer), event_cache: EventCache::default(), files })
+        // The file is removed with the copy, which therefore needs no incarnation.
+        let timers = Timers::open(&files.path, 0);
+        Ok(Self { engine, timers, writer: Mutex::new(writer), event_cache: EventCache::default(), files })
     }
 
     /// Makes the store durable, and journals later changes.

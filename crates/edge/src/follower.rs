@@ -114,6 +114,7 @@ impl Follower {
     }
 
     fn on_failure(&mut self, client: &Client, upstream: &str, status: Status) -> Result<(), Fault> {
+        client.skip_address(upstream);
         let mut advice = "";
         if is_auth_refusal(&status) {
             self.set_auth(true)?;

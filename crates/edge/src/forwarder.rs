@@ -166,10 +166,12 @@ impl Forwarder {
             let target = &targets[route.next];
             // Advanced first, because the caller's deadline may end this attempt.
             route.next = (route.next + 1) % targets.len();
-            match timeout(limit, Connection::open(target)).await.unwrap_or_else(|_| Err("no response".to_owned())) {
+            let opened = timeout(limit, Connection::open(target)).await;
+            match opened.unwrap_or_else(|_| Err(target.address.describe_timeout(limit))) {
                 Ok(connection) => return Ok(route.connection.insert(connection).clone()),
                 Err(reason) => reasons.push(format!("{}: {reason}", target.address)),
             }
+            target.address.rotate();
         }
         let reasons = reasons.join("; ");
         if route.failure.as_ref().is_none_or(|(_, known)| *known != reasons) {

@@ -44,8 +44,12 @@ pub(crate) struct Link<'a> {
 impl<'a> Link<'a> {
     /// Connects anonymously. `client` has the settings, and keeps the reason of a failed handshake.
     pub(crate) async fn connect(edge: &'a EdgeState, client: &Client, endpoint: &str) -> Result<Self, Status> {
-        let connecting = async { client.open(endpoint).await.map_err(|error| Status::unavailable(error.to_string())) };
-        let mut session = within(edge.config.following.dial_timeout, connecting).await?;
+        let limit = edge.config.following.dial_timeout;
+        let Ok(opened) = timeout(limit, client.open(endpoint)).await else {
+            let reason = client.describe_lookup_timeout(endpoint, limit);
+            return Err(Status::unavailable(reason.unwrap_or_else(|| format!("no response within {limit:?}"))));
+        };
+        let mut session = opened.map_err(|error| Status::unavailable(error.to_string()))?;
         let headers = session.metadata.as_mut();
         headers.insert(&VIA, edge.via.clone());
         headers.insert(&FOLLOWER, HeaderValue::from_static("true"));

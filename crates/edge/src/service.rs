@@ -13,7 +13,7 @@ use api_server::client_port::dispatch::is_grpc;
 use api_server::client_port::open_calls;
 use api_server::client_port::service::{Common, Responding, Service};
 use api_server::client_port::standard_services::StandardServices;
-use api_server::client_port::{gzip, streaming, unary, watch_call};
+use api_server::client_port::{budgeted, gzip, streaming, unary, watch_call};
 use api_server::http::HttpEndpoints as _;
 use base::{Consistency, Revision, limits};
 use bytes::Bytes;
@@ -203,7 +203,8 @@ impl EdgeService {
                 response
             }
             _ if StandardServices::has_path(request.uri().path()) => {
-                Ok(self.standard.call(request.map(Body::new)).await.map(ResponseBody::from))
+                let request = request.map(|body| budgeted::request(body, self.receive_max));
+                Ok(self.standard.call(request).await.map(ResponseBody::from))
             }
             _ => {
                 if let Some(is_read) = method.and_then(Method::read_if) {

@@ -76,7 +76,9 @@ impl Edge {
             let (clients, gateway) = (clone_all(&clients)?, clone_all(&gateway)?);
             let listeners = Listeners { clients, gateway, probes: std::mem::take(&mut probes) };
             let serving = serve(Arc::clone(&edge), thread, listeners, connections.clone(), edge.stop.subscribe());
-            let renewing = (thread == 0).then(|| keep_current(Arc::clone(&certificates), edge.stop.subscribe()));
+            let duties = Arc::clone(&edge.metrics.duties);
+            let renewing =
+                (thread == 0).then(|| keep_current(Arc::clone(&certificates), duties, edge.stop.subscribe()));
             running.spawn_async("client", move || {
                 renewing.map(tokio::spawn);
                 serving

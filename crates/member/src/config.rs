@@ -22,6 +22,9 @@ pub const INITIAL_CLUSTER_TOKEN: &str = "etcd-cluster";
 /// The longest instance ID of [`ClusterState::Auto`].
 pub const INSTANCE_ID_BYTES_MAX: usize = 255;
 
+/// Default of [`Config::max_learners`].
+pub const LEARNERS_MAX: usize = 1;
+
 /// Default of [`Config::slow_request`].
 pub const SLOW_REQUEST: Duration = Duration::from_millis(500);
 

@@ -181,6 +181,7 @@ impl HostThreads<'_> {
         let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
         let (installs, install_receiver) = std_mpsc::channel();
         let installer = InstallThread {
+            duties: Arc::clone(&self.state.duties),
             applier: Arc::clone(&applier),
             maintenance: Arc::clone(maintenance),
             node: node_sender.clone(),
@@ -201,6 +202,8 @@ impl HostThreads<'_> {
             stores: Arc::clone(&stores),
             log: reader.clone(),
             interval: config.scrub_interval,
+            timers: Arc::clone(&self.state.timers),
+            duties: Arc::clone(&self.state.duties),
         };
         threads.push(self.spawn("scrub", move || {
             scrub.run();
@@ -208,11 +211,11 @@ impl HostThreads<'_> {
         })?);
 
         let (engine, damage) = (Arc::clone(stores.engine()), Arc::clone(&self.state.damage));
-        let io = IoThread::new(engine, reader, node_sender.clone(), apply_jobs, received, damage);
+        let sender = node_sender.clone();
         threads.push(self.spawn("io", move || {
             // The lock on the data directory is held as long as any thread uses it.
             let _data = data;
-            io.run(&io_receiver)
+            IoThread::new(engine, reader, sender, apply_jobs, received, damage).run(&io_receiver)
         })?);
 
         let (maintenance, compacted) = (Arc::clone(&self.state.maintenance), Arc::clone(stores.engine()));

@@ -19,6 +19,8 @@
 //! | [`access`] | authentication and authorization: tokens, passwords, the audit log |
 //! | [`errors`] | request errors, and their gRPC statuses with etcd's codes and messages |
 //! | [`store`] | the stores of the replicas, how recent they are, and the routing of keys |
+//! | [`duties`] | which background tasks keep failing |
+//! | [`timers`] | the ages of revisions and of periodic work, which outlive the process |
 //! | [`clock`] | clocks and random seeds |
 //!
 //! A module uses only those below it in this table (`cargo xtask tidy` checks that there is no cycle). The threads are
@@ -29,6 +31,7 @@ pub mod background;
 pub mod clock;
 pub mod config;
 pub mod convert;
+pub mod duties;
 pub mod errors;
 pub mod events;
 pub mod host;
@@ -42,4 +45,5 @@ pub mod shared;
 pub mod startup;
 pub mod state;
 pub mod store;
+pub mod timers;
 pub mod watch;

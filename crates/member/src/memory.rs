@@ -1,36 +1,66 @@
-//! The memory that requests and responses may take, which follows from the limit of the process: that of its cgroup,
-//! or a flag.
+//! The memory that requests and responses may take. It follows the lowest limit of the process, which `system` reads.
 //!
-//! Invariant: without a limit, and from 1.5 GiB on, the budgets are those of `base::limits`.
+//! Invariant: from 1.5 GiB on, the budgets for responses are those of `base::limits`; that for requests keeps growing.
+//! The limit can change at any time, so callers should not store a budget.
 
-use std::fs;
+mod system;
+
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{io, thread};
 
 use base::limits::{DELETE_BYTES_MAX, RESPONSE_BYTES_MAX, RESPONSES_BYTES_MAX};
+use tracing::{info, warn};
+
+use self::system::Limits;
 
 /// What a busy member needs for everything but large responses, with the default cache.
 const OTHER_BYTES: u64 = 192 << 20;
 /// A response of this size is allowed under any limit. It is the largest that gRPC clients accept by default.
 const RESPONSE_BYTES_MIN: usize = 4 << 20;
-/// The memory for large pages without a limit.
+/// The memory for large pages under a high limit.
 const LARGE_PAGES_BYTES_MAX: usize = 64 << 20;
+/// How often the limits are read. A pod or a service can be resized while it runs.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-static LIMIT: OnceLock<u64> = OnceLock::new();
+static LIMIT: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Sets the limit of this process, before it serves requests. Only the first call has an effect.
-pub fn set_limit(bytes: u64) {
-    LIMIT.get_or_init(|| bytes);
+/// Sets the limit of this process, and starts a thread that keeps it current. `flag` is the value of `--memory-limit`.
+///
+/// # Errors
+/// The thread cannot be started.
+pub fn follow_limit(flag: Option<u64>) -> io::Result<()> {
+    let mut was_failing = false;
+    let mut update = move || {
+        let limits = Limits::read(Path::new("/"), flag);
+        if !was_failing && let Some(error) = &limits.failure {
+            warn!(%error, "cannot read a memory limit; retrying");
+        }
+        was_failing = limits.failure.is_some();
+        let bytes = limits.replacing(LIMIT.load(Ordering::Relaxed));
+        if LIMIT.swap(bytes, Ordering::Relaxed) != bytes {
+            info!(bytes, response_bytes_max = response_bytes_max(), "memory is limited");
+        }
+    };
+    update();
+    let poll = move || {
+        loop {
+            thread::sleep(POLL_INTERVAL);
+            update();
+        }
+    };
+    thread::Builder::new().name("sinew-memory".to_owned()).spawn::<_, ()>(poll).map(drop)
 }
 
 /// Bytes of pairs in one response.
 pub fn response_bytes_max() -> usize {
-    budgets(LIMIT.get().copied()).0
+    Budgets::current().response
 }
 
 /// Bytes of pairs in all large responses that are not sent yet.
 pub fn responses_bytes_max() -> usize {
-    budgets(LIMIT.get().copied()).1
+    Budgets::current().responses
 }
 
 /// Bytes of the large pages that lists and snapshots have requested from holders, and not consumed yet.
@@ -48,73 +78,46 @@ pub fn delete_bytes_max() -> Option<usize> {
     Some(response_bytes_max()).filter(|bytes| *bytes < DELETE_BYTES_MAX)
 }
 
-/// Bytes of all requests in progress, if the limit bounds them.
-pub fn requests_bytes_max() -> Option<usize> {
-    (responses_bytes_max() < RESPONSES_BYTES_MAX).then(|| responses_bytes_max() / 8 * 5)
+/// Bytes of all requests in progress.
+pub(crate) fn requests_bytes_max() -> usize {
+    Budgets::current().requests
 }
 
-/// The lowest memory limit of this process's cgroup and its ancestors, in version 1 or 2.
-pub fn cgroup_limit() -> Option<u64> {
-    limit_below(Path::new("/"))
+/// Whether the limit is so low that it reduces the budget for responses.
+pub fn is_scarce() -> bool {
+    responses_bytes_max() < RESPONSES_BYTES_MAX
 }
 
-/// A response takes up to 2.5 times its size while it is read and encoded.
-fn budgets(limit: Option<u64>) -> (usize, usize) {
-    let spare = usize::try_from(limit.unwrap_or(u64::MAX).saturating_sub(OTHER_BYTES)).unwrap_or(usize::MAX);
-    let one = (spare / 13 * 4).clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX);
-    (one, (spare / 5 * 2).clamp(one, RESPONSES_BYTES_MAX))
+/// The budgets under one limit, in bytes.
+struct Budgets {
+    response: usize,
+    responses: usize,
+    requests: usize,
 }
 
-fn limit_below(root: &Path) -> Option<u64> {
-    let (groups, mount) = (fs::read_to_string(root.join("proc/self/cgroup")).ok()?, root.join("sys/fs/cgroup"));
-    let lowest = |line: &str| {
-        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        let (directory, file) = match controllers {
-            "" => (mount.clone(), "memory.max"),
-            _ if controllers.split(',').any(|name| name == "memory") => (mount.join("memory"), "memory.limit_in_bytes"),
-            _ => return None,
-        };
-        // In a container, the mount may show only the last of the groups in the path, as its root.
-        let limit =
-            |group: &Path| fs::read_to_string(directory.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
-        Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit).min()
-    };
-    // Version 1 shows a number near 2^63 for no limit.
-    groups.lines().filter_map(lowest).min().filter(|limit| *limit < 1 << 62)
+impl Budgets {
+    fn current() -> Self {
+        Self::under(LIMIT.load(Ordering::Relaxed))
+    }
+
+    fn under(limit: u64) -> Self {
+        let spare = usize::try_from(limit.saturating_sub(OTHER_BYTES)).unwrap_or(usize::MAX);
+        let response = (spare / 13 * 4).clamp(RESPONSE_BYTES_MIN, RESPONSE_BYTES_MAX);
+        // A response takes up to 2.5 times its size while it is read and encoded.
+        let usable = (spare / 5 * 2).max(response);
+        Self { response, responses: usable.min(RESPONSES_BYTES_MAX), requests: usable / 8 * 5 }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn limit_with(cgroup: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let root = tempfile::tempdir().unwrap();
-        let files = files.iter().map(|(name, text)| (format!("sys/fs/cgroup/{name}"), *text));
-        for (name, text) in files.chain([("proc/self/cgroup".to_owned(), cgroup)]) {
-            let path = root.path().join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, format!("{text}\n")).unwrap();
-        }
-        limit_below(root.path())
-    }
-
     #[test]
-    fn the_lowest_limit_of_a_cgroup_and_its_ancestors_counts() {
-        assert_eq!(limit_with("0::/", &[("memory.max", "268435456")]), Some(256 << 20));
-        assert_eq!(limit_with("0::/a/b", &[("a/b/memory.max", "max")]), None);
-        assert_eq!(limit_with("0::/a/b", &[("a/b/memory.max", "9"), ("a/memory.max", "7")]), Some(7));
-        let first = "5:cpu,cpuacct:/docker/x\n4:memory:/docker/x\n0::/";
-        assert_eq!(limit_with(first, &[("memory/docker/x/memory.limit_in_bytes", "8")]), Some(8));
-        assert_eq!(limit_with(first, &[("memory/memory.limit_in_bytes", "8")]), Some(8), "inside a container");
-        assert_eq!(limit_with(first, &[("memory/memory.limit_in_bytes", "9223372036854771712")]), None);
-        assert_eq!(limit_with("nonsense", &[]), None);
-    }
-
-    #[test]
-    fn the_budgets_grow_with_the_limit_up_to_those_without_one() {
-        let mebibytes = |limit: Option<u64>| budgets(limit.map(|limit| limit << 20));
-        let shown =
-            [Some(64), Some(256), Some(1024), Some(1536), None].map(mebibytes).map(|it| (it.0 >> 20, it.1 >> 20));
-        assert_eq!(shown, [(4, 4), (19, 25), (256, 332), (256, 512), (256, 512)]);
+    fn the_budgets_grow_with_the_limit_and_only_those_for_responses_have_a_maximum() {
+        let budgets = [64, 256, 1024, 1536, 16_384].map(|mebibytes: u64| Budgets::under(mebibytes << 20));
+        let responses = budgets.each_ref().map(|it| (it.response >> 20, it.responses >> 20));
+        assert_eq!(responses, [(4, 4), (19, 25), (256, 332), (256, 512), (256, 512)]);
+        assert_eq!(budgets.map(|it| it.requests.div_ceil(1 << 20)), [3, 16, 208, 336, 4048]);
     }
 }

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::access::Access;
 use crate::config::Config;
+use crate::duties::Duties;
 use crate::errors::Error;
 use crate::host::maintenance::Maintenance;
 use crate::limits::ClientLimits;
@@ -31,6 +32,7 @@ use crate::shared::quota::StorageQuota;
 use crate::shared::readiness::Readiness;
 use crate::shared::topology::SharedTopology;
 use crate::store::Stores;
+use crate::timers::Timers;
 use crate::watch::Publisher;
 
 /// The shared state of a member. Each part keeps its own invariants.
@@ -45,6 +47,8 @@ pub struct MemberState {
     pub topology: Arc<SharedTopology>,
     pub locator: Arc<SharedLocator>,
     pub metrics: Arc<Metrics>,
+    pub duties: Arc<Duties>,
+    pub timers: Arc<Timers>,
     pub quota: Arc<StorageQuota>,
     pub limits: Arc<ClientLimits>,
     pub disk: Arc<DiskSpace>,

@@ -6,8 +6,8 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use member::config::Config;
-use member::peer::preflight;
 use member::peer::survey::{self, Request, Response};
+use member::peer::{lookups, preflight};
 use member::shared::certificates::Certificates;
 use member::shared::member_list::{Member, MemberList};
 use member::startup::{StartError, block_on};
@@ -26,7 +26,10 @@ pub(crate) fn refuse_other_cluster(
     }
     let request = &request_of(identity);
     let other = block_on(async {
-        let query = |urls| async move { (urls, survey::query(certificates, urls, request).await) };
+        let query = |urls| async move {
+            lookups::wait(urls).await;
+            (urls, survey::query(certificates, urls, request).await)
+        };
         let mut responses: FuturesUnordered<_> = config.join.chunks(1).map(query).collect();
         let mut other = None;
         while let Some((urls, response)) = responses.next().await {

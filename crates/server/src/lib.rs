@@ -27,6 +27,7 @@ use member::clock::random;
 use member::config::{Address, Config};
 use member::host::maintenance::Maintenance;
 use member::host_threads::HostThreads;
+use member::metrics::Metrics;
 use member::peer::call::INCOMING_CALLS_MAX;
 use member::peer::remote::{Connections, Listener, handover};
 use member::peer::socket::DEAD_PEER_TIMEOUT;
@@ -46,6 +47,7 @@ use member::shared::readiness::Readiness;
 use member::startup::sockets::{self, clone_all, listen, local_addresses};
 use member::startup::{StartError, client_threads};
 use member::state::MemberState;
+use member::timers::Timers;
 use member::watch::{ClusterPartitions, CountLimit, LocalHub, Publisher};
 use node::Event;
 use storage::LsmEngine;
@@ -164,6 +166,7 @@ impl Server {
         let lacking = opened.groups.iter().filter(|start| start.recovered.lacks_state).map(|start| start.config.group);
         let (engine, log) = (Arc::clone(opened.stores.engine()), opened.wal.reader());
         let damage = Damage::new(engine, log, opened.repaired.clone(), lacking.collect());
+        let metrics = Arc::<Metrics>::default();
         let state = Arc::new(MemberState {
             me: member_list.me().id,
             config: Arc::clone(config),
@@ -172,7 +175,9 @@ impl Server {
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
             topology: Arc::default(),
             locator: Arc::new(SharedLocator::new(&member_list, &opened.stores)),
-            metrics: Arc::default(),
+            duties: Arc::clone(&metrics.duties),
+            metrics,
+            timers: Arc::new(Timers::open(opened.data.path(), opened.data.identity().incarnation)),
             quota: Arc::new(StorageQuota::new(
                 Arc::clone(&maintenance.sizes),
                 quota_bytes(config.quota_backend_bytes),

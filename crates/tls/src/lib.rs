@@ -14,6 +14,7 @@
 //! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a connection with or without TLS |
 //! | [`Stream`] | the connection below TLS: TCP or a Unix socket |
+//! | [`dial`] | opens TCP connections by name |
 //! | [`UnixUrl`] | `unix://` and `unixs://` URLs, and the name that their certificates need |
 //! | [`Coalesced`] | a stream that buffers small writes until it is flushed |
 //! | [`issue`] | generates an authority and certificates: `sinew cert`, `--auto-tls`, tests |
@@ -24,6 +25,7 @@
 pub mod certificate;
 mod chain;
 mod coalesced;
+pub mod dial;
 pub mod files;
 pub mod issue;
 pub mod messages;

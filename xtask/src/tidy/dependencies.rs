@@ -26,14 +26,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("jobs", &["base", "mvcc"]),
     ("explore", &["base", "kernel", "mvcc", "node", "placement", "txn"]),
     ("durable", &[]),
+    ("duty", &[]),
     ("storage", &["base", "kernel", "mvcc", "durable", "fuzz", "test_machine"]),
     ("api", &[]),
     ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
-    ("archive", &["durable", "api", "base", "fuzz"]),
+    ("archive", &["durable", "tls", "api", "base", "fuzz"]),
     // Both `sinew-client` and the layer over it for programs of release 0.4.
     ("client", &["api", "tls", "fake_server"]),
     ("tls", &["base", "durable"]),
-    ("member", &["base", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "storage", "api", "tls", "fuzz"]),
+    (
+        "member",
+        &["base", "duty", "kernel", "mvcc", "txn", "node", "watch_hub", "placement", "storage", "api", "tls", "fuzz"],
+    ),
     (
         "api_server",
         &[
@@ -64,7 +68,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("test_machine", &[]),
     // The command-line tools. They do not depend on `node` or `member`, so they compile in parallel with those.
     ("connect", &["base", "api", "client", "tls", "fake_server"]),
-    ("ctl", &["base", "mvcc", "placement", "api", "archive", "client", "txn", "jobs", "connect"]),
+    ("ctl", &["base", "duty", "mvcc", "placement", "api", "archive", "client", "txn", "jobs", "connect"]),
     ("check_cluster", &["base", "mvcc", "api", "check", "connect"]),
     ("bench", &["base", "mvcc", "api", "tls", "connect", "fake_server"]),
     // The binary. It uses xtask only in tests.

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures_util::stream;
 use http_body::Body;
 use http_body_util::{BodyExt as _, StreamBody};
-use member::memory::requests_bytes_max;
 use member::request::request_permit;
 use member::shared::requester::Requester;
 use tonic::Status;
@@ -17,14 +16,11 @@ use crate::client_port::messages::Messages;
 
 /// Wraps the body of a request of the current task. A longer message than `bytes_max` reserves only that much, so that
 /// it is refused for its size without delay.
-pub(crate) fn request<B>(body: B, bytes_max: usize) -> tonic::body::Body
+pub fn request<B>(body: B, bytes_max: usize) -> tonic::body::Body
 where
     B: Body<Data = Bytes, Error: Into<Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
 {
     let body = tonic::body::Body::new(body);
-    if requests_bytes_max().is_none() {
-        return body;
-    }
     let start = (body, Messages::default(), None, Requester::current());
     let frames = stream::try_unfold(start, move |(mut body, mut messages, mut permit, requester)| async move {
         permit.take_if(|_| messages.incomplete().is_none());

@@ -10,7 +10,7 @@ use base::limits::REQUEST_HEADER_BYTES_MAX;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use member::config::ClientPing;
-use member::memory::requests_bytes_max;
+use member::memory;
 use member::request::WAITING_REQUESTS_MAX;
 use member::shared::port::PortProtocol;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -27,19 +27,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 const HEADERS_MAX: usize = 1000;
 /// Bytes a client may send ahead on one call: a large value arrives without waiting for a window update.
 const STREAM_WINDOW: u32 = 1024 * 1024;
-/// The same under a memory limit, where it is what a request holds while it waits for its permit.
+/// The same if memory is scarce, because a request holds its window while it waits for its permit.
 const STREAM_WINDOW_LIMITED: u32 = 128 * 1024;
-const _: () = assert!(WAITING_REQUESTS_MAX * STREAM_WINDOW_LIMITED as usize <= CONNECTION_WINDOW as usize / 2);
-/// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
-/// it how many small frames may wait to be read: each counts with the bytes by which it falls short of
-/// [`SMALL_FRAME_BYTES`], and when the sum exceeds half of this window, `h2` closes the connection. The window is large
-/// enough that a burst of lease renewals fills the window of its own call first, and then waits, as with any other
-/// server.
-const CONNECTION_WINDOW: u32 = 36 * 1024 * 1024;
+/// The part of a connection's window that waiting requests cannot fill.
+const CONNECTION_WINDOW_FREE: u32 = 20 * 1024 * 1024;
 const SMALL_FRAME_BYTES: u32 = 256;
 /// A renewal of a lease whose id a server chose, with the five bytes that gRPC puts before a message.
 const RENEWAL_BYTES: u32 = 15;
-const _: () = assert!(STREAM_WINDOW / RENEWAL_BYTES * (SMALL_FRAME_BYTES - RENEWAL_BYTES) <= CONNECTION_WINDOW / 2);
+const _: () =
+    assert!(STREAM_WINDOW / RENEWAL_BYTES * SMALL_FRAME_BYTES <= connection_window(STREAM_WINDOW_LIMITED) / 2);
 /// Bytes of a response buffered per stream beyond the client's window.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// The largest frame a client may send: the smallest that HTTP/2 allows to set, and what gRPC clients send anyway. With
@@ -84,6 +80,7 @@ pub(crate) fn wants_tls(first: &[u8]) -> Vec<u8> {
 
 /// Serves HTTP/2 and HTTP/1 connections, with up to `streams_max` calls at a time on each.
 pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecutor> {
+    let stream_window = if memory::is_scarce() { STREAM_WINDOW_LIMITED } else { STREAM_WINDOW };
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http2()
@@ -91,8 +88,8 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(CANCELLED_AHEAD_MAX)
         .max_local_error_reset_streams(REFUSED_STREAMS_MAX)
-        .initial_stream_window_size(requests_bytes_max().map_or(STREAM_WINDOW, |_| STREAM_WINDOW_LIMITED))
-        .initial_connection_window_size(CONNECTION_WINDOW)
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(connection_window(stream_window))
         .max_frame_size(FRAME_BYTES_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .max_header_list_size(REQUEST_HEADER_BYTES_MAX)
@@ -110,4 +107,13 @@ pub(crate) fn builder(streams_max: u32, ping: ClientPing) -> Builder<TokioExecut
         // `presence` for the requests that end when their client does so.
         .half_close(true);
     builder
+}
+
+/// The flow control window for all calls of a connection together. No memory is allocated for it, but `h2` derives from
+/// it how many small frames may wait to be read: each counts with the bytes by which it falls short of
+/// [`SMALL_FRAME_BYTES`], and when the sum exceeds half of this window, `h2` closes the connection. The window is large
+/// enough that a burst of lease renewals fills the window of its own call first, and then waits, as with any other
+/// server.
+const fn connection_window(stream_window: u32) -> u32 {
+    WAITING_REQUESTS_MAX as u32 * stream_window + CONNECTION_WINDOW_FREE
 }

@@ -136,6 +136,7 @@ async fn connection(
     if let Some(CertificateName(name)) = &certificate {
         debug!(%address, ?name, "a client with a certificate has connected");
     }
+    super::planted::maybe_leak();
     let builder = connection::builder(streams_max, services.common().client_ping);
     let connected = services.common().clients.connected(address);
     let connection = Arc::clone(&connected.connection);

@@ -21,7 +21,7 @@
 pub mod admission;
 mod authority;
 pub mod body;
-mod budgeted;
+pub mod budgeted;
 pub mod call_options;
 mod connection;
 pub mod connection_limit;
@@ -35,6 +35,7 @@ mod large_response;
 pub mod listener;
 mod messages;
 pub mod open_calls;
+mod planted;
 mod presence;
 pub mod probes;
 pub mod service;

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use member::errors;
-use member::request::{ResponsePermit, request_permit};
+use member::request::{ResponsePermit, UNIT_BYTES, request_permit};
 use member::shared::call_timing::{self, Stage};
 use member::shared::fair_queue::Permit;
 use prost::Message;
@@ -92,7 +92,9 @@ where
         check_prefix(&whole, bytes_max, is_compressed)?;
         // A message that arrives at once is small, or comes from the gateway, which has its permit.
         if permit.is_none() && whole.len() >= PREFIX_BYTES && whole.len() < PREFIX_BYTES + length(&whole) {
-            permit = request_permit(length(&whole)).await?;
+            // Large requests that waited to enlarge their permits could deadlock.
+            let may_grow = whole[0] != 0 && length(&whole) >= UNIT_BYTES;
+            permit = request_permit(if may_grow { bytes_max } else { length(&whole) }).await?;
         }
     }
     if whole.is_empty() {
@@ -104,7 +106,7 @@ where
     let is_compressed = whole.get_u8() != 0;
     whole.advance(PREFIX_BYTES - 1);
     if is_compressed {
-        whole = gzip::unpack(&whole, bytes_max)?;
+        (whole, permit) = Box::pin(decompress(whole, permit, bytes_max)).await?;
     }
     call_timing::received(&whole);
     Ok((whole, permit))
@@ -113,6 +115,29 @@ where
 /// Decodes a request's message, or returns the status for a malformed one.
 pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     M::decode(message).map_err(|error| Status::internal(format!("cannot decode the request message: {error}")))
+}
+
+/// Returns the content of a compressed message, with a permit for that size. The permit of a large message covers
+/// `bytes_max` already.
+async fn decompress(
+    packed: Bytes,
+    mut permit: Option<Permit>,
+    bytes_max: usize,
+) -> Result<(Bytes, Option<Permit>), Status> {
+    if packed.len() < UNIT_BYTES {
+        drop(permit);
+        // If the message is invalid, the second attempt reports that.
+        if let Ok(message) = gzip::unpack(&packed, bytes_max.min(UNIT_BYTES)) {
+            let permit = request_permit(message.len()).await?;
+            return Ok((message, permit));
+        }
+        permit = request_permit(bytes_max).await?;
+    }
+    let message = gzip::unpack(&packed, bytes_max)?;
+    if let Some(permit) = &mut permit {
+        permit.shrink_to(message.len().div_ceil(UNIT_BYTES));
+    }
+    Ok((message, permit))
 }
 
 fn joined(first: Bytes, second: &Bytes) -> Bytes {

@@ -87,6 +87,7 @@ impl Survey {
             is_standby: Ok(self.is_standby),
             // Without a quorum, this member may not know that the user has lost the root role.
             limits: if is_root && !self.is_stale { &self.limits } else { &[] },
+            configured: if is_root { &self.placement.nodes } else { &[] },
             replication: self.replication.as_ref(),
         }
     }

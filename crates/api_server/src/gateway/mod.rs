@@ -33,8 +33,10 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body as _, Incoming};
-use member::request::request_permit;
+use member::errors::Error;
+use member::request::{MEDIUM_BYTES_MIN, request_permit};
 use member::shared::clients::Connection;
+use member::shared::fair_queue::Permit;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -98,15 +100,17 @@ impl Gateway {
             return response;
         }
         let (head, body) = request.into_parts();
-        let bytes = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
-        let _permit = match request_permit(call.request_memory(bytes)).await {
+        let bytes = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+        // Most bodies of unknown length are small, so they reserve memory only as they arrive.
+        let connection = dispatch.connection();
+        let _permit = match call.reserve(bytes.unwrap_or(0), &connection).await {
             Ok(permit) => permit,
             Err(error) => return refusal(&error.into()),
         };
         // Not `Cancelled`, which tonic takes for the regular end of a request stream.
         let incomplete = |error| Status::invalid_argument(format!("sinew: the request body is incomplete: {error}"));
         let input = body.into_data_stream().map(move |data| data.map_err(incomplete));
-        call.run(head, input.boxed(), dispatch).await.into_http()
+        call.run(head, input.boxed(), bytes.is_none().then_some(connection), dispatch).await.into_http()
     }
 
     fn routes(&self) -> &Routes {
@@ -127,23 +131,29 @@ struct Call {
 }
 
 impl Call {
-    /// The memory to reserve for a body of up to `bytes`. A message is in memory beside its JSON. A stream of requests
+    /// Reserves the memory for a body of up to `bytes`. A message is in memory beside its JSON. A stream of requests
     /// may stay open for long, so [`Requests`] reserves memory for each of them.
-    fn request_memory(&self, bytes: usize) -> usize {
-        if self.route.receives_many { 0 } else { 2 * bytes.min(self.request_bytes_max) }
+    async fn reserve(&self, bytes: usize, connection: &Connection) -> Result<Option<Permit>, Error> {
+        let memory = if self.route.receives_many { 0 } else { 2 * bytes.min(self.request_bytes_max) };
+        if memory < MEDIUM_BYTES_MIN {
+            // Charging the address would displace the user that the connection has cached.
+            return Ok(None);
+        }
+        connection.anonymous().scope(request_permit(memory)).await
     }
 
-    /// Reads the first request, makes the call, and waits for its first response.
-    async fn run(self, head: Parts, input: Input, dispatch: impl Dispatch) -> Reply {
+    /// Reads the first request, makes the call, and waits for its first response. A single request for which the caller
+    /// has reserved no memory needs a `charged` connection.
+    async fn run(self, head: Parts, input: Input, charged: Option<Arc<Connection>>, dispatch: impl Dispatch) -> Reply {
         let requests = Requests::new(input, self.route.request.clone(), self.workers.clone(), self.request_bytes_max);
         let failure = Arc::default();
         let body = if self.route.receives_many {
-            requests.into_stream(dispatch.connection(), Arc::clone(&failure)).await
+            requests.into_stream(dispatch.connection(), Arc::clone(&failure)).await.map(|body| (body, None))
         } else {
-            requests.into_single().await
+            requests.into_single(charged).await
         };
         let response = match body {
-            Ok(body) => dispatch.call(metadata::request(head, &self.route, body)).await,
+            Ok((body, _permit)) => dispatch.call(metadata::request(head, &self.route, body)).await,
             Err(status) => return Reply::error(&status),
         };
         Reply::read(response, self.route, self.workers, failure).await

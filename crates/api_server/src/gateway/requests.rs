@@ -1,7 +1,7 @@
 //! Reads the JSON requests of a call, and turns them into the body of a gRPC request.
 //!
-//! Invariant: at most one request is buffered, and the next one is read only when the service asks for it. Under a
-//! memory limit, a large request of a stream holds a [permit](request_permit) until then.
+//! Invariant: at most one request is buffered, and the next one is read only when the service asks for it. A
+//! large request of a stream holds a [permit](request_permit) until then.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,7 +9,6 @@ use bytes::{Buf as _, Bytes};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use member::memory::requests_bytes_max;
 use member::request::{UNIT_BYTES, request_permit};
 use member::shared::clients::Connection;
 use member::shared::fair_queue::Permit;
@@ -41,7 +40,7 @@ pub(crate) struct Requests {
     unscanned: Bytes,
     /// The number of requests of a stream that were read.
     count: u64,
-    /// The connection whose address is charged for the requests of a stream, if memory is limited.
+    /// The connection whose address is charged for the requests of a stream.
     charged: Option<Arc<Connection>>,
     permit: Option<Permit>,
 }
@@ -52,23 +51,36 @@ impl Requests {
         Self { input, descriptor, workers, bytes_max, unscanned: Bytes::new(), count: 0, charged: None, permit: None }
     }
 
-    /// Reads the whole input as one request.
-    pub(super) async fn into_single(mut self) -> Result<Body, Status> {
+    /// Reads the whole input as one request. If it turns out to be large, it gets a permit of the `charged` connection.
+    pub(super) async fn into_single(
+        mut self,
+        mut charged: Option<Arc<Connection>>,
+    ) -> Result<(Body, Option<Permit>), Status> {
         let mut json = Vec::new();
         while let Some(data) = self.input.try_next().await? {
             if json.len() + data.len() > self.bytes_max {
-                drop(json);
+                drop((json, self.permit.take()));
                 self.discard().await;
                 return Err(too_large(self.bytes_max));
             }
+            if json.len() + data.len() >= UNIT_BYTES
+                && let Some(connection) = charged.take()
+            {
+                // A message is in memory beside its JSON.
+                self.permit = connection.anonymous().scope(request_permit(2 * self.bytes_max)).await?;
+            }
             json.extend_from_slice(&data);
         }
-        self.convert(json).await.map(|message| Body::new(Full::new(message)))
+        if let Some(permit) = &mut self.permit {
+            permit.shrink_to((2 * json.len()).div_ceil(UNIT_BYTES));
+        }
+        let message = self.convert(json).await?;
+        Ok((Body::new(Full::new(message)), self.permit))
     }
 
     /// Reads the first request of a stream, so that an invalid one is refused with an HTTP status.
     pub(super) async fn into_stream(mut self, connection: Arc<Connection>, failure: Failure) -> Result<Body, Status> {
-        self.charged = requests_bytes_max().map(|_| connection);
+        self.charged = Some(connection);
         let first = self.next().await?;
         let next = |mut requests: Self| async { Ok(requests.next().await?.map(|message| (message, requests))) };
         let others = stream::try_unfold(self, next).inspect_err(move |status: &Status| {

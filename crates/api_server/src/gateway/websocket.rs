@@ -19,7 +19,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use member::request::{ResponsePermit, request_permit};
+use member::request::ResponsePermit;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Join, WriteHalf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -106,7 +106,7 @@ async fn serve(upgraded: Upgraded, head: Parts, call: Call, dispatch: impl Dispa
     let (source, sink) = tokio::io::split(TokioIo::new(upgraded));
     let source: Source = Box::new(source);
     let source = if call.route.receives_many { splitter::split(source, bytes_max) } else { source };
-    let io = BufReader::with_capacity(1, tokio::io::join(source, sink));
+    let io = BufReader::with_capacity(2, tokio::io::join(source, sink));
     let mut socket = Socket::from_raw_socket(io, Role::Server, Some(config)).await;
     let (code, last) = match run_call(&mut socket, head, call, dispatch).await {
         Ok(refusal) => (CloseCode::Normal, refusal.as_ref().map(status::line)),
@@ -128,8 +128,9 @@ async fn run_call(
     dispatch: impl Dispatch,
 ) -> Result<Option<Status>, Error> {
     // The size of a message is known only when it has been read. An idle WebSocket must not hold that much memory.
-    socket.get_mut().fill_buf().await?;
-    let permit = match request_permit(call.request_memory(usize::MAX)).await {
+    let bytes = if is_small_message(socket.get_mut().fill_buf().await?) { 0 } else { usize::MAX };
+    let connection = dispatch.connection();
+    let permit = match call.reserve(bytes, &connection).await {
         Ok(permit) => permit,
         Err(error) => return Ok(Some(error.into())),
     };
@@ -144,8 +145,14 @@ async fn run_call(
         let _held = &permit;
         Ok(data)
     });
-    let texts = stream::once(call.run(head, input.boxed(), dispatch)).flat_map(|reply| reply.into_texts()).boxed();
+    let texts =
+        stream::once(call.run(head, input.boxed(), None, dispatch)).flat_map(|reply| reply.into_texts()).boxed();
     relay(socket, sender, texts).await.map(|()| None)
+}
+
+/// Whether these bytes begin an unfragmented text or binary message below 64 KiB (RFC 6455, section 5.2).
+const fn is_small_message(start: &[u8]) -> bool {
+    matches!(start, [0x81 | 0x82, 0x80..=0xfe, ..])
 }
 
 /// Passes messages in both directions, until the call ends or the client closes the WebSocket.

@@ -16,6 +16,7 @@ use member::peer::call::{ADMIT, Incoming};
 use member::request::health::Health;
 use member::request::{Acks, CATCH_UP, CLOCK, Enrolment, HEALTH, LIST_LIMITS, REPORT, RequestPath, own_report};
 use member::state::MemberState;
+use member::timers::AGES;
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status};
@@ -94,6 +95,7 @@ impl MemberCalls {
                 encode_response(Ok(Response::new(CatchUpResponse {})))
             }
             HEALTH => encode_response(Ok(Response::new(Health::of(state, decode_request(message)?.get_ref())))),
+            AGES => encode_response(Ok(Response::new(state.timers.ages()))),
             REPORT => encode_response(Ok(Response::new(own_report(state.me, &state.node_status)))),
             LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
             CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),

@@ -18,6 +18,7 @@ use member::request::{
     Authorizer, Context, NodeClient, OnLearner, Partitioned, Peers, Proposal, Reports, RequestPath, TopologyEditor,
 };
 use member::shared::member_list::Member;
+use member::shared::settings::Settings;
 use member::state::MemberState;
 use mvcc::{Need, Right, Span};
 use placement::admin::{Cluster, Refusal};
@@ -85,6 +86,17 @@ impl NodesService {
             |id: NodeId| async move { Some((id.0, self.peers.open(id).await.ok()?.call(RESOURCES, ()).await.ok()?)) };
         let responses = join_all(others.map(|id| tokio::time::timeout(RESOURCES_TIMEOUT, call(id)))).await;
         responses.into_iter().flatten().flatten().chain([(self.state.me.0, Resources::measure(&self.state))]).collect()
+    }
+
+    /// See [`Settings::for_new_node`]. This member's own settings would not do, because it may be the one that differs.
+    async fn flags_for_new_node(&self) -> (Vec<String>, bool) {
+        let unreachable = self.state.node_status.unreachable();
+        let members = self.state.member_list.members().into_iter().map(|member| member.id);
+        let others = members.filter(|id| *id != self.state.me && !unreachable.contains(id)).collect();
+        let health = self.peers.health(others).await;
+        let own = Settings::of(&self.state.config);
+        let reports: Vec<_> = health.into_values().map(|health| health.settings).chain([own.report()]).collect();
+        own.for_new_node(&reports)
     }
 
     /// Removes the keys of long waits that the caller may not read. Without a quorum it removes all, because this
@@ -209,12 +221,24 @@ impl pb::nodes_server::Nodes for NodesService {
         request: Request<pb::AvailabilityRequest>,
     ) -> Result<Response<pb::ListNodesResponse>, Status> {
         let (reports, resources) = tokio::join!(self.editor.reports(), self.resources());
-        let mut listed = node_list::availability(self.list.describe(&self.editor.cluster(reports)));
+        let described = self.list.describe(&self.editor.cluster(reports));
+        let mut listed = node_list::availability(described.clone());
         for node in &mut listed.nodes {
             resources.get(&node.id).copied().unwrap_or_default().add_to(node);
         }
         self.peers.add_health(Health::of(&self.state, &HealthRequest::default()), &mut listed.nodes).await;
-        self.hide_unreadable_keys(&self.authorizer.context(&request), &mut listed.nodes).await;
+        let context = self.authorizer.context(&request);
+        self.hide_unreadable_keys(&context, &mut listed.nodes).await;
+        let is_root = self.authorizer.check(&context, &[Need::Root]).is_ok();
+        for (node, described) in listed.nodes.iter_mut().zip(described.nodes) {
+            if is_root {
+                node.zone = described.zone;
+                node.weight = described.weight;
+                node.quota_bytes = described.quota_bytes;
+            } else {
+                node.settings.clear();
+            }
+        }
         Ok(Response::new(listed))
     }
 
@@ -229,7 +253,15 @@ impl pb::nodes_server::Nodes for NodesService {
         self.apply(&change, Reports::new(), |cluster| Ok((cluster.add_token(stored, now_ms)?, ()))).await?;
         let me = self.state.member_list.member(self.state.me);
         let peer_urls = me.map(|me| me.peer_urls).unwrap_or_default();
-        Ok(Response::new(pb::JoinTokenResponse { token, expires_unix_ms: stored.expires_unix_ms, peer_urls }))
+        let (flags, settings_differ) = self.flags_for_new_node().await;
+        Ok(Response::new(pb::JoinTokenResponse {
+            token,
+            expires_unix_ms: stored.expires_unix_ms,
+            peer_urls,
+            flags,
+            settings_differ,
+            uses_zones: self.editor.uses_zones(),
+        }))
     }
 
     async fn drain(&self, request: Request<pb::DrainNodeRequest>) -> Result<Response<pb::NodeChangeResponse>, Status> {

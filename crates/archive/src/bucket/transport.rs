@@ -15,6 +15,7 @@ use futures_util::stream;
 use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt as _;
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 use super::failure::Failure;
 
@@ -32,6 +33,28 @@ const TICKS_PER_TIMEOUT: u32 = 10;
 tokio::task_local! {
     /// The counts of the current attempt. The library cannot pass a value along with every kind of request.
     static PROGRESS: Arc<Progress>;
+}
+
+/// Gives the HTTP client the last known addresses while lookups are slow or fail.
+pub(super) struct Resolver {
+    pub(super) connect_timeout: Duration,
+}
+
+impl Resolve for Resolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        // The client's own timeout would not name the lookup.
+        let limit = self.connect_timeout - self.connect_timeout / 10;
+        // The client replaces the port.
+        let authority = format!("{}:0", name.as_str());
+        Box::pin(async move {
+            let addresses = tls::dial::resolve_within(&authority, limit).await?;
+            // The client does not report which address has failed, so they take turns.
+            if let Some(first) = addresses.first() {
+                tls::dial::demote(&authority, *first);
+            }
+            Ok(Box::new(addresses.into_iter()) as Addrs)
+        })
+    }
 }
 
 /// An HTTP client that counts its progress.

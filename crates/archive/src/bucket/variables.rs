@@ -14,7 +14,7 @@ use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 use reqwest::{Certificate, NoProxy, Proxy, Url};
 
 use super::failure::{describe, find};
-use super::transport::Transport;
+use super::transport::{Resolver, Transport};
 
 /// How long a request may make no progress, by default.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -122,11 +122,13 @@ impl Variables {
         let flag = |name| self.get(name, "true or false", boolean).map(Option::unwrap_or_default);
         let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp).and_then(|text| boolean(&text));
         let timeout = options.get_config_value(&ClientConfigKey::ConnectTimeout).and_then(|text| duration(&text));
+        let connect_timeout = timeout.ok_or("AWS_CONNECT_TIMEOUT must be a duration such as 5s")?;
         let agent = self.0.get("AWS_USER_AGENT").map_or(concat!("sinew/", env!("CARGO_PKG_VERSION")), String::as_str);
         let mut builder = reqwest::Client::builder()
             .user_agent(agent)
             .https_only(!allows_http.ok_or("AWS_ALLOW_HTTP must be true or false")?)
-            .connect_timeout(timeout.ok_or("AWS_CONNECT_TIMEOUT must be a duration such as 5s")?)
+            .connect_timeout(connect_timeout)
+            .dns_resolver(Resolver { connect_timeout })
             // Only the kernel sees whether its buffer drains, so it detects a dead link sooner than the transport.
             .tcp_user_timeout(self.stall_timeout()?.clamp(STALL_TIMEOUT, TCP_TIMEOUT_MAX))
             .danger_accept_invalid_certs(flag("AWS_ALLOW_INVALID_CERTIFICATES")?);

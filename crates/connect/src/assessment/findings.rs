@@ -10,7 +10,7 @@ use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{CopyProgress, LimitStatus, LongWait, Node, PartitionGrowth, ReplicationStatusResponse};
 
 use super::alarms::{self, Alarm};
-use super::{Assessment, LAG_ENTRIES_MAX};
+use super::{Assessment, Difference, LAG_ENTRIES_MAX, numbers, settings};
 use crate::client::AttemptError;
 use crate::server_error::ServerError;
 
@@ -28,6 +28,8 @@ pub struct Diagnosis<'a> {
     pub is_standby: Result<bool, &'a String>,
     /// The limits that the user may see.
     pub limits: &'a [LimitStatus],
+    /// The nodes, as far as the user may see their zones and settings.
+    pub configured: &'a [Node],
     /// The backups, the progress of a standby, and the fence.
     pub replication: Result<&'a ReplicationStatusResponse, &'a String>,
 }
@@ -67,6 +69,8 @@ pub enum Finding<'a> {
     CopyFailing(&'a CopyProgress),
     /// A backup or this standby is too far behind.
     CopyBehind(&'a CopyProgress),
+    /// A background duty of this member keeps failing, as this clause describes.
+    DutyFailing(u64, &'a str),
     /// A request has recently waited long for conflicting transactions.
     LongWait(&'a LongWait),
     /// The disks of these members are nearly full, but have not raised an alarm.
@@ -75,6 +79,14 @@ pub enum Finding<'a> {
     QuotaNearlyUsed(Vec<u64>),
     /// These members have a certificate that is due for renewal.
     CertificateExpiring(Vec<u64>),
+    /// The members disagree on a setting.
+    SettingDiffers(Difference<'a>),
+    /// These nodes have no zone, although others have one.
+    ZoneMissing(Vec<u64>),
+    /// Each of these zones has half or more of the voters of some group.
+    ZonesEssential(Vec<&'a str>),
+    /// Splits and merges have used this many partition numbers.
+    NumbersRunningOut(u32),
     /// Pending moves or splits do not proceed, for this reason.
     PlacementWaiting(&'a str),
     /// This member is a learner, and this many entries behind.
@@ -104,12 +116,15 @@ impl Finding<'_> {
             Self::CopyFailing(_) => "SinewBackupFailing",
             Self::CopyBehind(copy) if copy.archive.is_empty() => "SinewStandbyBehind",
             Self::CopyBehind(_) => "SinewBackupBehind",
+            Self::DutyFailing(..) => "SinewDutyFailing",
             Self::LongWait(_) => "SinewLongTransactionWaits",
             Self::DiskNearlyFull(_) => "SinewDiskNearlyFull",
             Self::QuotaNearlyUsed(_) => "SinewQuotaNearlyUsed",
             Self::CertificateExpiring(_) => "SinewCertificateExpiring",
+            Self::NumbersRunningOut(_) => "SinewPartitionNumbersRunningOut",
             Self::PlacementWaiting(_) => "SinewMovesStalled",
             // These depend on the observer or have no single metric, and those below are not faults.
+            Self::SettingDiffers(_) | Self::ZoneMissing(_) | Self::ZonesEssential(_) => return None,
             Self::CutOff(_) | Self::Rejecting(_) | Self::Reported(..) | Self::Unknown(..) => return None,
             Self::Learner(..) | Self::CatchingUp(..) | Self::Standby => return None,
         })
@@ -142,9 +157,14 @@ impl<'a> Diagnosis<'a> {
             found.extend((!copy.problem.is_empty()).then_some(Finding::CopyBehind(copy)));
         }
         let nodes = self.assessment.placement.into_iter().flat_map(|placement| &placement.nodes);
+        for node in nodes.clone() {
+            found.extend(node.failing_duties.iter().map(|failure| Finding::DutyFailing(node.id, failure)));
+        }
         let waits = nodes.filter_map(|node| node.long_wait.as_ref());
         found.extend(waits.max_by_key(|wait| wait.wait_ms).map(Finding::LongWait));
         found.extend(self.of_resources().into_iter().flatten());
+        found.extend(self.of_configuration());
+        found.extend(managed.and_then(numbers::running_out).map(Finding::NumbersRunningOut));
         found.extend(managed.filter(|it| !it.waiting.is_empty()).map(|it| Finding::PlacementWaiting(&it.waiting)));
         found.extend(self.assessment.members.iter().filter_map(|member| match self.assessment.lag(member.status?) {
             lag if member.is_learner => Some(Finding::Learner(member.id, lag)),
@@ -208,6 +228,17 @@ impl<'a> Diagnosis<'a> {
             self.select(|id| Some(is_near_quota(id) && !has_alarm(id))).map(Finding::QuotaNearlyUsed),
             self.select(|id| Some(self.node(id)?.certificate_expires_soon)).map(Finding::CertificateExpiring),
         ]
+    }
+
+    fn of_configuration(&self) -> Vec<Finding<'a>> {
+        let partitions = self.assessment.placement.map_or(0, |placement| placement.partitions.len());
+        let differences = settings::differences(self.configured, partitions);
+        let mut found: Vec<_> = differences.into_iter().map(Finding::SettingDiffers).collect();
+        let without_zone = self.assessment.nodes_without_zone(self.configured);
+        found.extend(non_empty(without_zone.into_iter()).map(Finding::ZoneMissing));
+        let essential = self.assessment.essential_zones(self.configured);
+        found.extend(non_empty(essential.into_iter()).map(Finding::ZonesEssential));
+        found
     }
 
     /// The members for which a condition is known to hold, if there are any.

@@ -8,7 +8,10 @@
 pub mod alarms;
 mod findings;
 mod notices;
+mod numbers;
+mod settings;
 mod stopping;
+mod zones;
 
 use std::collections::BTreeSet;
 
@@ -21,7 +24,9 @@ use crate::server_error::ServerError;
 use alarms::Alarm;
 pub use findings::{Diagnosis, Finding};
 pub use notices::{Notice, Severity, growth_failure, with_names};
+pub use settings::Difference;
 pub use stopping::Hazard;
+pub use zones::ZoneLoss;
 
 /// A member that is more entries behind than this is lagging. A healthy one is within a few batches.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;

@@ -12,7 +12,7 @@ use bytesize::ByteSize;
 use tls::certificate::date;
 
 use super::alarms::{self, Alarm};
-use super::{Diagnosis, Finding, fence_advice, lost_partition_remedy};
+use super::{Diagnosis, Finding, fence_advice, lost_partition_remedy, numbers};
 use crate::output::{abridged, key_name};
 use crate::server_error::ServerError;
 
@@ -88,6 +88,7 @@ impl<'a> Diagnosis<'a> {
                 _ => false,
             },
             PartitionsLost(_) => has_failure,
+            Finding::ZonesEssential(_) => has_failure || is_moving,
             Finding::LongWait(_) => has(|it| matches!(it, NoLeader(_) | PartitionsLost(_))),
             Finding::UnderReplicated(_) => {
                 has_failure || is_moving || has(|it| matches!(it, Finding::PlacementWaiting(_)))
@@ -144,10 +145,26 @@ impl<'a> Diagnosis<'a> {
             Finding::CopyFailing(it) if it.archive.is_empty() => format!("the import into this standby {}", it.failure),
             Finding::CopyFailing(it) => format!("the backup to {} {}", it.archive, it.failure),
             Finding::CopyBehind(it) => it.problem.clone(),
+            Finding::DutyFailing(id, failure) => format!("{} {failure}", self.name(*id)),
             Finding::LongWait(wait) => long_wait(wait),
             Finding::DiskNearlyFull(ids) => format!("the disk is nearly full on {}", self.list(ids, free)),
             Finding::QuotaNearlyUsed(ids) => members(ids, "has", "have") + " used most of the storage quota",
             Finding::CertificateExpiring(ids) => format!("a certificate expires soon on {}", self.list(ids, expiry)),
+            Finding::SettingDiffers(difference) => {
+                let describe = |(value, ids): &(&str, Vec<u64>)| {
+                    let value = if value.is_empty() { "''" } else { *value };
+                    format!("{value} on {}", self.list(ids, |_| String::new()))
+                };
+                let values: Vec<String> = difference.values.iter().map(describe).collect();
+                format!("members differ in {}: {}", difference.flag, values.join("; "))
+            }
+            Finding::ZoneMissing(ids) => {
+                members(ids, "has", "have") + " no zone, so the failure of a zone may cause an outage"
+            }
+            Finding::ZonesEssential(zones) => {
+                format!("the failure of zone {} would leave a group without a majority", zones.join(" or "))
+            }
+            Finding::NumbersRunningOut(used) => numbers::describe(*used),
             Finding::PlacementWaiting(reason) => {
                 format!(
                     "placement is waiting: {}",
@@ -171,6 +188,12 @@ impl<'a> Diagnosis<'a> {
             Finding::LongWait(_) => "see `sinew top` and `sinew txn list`",
             Finding::DiskNearlyFull(_) => alarms::DISK_REMEDY,
             Finding::QuotaNearlyUsed(_) => "delete keys and compact history, or raise `--quota-backend-bytes`",
+            Finding::SettingDiffers(_) => "set the same value on all members, and restart them one at a time",
+            Finding::ZoneMissing(_) => "start every node with `--zone`",
+            Finding::ZonesEssential(_) => "use three zones with the same number of nodes; see `sinew node list`",
+            Finding::NumbersRunningOut(_) => {
+                "a larger `sinew partition auto --split-bytes` uses fewer, and only a restore frees them"
+            }
             Finding::CertificateExpiring(_) => "replace the file that the member's log names",
             _ => return None,
         }))

@@ -97,7 +97,7 @@ impl<'a> Assessment<'a> {
 
     /// Whether a member responds, follows a leader of group 0 closely, and is reachable by its peers. Its replicas must
     /// make progress, and have no damage.
-    fn works(&self, id: u64) -> bool {
+    pub(super) fn works(&self, id: u64) -> bool {
         let status = self.members.iter().find(|member| member.id == id).and_then(|member| member.status);
         let node = self.placement.and_then(|placement| placement.nodes.iter().find(|node| node.id == id));
         status.is_some_and(|status| status.leader != 0 && self.lag(status) <= LAG_ENTRIES_MAX)

@@ -41,7 +41,7 @@ impl Listing {
         Self::if_supported(client.call(Kind::Read, ListNodesRequest {}).await)
     }
 
-    /// Like [`Listing::fetch_if_supported`], but only the part that every user may see.
+    /// Like [`Listing::fetch_if_supported`], but through the call that every user may make.
     pub(crate) async fn fetch_availability(client: &Client) -> Result<Option<Self>, Failure> {
         Self::if_supported(client.call(Kind::Read, AvailabilityRequest {}).await)
     }

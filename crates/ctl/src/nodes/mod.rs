@@ -68,7 +68,7 @@ enum NodeCommand {
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
     },
-    /// Print a token that admits any number of nodes until it expires
+    /// Print a token that admits any number of nodes until it expires, and a command with the cluster's settings
     Token {
         /// How long the token is valid
         #[arg(long, value_parser = positive_duration, value_name = "DURATION", default_value = "24h")]
@@ -221,17 +221,29 @@ async fn token(ttl: Duration, settings: &Settings, streams: &mut Streams<'_>) ->
             "token": created.token,
             "expires_unix_ms": created.expires_unix_ms,
             "peer_urls": created.peer_urls,
+            "flags": created.flags,
+            "settings_differ": created.settings_differ,
+            "uses_zones": created.uses_zones,
         });
         return Ok(writeln!(streams.out, "{json}")?);
     }
     writeln!(streams.out, "{}", created.token)?;
     // The hint does not repeat the token, because standard error is often logged.
+    let mut command =
+        vec![format!("sinew serve --name NAME --join {} --join-token TOKEN", created.peer_urls.join(","))];
+    if created.uses_zones {
+        command.push(String::from("--zone ZONE"));
+    }
+    command.extend(created.flags);
     writeln!(
         streams.err,
-        "The token is valid for {}. On each new machine, run:\n  sinew serve --name NAME --join {} --join-token TOKEN",
+        "The token is valid for {}. On each new machine, run:\n  {}",
         readable(ttl, &std::io::stderr()),
-        printable(&created.peer_urls.join(","))
+        printable(&command.join(" "))
     )?;
+    if created.settings_differ {
+        writeln!(streams.err, "The members differ in their settings. `sinew status` shows whether that matters.")?;
+    }
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use super::tests::{member, report};
 use crate::nodes::Listing;
 
 const RULES: &str = include_str!("../../../../deploy/prometheus/sinew.rules.yaml");
-const VARIANTS: usize = 24;
+const VARIANTS: usize = 29;
 
 /// A change that causes one finding, a part of its text for people, and its whole line in the full report.
 type Case = (fn(&mut Report), &'static str, &'static str);
@@ -159,10 +159,42 @@ const CASES: &[Case] = &[
         "Trouble         m2: stored data is damaged: x",
     ),
     (
+        |it| placement(it).nodes[1].failing_duties.push("cannot scrub its data: x".into()),
+        "m2 cannot scrub its data: x",
+        "Trouble         m2 cannot scrub its data: x",
+    ),
+    (
         |it| placement(it).nodes[1].certificate_expires_soon = true,
         "certificate expires soon on m2",
         "Warnings        a certificate expires soon on m2 (Jan  1 00:00:00 1970 +00:00); replace the file that the \
          member's log names",
+    ),
+    (
+        |it| {
+            placement(it).nodes[0].settings.push("--max-learners=1".into());
+            placement(it).nodes[1].settings.push("--max-learners=2".into());
+        },
+        "differ in --max-learners: 1 on m1; 2 on m2",
+        "Warnings        members differ in --max-learners: 1 on m1; 2 on m2; set the same value on all members, and \
+         restart them one at a time",
+    ),
+    (
+        |it| set_zones(it, ["a", "", "c"]),
+        "m2 has no zone",
+        "Warnings        m2 has no zone, so the failure of a zone may cause an outage; start every node with `--zone`",
+    ),
+    (
+        |it| set_zones(it, ["a", "a", "c"]),
+        "failure of zone a would",
+        "Warnings        the failure of zone a would leave a group without a majority; use three zones with the same \
+         number of nodes; see `sinew node list`",
+    ),
+    (|it| set_zones(it, ["a", "c", "c"]), "failure of zone c would", "Zones           cannot lose c; can lose a"),
+    (
+        |it| placement(it).partitions[1].number = 40_000,
+        "40,000 partition numbers are used",
+        "Warnings        40,000 partition numbers are used, and merging has stopped; a larger `sinew partition auto \
+         --split-bytes` uses fewer, and only a restore frees them",
     ),
     (
         |it| placement(it).waiting = "node 2 is full".into(),
@@ -261,6 +293,11 @@ fn number(finding: &Finding<'_>) -> usize {
         Finding::BrokenLinks(..) => 22,
         Finding::Damaged(..) => 23,
         Finding::LongWait(..) => 24,
+        Finding::SettingDiffers(..) => 25,
+        Finding::ZoneMissing(..) => 26,
+        Finding::ZonesEssential(..) => 27,
+        Finding::NumbersRunningOut(..) => 28,
+        Finding::DutyFailing(..) => 29,
     }
 }
 
@@ -289,6 +326,12 @@ fn copy(archive: &str, failure: &str, problem: &str) -> CopyProgress {
 fn set_disk(report: &mut Report, free_mb: u64, size_mb: u64) {
     let node = &mut placement(report).nodes[1];
     (node.disk_free_bytes, node.disk_bytes) = (free_mb * 1_000_000, size_mb * 1_000_000);
+}
+
+fn set_zones(report: &mut Report, zones: [&str; 3]) {
+    for (node, zone) in placement(report).nodes.iter_mut().zip(zones) {
+        node.zone = zone.into();
+    }
 }
 
 fn add_limit(report: &mut Report, problem: &str, refused_per_second: f64) {

@@ -12,7 +12,9 @@ mod copies;
 mod findings_tests;
 mod sections;
 mod summary;
+mod zones;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::etcdserverpb::{Member, StatusResponse};
@@ -22,7 +24,7 @@ use api::sinew::v1::{
     ListLimitsRequest, ReplicationStatusResponse,
 };
 use base::HistoryId;
-use connect::assessment::{Assessment, Availability, Diagnosis, Observed};
+use connect::assessment::{Assessment, Availability, Diagnosis, Observed, ZoneLoss};
 use connect::client::{AttemptError, Kind};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, for_each};
@@ -182,8 +184,13 @@ impl Report {
             placement_failure: self.placement.as_ref().err(),
             is_standby: self.import_cursor.as_ref().map(Option::is_some),
             limits: &self.limits,
+            configured: self.listing().map(|listing| listing.response.nodes.as_slice()).unwrap_or_default(),
             replication: self.replication.as_ref(),
         }
+    }
+
+    fn zone_losses(&self) -> BTreeMap<&str, ZoneLoss> {
+        self.listing().map(|listing| self.assessment().zone_losses(&listing.response.nodes)).unwrap_or_default()
     }
 
     fn history_id(&self) -> Option<HistoryId> {
@@ -285,6 +292,9 @@ impl Report {
                 text.push_str(&format!("{:<16}{line}\n", if number == 0 { title } else { "" }));
             }
         };
+        if let Some(line) = zones::line(&self.zone_losses()) {
+            lines("Zones", vec![line], "");
+        }
         if !self.limits.is_empty() {
             lines("Limits", self.limits.iter().map(limit::summary).collect(), "");
         }
@@ -391,6 +401,7 @@ impl Report {
         self.replication.iter().for_each(|replication| copies::add_json(&mut object, replication));
         object.raw("warnings", Some(strings(sections.warnings)));
         object.raw("history_id", self.history_id().map(|id| format!("\"{id}\"")));
+        object.raw("zones", zones::to_json(&self.zone_losses()));
         let mut text = object.finish();
         text.push('\n');
         text

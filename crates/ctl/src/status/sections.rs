@@ -34,7 +34,7 @@ impl Report {
                 // `member_line` has described these.
                 Finding::Unreachable(_) | Finding::CutOff(_) | Finding::Rejecting(_) => {}
                 Finding::NoLeader(_) | Finding::Reported(..) => {}
-                Finding::Damaged(..) => trouble.push(text),
+                Finding::Damaged(..) | Finding::DutyFailing(..) => trouble.push(text),
                 Finding::PartitionsLost(_) => trouble.extend(partitions(Health::Unavailable)),
                 Finding::UnderReplicated(_) => trouble.extend(partitions(Health::UnderReplicated)),
                 Finding::Alarm(it) => trouble.push(it.advice(&self.name(it.member()), diagnosis.status(it.member()))),
@@ -42,6 +42,8 @@ impl Report {
                 Finding::Fenced(_) | Finding::CopyFailing(_) | Finding::CopyBehind(_) => trouble.push(text),
                 Finding::DiskNearlyFull(_) | Finding::QuotaNearlyUsed(_) => warnings.push(text),
                 Finding::CertificateExpiring(_) | Finding::BrokenLinks(_) => warnings.push(text),
+                Finding::SettingDiffers(_) | Finding::NumbersRunningOut(_) => warnings.push(text),
+                Finding::ZoneMissing(_) | Finding::ZonesEssential(_) => warnings.push(text),
                 Finding::LongWait(wait) if wait.wait_ms >= HARMFUL_WAIT_MS => trouble.push(text),
                 Finding::LongWait(_) => warnings.push(text),
                 Finding::Learner(..) => moving.push(text),

@@ -8,7 +8,7 @@ use api::sinew::v1::node::State;
 use api::sinew::v1::partition_placement::Health;
 use connect::assessment::{Availability, Finding, LAG_ENTRIES_MAX, Notice};
 
-use super::{MemberStatus, Report, copies};
+use super::{MemberStatus, Report, copies, zones};
 use crate::nodes::Listing;
 use crate::print::{abridged, bytes, rounded};
 use crate::quote::printable;
@@ -44,6 +44,7 @@ impl Report {
         add("Also", causes.map(|notice| printable(&notice.to_string())).collect());
         add("Nodes", vec![self.node_counts()]);
         add("Partitions", self.shown_placement().map(partition_counts).into_iter().collect());
+        add("Zones", zones::line(&self.zone_losses()).into_iter().collect());
         add("Last hour", self.recent_warnings().into_iter().collect());
         add("In progress", self.progress().into_iter().collect());
         if let Ok(Some(cursor)) = self.import_cursor {

@@ -260,8 +260,8 @@ impl Store {
 
     /// Makes the next request use another endpoint if `result` shows that `link` has failed.
     pub(crate) fn release_if_failed<T>(&self, link: &Arc<Link>, result: Result<T, Error>) -> Result<T, Error> {
-        if matches!(result, Err(Error::Unavailable(_))) {
-            self.links.discard(link);
+        if matches!(result, Err(Error::Unavailable(_))) && self.links.discard(link) {
+            link.skip_address();
         }
         result
     }
@@ -281,8 +281,8 @@ impl Store {
             has_password: matches!(self.settings.identity, Identity::Password { .. }),
             timeout: self.settings.command_timeout,
         };
-        link.in_time(link.session.authenticate()).await?;
-        self.revision_at(&link).await?;
+        link.in_time(link.session.authenticate()).await.inspect_err(|_| link.skip_address())?;
+        self.revision_at(&link).await.inspect_err(|_| link.skip_address())?;
         Ok(link)
     }
 
@@ -306,6 +306,11 @@ impl Store {
 }
 
 impl Link {
+    /// Makes the next link to this endpoint prefer another of its addresses.
+    fn skip_address(&self) {
+        self.session.connector.skip_address(&self.session.endpoint);
+    }
+
     /// Sends a request once.
     pub(crate) async fn call<M: UnaryRequest>(&self, message: M) -> Result<M::Response, Error> {
         self.in_time(self.session.call(message, RESPONSE_BYTES_MAX)).await

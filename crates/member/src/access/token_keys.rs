@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::jwt::Jwt;
+use crate::duties::{Duties, Duty};
 
 /// The time to live if none is given, as in etcd.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
@@ -86,6 +87,16 @@ impl TokenKeys {
         Ok(Self { method: method.to_owned(), ttl, private, public, state })
     }
 
+    /// The signing method.
+    pub(crate) fn method(&self) -> &str {
+        &self.method
+    }
+
+    /// How long a token is valid.
+    pub(crate) const fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
     /// The keys that are currently used to sign and verify.
     pub(super) fn current(&self) -> Arc<Jwt> {
         Arc::clone(&self.state.read().current)
@@ -104,16 +115,20 @@ impl TokenKeys {
     }
 
     /// Reloads changed key files until `stop` changes.
-    pub(crate) async fn keep_current(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
+    pub(crate) async fn keep_current(self: Arc<Self>, duties: Arc<Duties>, mut stop: watch::Receiver<bool>) {
         loop {
             let keys = Arc::clone(&self);
             // On a blocking thread, since the files may be on a network mount. The task fails only at shutdown.
             match tokio::task::spawn_blocking(move || keys.refresh()).await.ok().flatten() {
                 None => {}
-                Some(Ok(())) => info!("reloaded the JWT keys; clients must authenticate again"),
-                Some(Err(reason)) => warn!(
-                    %reason, "cannot load the changed JWT keys; the previous keys stay in use until the files are fixed"
-                ),
+                Some(Ok(())) => {
+                    info!("reloaded the JWT keys; clients must authenticate again");
+                    duties.on_success(Duty::ReloadTokenKeys);
+                }
+                Some(Err(reason)) => {
+                    let reason = format!("{reason}; the previous keys stay in use until the files are fixed");
+                    duties.on_lasting_failure(Duty::ReloadTokenKeys, &reason);
+                }
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}

@@ -1,81 +1,78 @@
 //! Automatic compaction of history, as in etcd: by age, or by number of revisions.
 //!
 //! Invariant: history that the policy keeps is never compacted. Every member records which revision was current when,
-//! so that a new leader knows how old revisions are; only the leader compacts.
+//! in [timers](crate::timers) that survive restarts, and adopts the records of others; only the leader compacts.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Instant, Revision};
+use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
 use mvcc::{Command, Compact, Reject};
 use tokio::sync::watch;
-use tracing::{debug, info};
+use tracing::info;
 
-use crate::clock;
 use crate::config::AutoCompaction;
+use crate::duties::Duty;
 use crate::errors::Error;
-use crate::request::{Context, Inspection, RequestPath, Writer};
+use crate::request::{Context, Inspection, Peers, RequestPath, Writer};
 use crate::state::MemberState;
+use crate::timers::{AGES, Ages, RevisionTimes};
 
-/// History is compacted once per retention, or once per this time if that is shorter. Revisions are recorded ten times
-/// as often.
+/// History is compacted once per retention, or once per this time if that is shorter.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(3600);
-/// How often the number of revisions is checked.
+/// How often history is compacted if a number of revisions is kept.
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
+/// A new leader compacts within this time, and a failed compaction is retried after it.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The first cluster version whose members serve [`AGES`].
+const AGES_SINCE: ClusterVersion = ClusterVersion(6);
 
 /// When to compact, and up to where.
 #[derive(Debug)]
 pub struct AutoCompactor {
     policy: AutoCompaction,
-    /// The revisions that were recorded, oldest first, as far back as the retention.
-    samples: VecDeque<Revision>,
     compacted: Revision,
     /// No compaction before this time.
     due: Instant,
 }
 
 impl AutoCompactor {
-    /// Starts to apply a retention policy at `now`.
-    pub fn new(policy: AutoCompaction, now: Instant) -> Self {
-        let first = match policy {
-            AutoCompaction::Periodic(retention) => retention,
-            AutoCompaction::Revisions(_) => Duration::ZERO,
-        };
-        Self { policy, samples: VecDeque::new(), compacted: Revision(0), due: now + first }
+    /// Starts to apply a retention policy. History that is already too old is compacted at once.
+    pub const fn new(policy: AutoCompaction) -> Self {
+        Self { policy, compacted: Revision(0), due: Instant(0) }
     }
 
     /// Time between two calls of `poll`.
     pub fn interval(&self) -> Duration {
+        (self.period() / 10).clamp(Duration::from_millis(1), POLL_INTERVAL_MAX)
+    }
+
+    /// Time between two compactions.
+    pub fn period(&self) -> Duration {
         match self.policy {
-            AutoCompaction::Periodic(retention) => (retention.min(PERIOD_MAX) / 10).max(Duration::from_millis(1)),
+            AutoCompaction::Periodic(retention) => retention.min(PERIOD_MAX),
             AutoCompaction::Revisions(_) => REVISIONS_INTERVAL,
         }
     }
 
-    /// Records the current revision; returns the revision to compact now, if there is one.
-    pub fn poll(&mut self, now: Instant, current: Revision) -> Option<Revision> {
+    /// Records a revision that was reached by `now`; returns the revision to compact now, if there is one.
+    pub fn poll(&self, now: Instant, current: Revision, times: &mut RevisionTimes) -> Option<Revision> {
         let revision = match self.policy {
             AutoCompaction::Periodic(retention) => {
-                let polls = retention.as_nanos() / self.interval().as_nanos();
-                self.samples.push_back(current);
-                // Keep one more sample than there are intervals, so that the oldest is a full retention period old.
-                if self.samples.len() as u128 > polls + 1 {
-                    self.samples.pop_front();
-                }
-                self.samples[0]
+                times.add([(now, current)]);
+                times.expire(now, retention)?
             }
             AutoCompaction::Revisions(kept) => Revision(current.0.saturating_sub(kept)),
         };
-        (now >= self.due && revision.0 > 0 && revision > self.compacted).then_some(revision)
+        // A store that replays its log or catches up may be behind the samples.
+        (now >= self.due && self.compacted < revision && revision <= current).then_some(revision)
     }
 
-    /// Records that `revision` has been compacted, by this member or by a client.
+    /// Records that the compaction for a `revision` that `poll` has returned is done, or was not needed.
     pub fn on_compacted(&mut self, now: Instant, revision: Revision) {
         self.compacted = revision;
-        if let AutoCompaction::Periodic(retention) = self.policy {
-            self.due = now + retention.min(PERIOD_MAX);
-        }
+        self.due = now + self.period();
     }
 }
 
@@ -84,6 +81,7 @@ pub(super) struct CompactionTask {
     state: Arc<MemberState>,
     writer: Arc<Writer>,
     inspection: Arc<Inspection>,
+    peers: Arc<Peers>,
 }
 
 impl CompactionTask {
@@ -92,33 +90,19 @@ impl CompactionTask {
             state: Arc::clone(&path.state),
             writer: Arc::clone(&path.writer),
             inspection: Arc::clone(&path.inspection),
+            peers: Arc::clone(&path.peers),
         }
     }
 
     /// Compacts by the policy until `stop` changes.
     pub(super) async fn run(self, policy: AutoCompaction, mut stop: watch::Receiver<bool>) {
-        let me = self.state.me;
-        let mut compactor = AutoCompactor::new(policy, clock::now());
+        let mut compactor = AutoCompactor::new(policy);
+        let mut adopted = BTreeSet::new();
         loop {
-            // A fault of the engine is reported elsewhere, and stops the node. An outdated revision only retains more.
-            if let Ok(current) = self.inspection.revision().await {
-                let due = compactor.poll(clock::now(), current);
-                let is_leader = self.state.node_status.look(|status| status.leader == Some(me));
-                if let Some(due) = due.filter(|_| is_leader)
-                    && let Some(revision) = self.without_gaps(policy, due).await
-                {
-                    match self.writer.write(&Context::MEMBER, &Command::Compact(Compact { revision })).await {
-                        Ok(_) => {
-                            info!(%revision, "history compacted, see --auto-compaction-retention");
-                            compactor.on_compacted(clock::now(), revision);
-                        }
-                        Err(Error::Rejected(Reject::Compacted)) => {
-                            compactor.on_compacted(clock::now(), revision);
-                        }
-                        // Retried in the next iteration.
-                        Err(status) => debug!(%status, %revision, "cannot compact history"),
-                    }
-                }
+            let result = self.maybe_compact(&mut compactor).await;
+            self.state.duties.record(Duty::CompactHistory, &result);
+            if matches!(policy, AutoCompaction::Periodic(_)) {
+                self.adopt_ages(&mut adopted).await;
             }
             tokio::select! {
                 () = tokio::time::sleep(compactor.interval()) => {}
@@ -127,13 +111,49 @@ impl CompactionTask {
         }
     }
 
-    /// The revision to compact in place of `due`. With several partitions revisions have gaps, which must not count as
-    /// retained revisions.
-    async fn without_gaps(&self, policy: AutoCompaction, due: Revision) -> Option<Revision> {
-        let AutoCompaction::Revisions(kept) = policy else { return Some(due) };
-        let counted = self.inspection.revision_before_last(kept);
-        // Retried in the next iteration.
-        counted.await.inspect_err(|status| debug!(%status, "cannot count revisions")).ok()?
+    /// Fetches the ages of revisions once from each voter. They cover the time before this member joined, and that in
+    /// which it was down. A voter that does not respond is tried again in the next call.
+    async fn adopt_ages(&self, adopted: &mut BTreeSet<NodeId>) {
+        if self.state.member_list.cluster_version() < AGES_SINCE {
+            return;
+        }
+        let voters = self.state.other_voters(GroupId::META);
+        adopted.retain(|id| voters.contains(id));
+        for id in voters {
+            if adopted.contains(&id) || !self.state.metrics.traffic.is_connected(id) {
+                continue;
+            }
+            let responses: Vec<Ages> = self.peers.call_each(BTreeSet::from([id]), AGES, &()).await;
+            if let Some(ages) = responses.first() {
+                self.state.timers.adopt_revisions(ages);
+                adopted.insert(id);
+            }
+        }
+    }
+
+    async fn maybe_compact(&self, compactor: &mut AutoCompactor) -> Result<(), Error> {
+        let MemberState { me, node_status, timers, .. } = &*self.state;
+        // An outdated revision only retains more.
+        let current = self.inspection.revision().await?;
+        let due = timers.with(|times| compactor.poll(timers.now(), current, &mut times.revisions));
+        let Some(due) = due else { return Ok(()) };
+        if node_status.look(|status| status.leader != Some(*me)) {
+            return Ok(());
+        }
+        let revision = match compactor.policy {
+            AutoCompaction::Periodic(_) => Some(due),
+            // With several partitions revisions have gaps, which must not count as retained revisions.
+            AutoCompaction::Revisions(kept) => self.inspection.revision_before_last(kept).await?,
+        };
+        if let Some(revision) = revision {
+            match self.writer.write(&Context::MEMBER, &Command::Compact(Compact { revision })).await {
+                Ok(_) => info!(%revision, "history compacted, see --auto-compaction-retention"),
+                Err(Error::Rejected(Reject::Compacted)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        compactor.on_compacted(timers.now(), due);
+        Ok(())
     }
 }
 
@@ -141,15 +161,16 @@ impl CompactionTask {
 mod tests {
     use super::*;
 
-    /// Polls at the compactor's interval, with `per_poll` new revisions each time; returns the time and revision of
+    /// Polls ten times per period, with `per_poll` new revisions each time; returns the time and revision of
     /// each compaction.
     fn compactions(policy: AutoCompaction, polls: u32, per_poll: i64) -> Vec<(u64, i64)> {
         let start = Instant::default();
-        let mut compactor = AutoCompactor::new(policy, start);
+        let mut compactor = AutoCompactor::new(policy);
+        let mut times = RevisionTimes::default();
         let mut found = Vec::new();
         for poll in 0..polls {
-            let now = start + compactor.interval() * poll;
-            if let Some(revision) = compactor.poll(now, Revision(1 + i64::from(poll) * per_poll)) {
+            let now = start + compactor.period() / 10 * poll;
+            if let Some(revision) = compactor.poll(now, Revision(1 + i64::from(poll) * per_poll), &mut times) {
                 found.push((now.since(start).as_secs(), revision.0));
                 compactor.on_compacted(now, revision);
             }
@@ -174,8 +195,17 @@ mod tests {
 
     #[test]
     fn a_number_of_revisions_is_kept() {
-        let found = compactions(AutoCompaction::Revisions(1000), 5, 400);
-        assert_eq!(found, [(900, 201), (1200, 601)]);
+        let found = compactions(AutoCompaction::Revisions(1000), 46, 40);
+        assert_eq!(found, [(750, 1), (1050, 401), (1350, 801)]);
+    }
+
+    #[test]
+    fn a_restarted_store_is_compacted_as_soon_as_it_has_replayed_its_log() {
+        let compactor = AutoCompactor::new(AutoCompaction::Periodic(PERIOD_MAX));
+        let mut times = RevisionTimes::default();
+        times.add([(Instant(0), Revision(50))]);
+        let due = [1, 70].map(|current| compactor.poll(Instant(0) + PERIOD_MAX, Revision(current), &mut times));
+        assert_eq!(due, [None, Some(Revision(50))]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use tls::certificate::{Expiry, date, now};
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::duties::Duties;
 use crate::shared::certificates::Certificates;
 
 /// How often the files are checked for changes.
@@ -18,15 +19,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Reloads certificates and warns of their expiry until `stop` changes.
-pub async fn keep_current(certificates: Arc<Certificates>, mut stop: watch::Receiver<bool>) {
+pub async fn keep_current(certificates: Arc<Certificates>, duties: Arc<Duties>, mut stop: watch::Receiver<bool>) {
     if certificates.client.is_none() && certificates.peer.is_none() {
         return;
     }
     let mut reminders = Reminders::default();
     loop {
         let reloaded = Arc::clone(&certificates);
+        let duties = Arc::clone(&duties);
         // On a blocking thread, since the files may be on a network mount. The task fails only at shutdown.
-        drop(tokio::task::spawn_blocking(move || reloaded.refresh()).await);
+        drop(tokio::task::spawn_blocking(move || reloaded.refresh(&duties)).await);
         reminders.log_expiry(certificates.kept());
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}

@@ -14,9 +14,9 @@ use node::member::HostError as _;
 use placement::admin::Cluster;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tracing::debug;
 
 use crate::clock::unix_ms;
+use crate::duties::Duty;
 use crate::errors::Error;
 use crate::events::changes::{Changes, abridged};
 use crate::events::observation::{Facts, Observation};
@@ -99,8 +99,14 @@ impl EventRecorder {
             entries.extend(self.overload_event(&name, &mut overload).filter(|_| entries.len() < OWN_EVENTS_MAX));
             if !entries.is_empty() && self.is_enabled() && !state.node_status.is_learner() {
                 match self.append(JournalAppend { entries: entries.clone(), observation: None }).await {
-                    Err(error) if !error.is_unknown() => sleep(OBSERVATION_INTERVAL).await,
-                    Ok(()) | Err(_) => entries.clear(),
+                    Err(error) if !error.is_unknown() => {
+                        state.duties.on_failure(Duty::RecordOwnEvents, &error);
+                        sleep(OBSERVATION_INTERVAL).await;
+                    }
+                    Ok(()) | Err(_) => {
+                        entries.clear();
+                        state.duties.on_success(Duty::RecordOwnEvents);
+                    }
                 }
             }
         }
@@ -135,6 +141,7 @@ impl EventRecorder {
             let (leader, term) = self.state.node_status.look(|status| (status.leader, status.ballot.round));
             leadership.take_if(|known| leader != Some(self.state.me) || known.term != term);
             if leader != Some(self.state.me) || !self.is_enabled() {
+                self.state.duties.on_success(Duty::RecordClusterEvents);
                 continue;
             }
             let elected = || Leadership {
@@ -148,7 +155,8 @@ impl EventRecorder {
             if Instant::now() >= leadership.due {
                 leadership.due = Instant::now() + OBSERVATION_INTERVAL;
                 // The next observation finds the same changes.
-                drop(self.observe(leadership).await.inspect_err(|error| debug!(%error, "cannot record events")));
+                let observed = self.observe(leadership).await;
+                self.state.duties.record(Duty::RecordClusterEvents, &observed);
             }
         }
     }

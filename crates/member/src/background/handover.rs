@@ -13,8 +13,10 @@ use base::{GroupId, Index};
 use futures_util::future::join_all;
 use node::{AppliedIndexes, Condition, Event};
 use tokio::sync::watch;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
+use crate::duties::Duty;
+use crate::errors::Error;
 use crate::request::{NodeClient, Peers, RequestPath};
 use crate::shared::disk_space::SpaceLevel;
 use crate::shared::mailbox::Mailbox;
@@ -66,21 +68,20 @@ impl LeaderTransfer {
                     self.mailbox.notify(Event::ConditionChanged(now));
                 }
             }
-            self.hand_over_stalled(&stalled).await;
+            let mut transferred = self.hand_over_stalled(&stalled).await;
             let is_leader =
                 self.state.node_status.look(|status| status.leader == Some(me) && status.membership.nodes.len() > 1);
             if is_full && was_full && is_leader {
                 warn!("no disk space for the log: transferring leadership to another member");
-                if let Err(status) = self.node.move_leader(None).await {
-                    debug!(%status, "cannot transfer leadership");
-                }
+                transferred = transferred.and(self.node.move_leader(None).await);
             }
+            self.state.duties.record(Duty::TransferLeadership, &transferred);
             was_full = is_full;
         }
     }
 
     /// Transfers each stuck group to a voter that has applied more. Group 0 goes first, or colocated ones would return.
-    async fn hand_over_stalled(&self, stalled: &AppliedIndexes) {
+    async fn hand_over_stalled(&self, stalled: &AppliedIndexes) -> Result<(), Error> {
         let led = self.state.node_status.led();
         let stalled = || stalled.iter().filter(|(group, _)| led.contains(group));
         let health =
@@ -94,12 +95,9 @@ impl LeaderTransfer {
                 successors.entry(GroupId::META).or_insert(successor);
             }
         }
-        let transfers = successors.into_iter().filter(|(group, _)| led.contains(group)).map(|(group, to)| async move {
-            if let Err(status) = self.node.move_leader_of(group, Some(to)).await {
-                debug!(%group, %status, "cannot transfer leadership");
-            }
-        });
-        join_all(transfers).await;
+        successors.retain(|group, _| led.contains(group));
+        let transfers = successors.into_iter().map(|(group, to)| self.node.move_leader_of(group, Some(to)));
+        join_all(transfers).await.into_iter().collect()
     }
 }
 

@@ -9,8 +9,8 @@ use base::ClusterVersion;
 use mvcc::{Command, ReplicationChange};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tracing::{debug, error};
 
+use crate::duties::Duty;
 use crate::errors::Error;
 use crate::request::{Context, Writer, history_id};
 use crate::state::MemberState;
@@ -21,7 +21,12 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// Runs until the cluster has a history ID, or `stop` changes.
 pub(super) async fn run(state: Arc<MemberState>, writer: Arc<Writer>, mut stop: watch::Receiver<bool>) {
     tokio::select! {
-        result = commit(&state, &writer) => result.unwrap_or_else(|error| error!(%error, "cannot read the history ID")),
+        result = commit(&state, &writer) => match result {
+            Ok(()) => state.duties.on_success(Duty::CommitHistoryId),
+            Err(error) => {
+                state.duties.on_lasting_failure(Duty::CommitHistoryId, &format!("{error}; the next start retries"));
+            }
+        },
         _ = stop.changed() => {}
     }
 }
@@ -32,7 +37,7 @@ async fn commit(state: &MemberState, writer: &Writer) -> Result<(), Error> {
         if is_leader && state.member_list.cluster_version() >= ClusterVersion::HISTORY_ID {
             let command = Command::Replication(Box::new(ReplicationChange::History(history_id::random())));
             if let Err(error) = writer.write(&Context::MEMBER, &command).await {
-                debug!(%error, "cannot commit the history ID; retrying");
+                state.duties.on_failure(Duty::CommitHistoryId, &error);
                 sleep(RETRY_BACKOFF).await;
             }
         }

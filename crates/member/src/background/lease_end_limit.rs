@@ -10,8 +10,9 @@ use base::{ClusterVersion, GroupId};
 use mvcc::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tracing::{debug, info};
+use tracing::info;
 
+use crate::duties::Duty;
 use crate::errors::Error;
 use crate::memory::delete_bytes_max;
 use crate::request::NodeClient;
@@ -23,16 +24,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(state: Arc<MemberState>, node: Arc<NodeClient>, mut stop: watch::Receiver<bool>) {
     let follow = async {
         let mut current = BTreeSet::new();
+        let mut limit = delete_bytes_max();
         loop {
             sleep(POLL_INTERVAL).await;
+            if limit != delete_bytes_max() {
+                limit = delete_bytes_max();
+                current.clear();
+            }
             let led = BTreeSet::from_iter(state.node_status.led());
             current = &current & &led;
+            let mut result = Ok(());
             for group in &led - &current {
                 match update(&state, &node, group).await {
                     Ok(is_current) => current.extend(is_current.then_some(group)),
-                    Err(error) => debug!(%error, %group, "cannot set the limit for the end of a lease; retrying"),
+                    Err(error) => result = Err(format!("group {group}: {error}")),
                 }
             }
+            state.duties.record(Duty::SetLeaseEndLimit, &result);
         }
     };
     tokio::select! {

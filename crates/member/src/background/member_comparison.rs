@@ -24,6 +24,7 @@ use placement::Table;
 use tokio::sync::watch;
 use tracing::{error, warn};
 
+use crate::duties::Duty;
 use crate::errors::Error;
 use crate::metrics::Metrics;
 use crate::request::{Context, Inspection, NodeClient, OnLearner, Peers, RequestPath, Writer};
@@ -39,6 +40,12 @@ const HASHED_BYTES_MAX: u64 = 100_000_000_000;
 const TIEBREAK_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to compare while waiting for a member that could break a tie.
 const TIEBREAK_INTERVAL: Duration = Duration::from_secs(10);
+/// A leader checks this often whether a comparison is due, or ten times per interval.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// A comparison is expensive, so a new leader lets the cluster recover for this time, or for a tenth of the interval.
+const ELECTION_DELAY_MAX: Duration = Duration::from_secs(300);
+/// The first comparison, and that after a failure, is due after this time, unless the interval is shorter.
+const RETRY_BACKOFF: Duration = Duration::from_secs(3600);
 /// The member of an alarm that concerns the whole cluster, as in etcd.
 const WHOLE_CLUSTER: NodeId = NodeId(0);
 
@@ -136,43 +143,63 @@ impl Comparer {
         }
     }
 
-    /// Compares every `interval`, while this member leads, until `stop` changes.
+    /// Compares every `interval`, while this member leads, until `stop` changes. A comparison that becomes due on a
+    /// follower stays due, so that elections cannot skip it.
     pub(super) async fn run(self, interval: Duration, mut stop: watch::Receiver<bool>) {
-        let me = self.state.me;
+        let MemberState { me, duties, metrics, node_status, timers, .. } = &*self.state;
+        let Metrics { member_comparisons, incomplete_comparisons, .. } = &**metrics;
+        let backoff = interval.min(RETRY_BACKOFF);
+        let mut due = timers.with(|times| times.compared.map_or(times.created + backoff, |last| last + interval));
+        let mut elected = None;
         let mut mismatches = BTreeMap::<Option<GroupId>, Mismatch>::new();
-        loop {
-            let pause = mismatches.values().map(|mismatch| mismatch.pause(interval)).min().unwrap_or(interval);
-            tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                _ = stop.changed() => return,
-            }
-            if self.state.node_status.look(|status| status.leader != Some(me)) {
+        while tokio::time::timeout(POLL_INTERVAL_MAX.min(interval / 10), stop.changed()).await.is_err() {
+            if node_status.look(|status| status.leader != Some(*me)) {
+                elected = None;
                 mismatches.clear();
+                duties.on_success(Duty::CompareMembers);
                 continue;
             }
-            let comparisons = match self.state.stores.placement() {
-                Some(table) => self.request_replica_hashes(&table).await,
-                None => self.request_hashes(me).await.map(|whole| vec![whole]),
-            };
-            match comparisons {
-                Ok(comparisons) => {
-                    let is_complete = comparisons.iter().all(|made| made.replies.len() >= made.holders);
-                    mismatches.retain(|partition, _| comparisons.iter().any(|made| made.partition == *partition));
-                    for comparison in comparisons {
-                        let mismatch = mismatches.entry(comparison.partition).or_default();
-                        let was_known = mismatch.since.is_some();
-                        let step = mismatch.step(Instant::now(), &comparison.replies, comparison.holders);
-                        self.act(step, was_known, &comparison).await;
-                    }
-                    let Metrics { member_comparisons, incomplete_comparisons, .. } = &*self.state.metrics;
-                    (if is_complete { member_comparisons } else { incomplete_comparisons }).add(1);
+            let now = timers.now();
+            let led_for = now.since(*elected.get_or_insert(now));
+            if now < due || led_for < ELECTION_DELAY_MAX.min(interval / 10) {
+                continue;
+            }
+            let result = self.compare(&mut mismatches).await;
+            let pause = mismatches.values().map(|mismatch| mismatch.pause(interval)).min().unwrap_or(interval);
+            due = timers.now() + if result.is_ok() { pause } else { pause.min(backoff) };
+            match result {
+                Ok(true) => {
+                    timers.with(|times| times.compared = Some(timers.now()));
+                    member_comparisons.add(1);
+                    duties.on_success(Duty::CompareMembers);
+                }
+                Ok(false) => {
+                    incomplete_comparisons.add(1);
+                    duties.on_failure(Duty::CompareMembers, &"a member was left out; the leader's log says why");
                 }
                 Err(status) => {
                     warn!(%status, "cannot compare the members' data");
-                    self.state.metrics.incomplete_comparisons.add(1);
+                    incomplete_comparisons.add(1);
+                    duties.on_failure(Duty::CompareMembers, &status);
                 }
             }
         }
+    }
+
+    /// Compares once, and raises the alarms. Returns whether every replica was included.
+    async fn compare(&self, mismatches: &mut BTreeMap<Option<GroupId>, Mismatch>) -> Result<bool, Error> {
+        let comparisons = match self.state.stores.placement() {
+            Some(table) => self.request_replica_hashes(&table).await?,
+            None => vec![self.request_hashes(self.state.me).await?],
+        };
+        mismatches.retain(|partition, _| comparisons.iter().any(|made| made.partition == *partition));
+        for comparison in &comparisons {
+            let mismatch = mismatches.entry(comparison.partition).or_default();
+            let was_known = mismatch.since.is_some();
+            let step = mismatch.step(Instant::now(), &comparison.replies, comparison.holders);
+            self.act(step, was_known, comparison).await;
+        }
+        Ok(comparisons.iter().all(|made| made.replies.len() >= made.holders))
     }
 
     /// Requests every member's hash of the latest revision.

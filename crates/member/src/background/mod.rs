@@ -8,6 +8,8 @@
 //! - `events`, `history_id`, `lease_end_limit`: record events, the history ID and the limit for deletes in the log.
 //! - `certificates`: reloads them, and warns before they expire.
 //! - `readiness`: detects the end of the startup. `copiers`: runs the copies of splits and merges.
+//!
+//! A task that retries after a failure reports to [`crate::duties`]. One with a long period uses [`crate::timers`].
 
 use std::sync::Arc;
 
@@ -24,6 +26,7 @@ mod handover;
 mod history_id;
 mod lease_end_limit;
 mod member_comparison;
+mod name_lookups;
 mod peer_address;
 mod quota_advice;
 mod quota_alarm;
@@ -31,6 +34,7 @@ mod quota_usage;
 mod readiness;
 mod repair;
 mod revision_gaps;
+mod saved_timers;
 
 /// Spawns the background tasks of a member on the current runtime. They run until `stop` changes.
 pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Receiver<bool>) {
@@ -41,14 +45,16 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
     tokio::spawn(history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
     tokio::spawn(lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
+    tokio::spawn(saved_timers::run(Arc::clone(state), stop.clone()));
     tokio::spawn(repair::Repair::new(path).run(stop.clone()));
     tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
     tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
-    tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), stop.clone()));
+    tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), Arc::clone(&state.duties), stop.clone()));
+    tokio::spawn(name_lookups::run(Arc::clone(state), stop.clone()));
     tokio::spawn(peer_address::AddressCheck::new(state).run(stop.clone()));
     if let Some(keys) = state.access.token_keys() {
-        tokio::spawn(keys.keep_current(stop.clone()));
+        tokio::spawn(keys.keep_current(Arc::clone(&state.duties), stop.clone()));
     }
     tokio::spawn(copiers::run(Arc::clone(&path.member), Arc::clone(&state.stores), stop.clone()));
     tokio::spawn(Arc::clone(&path.members).promote_new_members(stop.clone()));

@@ -15,8 +15,10 @@ use base::{NodeId, Revision};
 use kernel::Status;
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command};
 use tokio::sync::watch;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
+use crate::duties::Duty;
+use crate::errors::Error;
 use crate::host::maintenance::Maintenance;
 use crate::request::{Context, RequestPath, Writer};
 use crate::shared::disk_space::SpaceLevel;
@@ -120,6 +122,7 @@ impl QuotaAlarm {
                 false => state.is_size_known(storage, &self.state.node_status).then(|| storage.sizes.taken()),
             };
             let disk = self.state.disk.space_level();
+            let mut changed = Ok(());
             match step(disk, taken, quota, is_raised, state.warned) {
                 AlarmAction::Nothing => {}
                 // The repair needs its space only for a while, and the other members can accept writes meanwhile.
@@ -131,33 +134,36 @@ impl QuotaAlarm {
                     );
                     state.warned = true;
                 }
-                AlarmAction::Raise => self.change(own_alarm, true, disk).await,
+                AlarmAction::Raise => changed = self.change(own_alarm, true, disk).await,
                 AlarmAction::Clear => {
                     state.warned = false;
-                    self.change(own_alarm, false, disk).await;
+                    changed = self.change(own_alarm, false, disk).await;
                 }
             }
             let is_nearly_full = quota.is_some_and(|quota| storage.sizes.taken() > percent(quota, WARNING_PERCENT));
             maybe_reclaim_space(maintenance, is_nearly_full || is_raised, disk, &mut state);
-            self.clear_for_removed_members().await;
+            let cleared = self.clear_for_removed_members().await;
+            // A failed change is retried in the next iteration.
+            self.state.duties.record(Duty::ChangeAlarm, &changed.and(cleared));
         }
     }
 
     /// Each member clears its own alarm, so the leader must do it for one that has left.
-    async fn clear_for_removed_members(&self) {
+    async fn clear_for_removed_members(&self) -> Result<(), Error> {
         if !self.state.quota.is_out_of_space()
             || self.state.node_status.look(|status| status.leader != Some(self.state.me))
         {
-            return;
+            return Ok(());
         }
         for alarm in self.state.quota.alarms() {
             if alarm.kind == AlarmKind::NoSpace && self.state.member_list.was_removed(alarm.member) {
-                self.change(alarm, false, SpaceLevel::Ample).await;
+                self.change(alarm, false, SpaceLevel::Ample).await?;
             }
         }
+        Ok(())
     }
 
-    async fn change(&self, alarm: Alarm, raise: bool, disk: SpaceLevel) {
+    async fn change(&self, alarm: Alarm, raise: bool, disk: SpaceLevel) -> Result<(), Error> {
         let Alarm { member: NodeId(member), .. } = alarm;
         match self.writer.write(&Context::MEMBER, &Command::Alarm(AlarmChange { alarm, raise })).await {
             Ok(_) if raise && disk > SpaceLevel::Ample => warn!(
@@ -169,9 +175,9 @@ impl QuotaAlarm {
                 "quota used up: writes are refused until space is freed; delete keys and compact history"
             ),
             Ok(_) => info!(member = %format_args!("{member:x}"), "space is available again: writes are accepted"),
-            // Retried in the next iteration.
-            Err(status) => debug!(%status, raise, "cannot change the alarm"),
+            Err(error) => return Err(error),
         }
+        Ok(())
     }
 }
 

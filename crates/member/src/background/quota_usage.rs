@@ -13,8 +13,9 @@ use bytes::Bytes;
 use mvcc::{Journal, Limit, Usage, View};
 use placement::Role;
 use tokio::sync::watch;
-use tracing::{debug, warn};
+use tracing::warn;
 
+use crate::duties::Duty;
 use crate::errors::Error;
 use crate::events::observation::Observation;
 use crate::limits::{Fill, USAGE};
@@ -50,7 +51,8 @@ impl QuotaUsage {
         };
         let exchanges = async {
             loop {
-                self.exchange().await;
+                let exchanged = self.exchange().await;
+                self.state.duties.record(Duty::ReportQuotas, &exchanged);
                 tokio::time::sleep(INTERVAL).await;
             }
         };
@@ -66,15 +68,17 @@ impl QuotaUsage {
         let MemberState { limits, stores, .. } = &*self.state;
         let prefixes = limits.quota_prefixes();
         limits.meters.retain(&prefixes);
+        let mut result = Ok(());
         for prefix in &prefixes {
             let topology = stores.topology();
             for group in stores.each().into_keys().filter(|group| topology.role(*group) != Role::Retired) {
                 if let Err(error) = self.maybe_scan(group, prefix).await {
                     limits.meters.forget(group);
-                    warn!(%group, prefix = %prefix.escape_ascii(), %error, "cannot measure a quota; retrying");
+                    result = Err(format!("group {group}: {error}"));
                 }
             }
         }
+        self.state.duties.record(Duty::MeasureQuotas, &result);
     }
 
     async fn maybe_scan(&self, group: GroupId, prefix: &Bytes) -> Result<(), Error> {
@@ -96,11 +100,12 @@ impl QuotaUsage {
         Ok(())
     }
 
-    async fn exchange(&self) {
+    async fn exchange(&self) -> Result<(), String> {
         let MemberState { me, limits, stores, node_status, member_list, .. } = &*self.state;
         // A restored cluster may have limits before it has raised its version.
         if limits.quota_prefixes().is_empty() || member_list.cluster_version() < ClusterVersion::LIMITS {
-            return limits.forget_reports();
+            limits.forget_reports();
+            return Ok(());
         }
         let live = stores.routing.partitions();
         let held: Vec<_> = live.iter().copied().filter(|group| stores.is_complete(*group)).collect();
@@ -113,14 +118,13 @@ impl QuotaUsage {
             });
             let recorded =
                 |limit: &Limit| observed.as_ref().map_or(Fill::Below, |it| Observation::of(it).fill_of(limit));
-            return limits.decide_quotas((&held, &live), is_one_lost, &recorded, Instant::now());
+            limits.decide_quotas((&held, &live), is_one_lost, &recorded, Instant::now());
+            return Ok(());
         }
         limits.forget_reports();
-        let Some(leader) = leader else { return };
+        let Some(leader) = leader else { return Ok(()) };
         let reported = tokio::time::timeout(EXCHANGE_TIMEOUT, self.report(leader, &held)).await;
-        if let Err(error) = reported.unwrap_or_else(|timeout| Err(timeout.to_string())) {
-            debug!(%error, "cannot report the usage of quotas to the leader");
-        }
+        reported.unwrap_or_else(|_| Err(format!("no response within {EXCHANGE_TIMEOUT:?}")))
     }
 
     async fn report(&self, leader: NodeId, held: &[GroupId]) -> Result<(), String> {

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
 use crate::clock::unix_ms;
+use crate::duties::Duty;
 use crate::events::{entry, warning};
 use crate::request::health::{Health, HealthRequest, UndamagedReplica};
 use crate::request::{Peers, RequestPath, TopologyEditor};
@@ -261,7 +262,8 @@ impl Repair {
             }
         }
         if let Err(fault) = blocking(move || engines.remove()).await {
-            warn!(%fault, "cannot delete the damaged engine; the next start tries again");
+            let reason = format!("{fault}; the next start retries");
+            self.state.duties.on_lasting_failure(Duty::DeleteDamagedEngine, &reason);
         }
         damage.end_repair();
         // The damaged files may not have been removed, for example because of a crash.

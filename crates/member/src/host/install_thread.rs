@@ -18,6 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::duties::{Duties, Duty};
 use crate::host::applier::{Applier, Change, Received};
 use crate::host::maintenance::Maintenance;
 
@@ -32,6 +33,7 @@ pub(crate) enum InstallJob {
 
 pub(crate) struct InstallThread {
     pub(crate) applier: Arc<Applier>,
+    pub(crate) duties: Arc<Duties>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) node: UnboundedSender<Vec<Event>>,
     pub(crate) stop: watch::Receiver<bool>,
@@ -60,9 +62,14 @@ impl InstallThread {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {
+                    let mut result = Ok(());
                     for change in std::mem::take(&mut waiting) {
-                        waiting.extend(self.try_change(&change)?.map(|_| change));
+                        if let Some(fault) = self.try_change(&change)? {
+                            result = Err(fault);
+                            waiting.push(change);
+                        }
                     }
+                    self.duties.record(Duty::ChangeReplicas, &result);
                 }
             }
         }
@@ -188,6 +195,7 @@ mod tests {
                 blocked: Default::default(),
             };
             let installer = InstallThread {
+                duties: Arc::default(),
                 applier: Arc::clone(&applier),
                 maintenance: Arc::clone(&maintenance),
                 node: wake,

@@ -216,7 +216,9 @@ impl NodeThread {
         self.apply.send_to_thread();
         self.transport.flush();
         self.outbox.flush();
-        self.transport.follow_members();
+        if self.transport.follow_members() {
+            self.link_meter.forget(|id| self.transport.was_removed(id));
+        }
         self.applied.end_turn(self.node.waits_for_apply(), events);
         self.publish(now)
     }

@@ -17,14 +17,20 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::clock::random;
+use crate::duties::{Duties, Duty};
 use crate::host::maintenance::Maintenance;
 use crate::host::throttle::Worker;
 use crate::store::Stores;
+use crate::timers::{Timers, Times};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The first scrub begins between half of this and this long after the start, so that frequent restarts do not prevent
-/// it, and members that start together do not scrub together.
+/// The first scrub begins between half of this and this long after the start, unless it is due earlier: the member may
+/// have been down for long, and members that start together should not scrub together.
 const FIRST_DELAY_MAX: Duration = Duration::from_secs(3600);
+/// A failed scrub is repeated after this time, unless the interval is shorter.
+const RETRY_BACKOFF: Duration = Duration::from_secs(3600);
+/// An interrupted scrub starts over. It counts as failing once restarts have delayed it by this much.
+const OVERDUE_MAX: Duration = Duration::from_hours(48);
 
 /// The result of a scrub.
 #[derive(Clone, Debug)]
@@ -93,30 +99,52 @@ pub(crate) struct ScrubThread {
     pub(crate) stores: Arc<Stores>,
     pub(crate) log: WalReader,
     pub(crate) interval: Option<Duration>,
+    pub(crate) timers: Arc<Timers>,
+    pub(crate) duties: Arc<Duties>,
 }
 
 impl ScrubThread {
     /// Runs until [`Maintenance::stop`].
     pub(crate) fn run(&self) {
         let scrubs = &self.maintenance.scrubs;
-        let first = self.interval.map(|interval| interval.min(FIRST_DELAY_MAX).mul_f64(random_fraction()));
-        let (mut due, mut served) = (first.map(|first| Instant::now() + first), 0);
+        let mut due = self.interval.map(|interval| self.resume(interval));
+        let mut served = 0;
         while !self.maintenance.is_stopped() {
             self.verify_wanted();
             let requested = scrubs.requested.load(Ordering::Relaxed);
-            if requested == served && due.is_none_or(|due| Instant::now() < due) {
+            if requested == served && due.is_none_or(|due| self.timers.now() < due) {
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
-            due = self.interval.and_then(|interval| Instant::now().checked_add(interval));
+            let begun = self.timers.now();
             let Some(result) = self.scrub(requested, requested > served).transpose() else { continue };
             match &result {
-                Ok(scrubbed) => info!(bytes = scrubbed.bytes, "scrubbed the stored data"),
-                Err(fault) => warn!(%fault, "cannot scrub the stored data"),
+                Ok(scrubbed) => {
+                    info!(bytes = scrubbed.bytes, "scrubbed the stored data");
+                    self.timers.with(|times| times.scrubbed = Some(begun));
+                    self.duties.on_success(Duty::Scrub);
+                    due = self.interval.map(|interval| begun + interval);
+                }
+                Err(fault) => {
+                    self.duties.on_lasting_failure(Duty::Scrub, &format!("{fault}; `sinew scrub` retries at once"));
+                    due = self.interval.map(|interval| self.timers.now() + interval.min(RETRY_BACKOFF));
+                }
             }
             served = requested;
             scrubs.done.send_replace((served, Some(result)));
         }
+    }
+
+    /// Continues the schedule of the previous process. Returns when the next scrub is due.
+    fn resume(&self, interval: Duration) -> base::Instant {
+        let now = self.timers.now();
+        let delay = interval.min(FIRST_DELAY_MAX).mul_f64(random_fraction());
+        let due = self.timers.with(|times| first_due(times, now, delay, interval));
+        if now.since(due) > OVERDUE_MAX {
+            let reason = "no scrub has finished for days; let the member run for longer, or run `sinew scrub`";
+            self.duties.on_lasting_failure(Duty::Scrub, &reason);
+        }
+        due
     }
 
     /// Verifies the replicas that other members wait for.
@@ -162,6 +190,10 @@ impl ScrubThread {
     }
 }
 
+fn first_due(times: &Times, now: base::Instant, delay: Duration, interval: Duration) -> base::Instant {
+    times.scrubbed.map_or(times.created + delay, |scrubbed| (scrubbed + interval).min(now + delay))
+}
+
 fn damage_of(scrubbed: Result<(), Fault>) -> Result<Option<Fault>, Fault> {
     match scrubbed {
         Ok(()) => Ok(None),
@@ -173,4 +205,21 @@ fn damage_of(scrubbed: Result<(), Fault>) -> Result<Option<Fault>, Fault> {
 /// From 0.5 to 1.
 fn random_fraction() -> f64 {
     0.5 + (random() % 1000) as f64 / 2000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::timers::RevisionTimes;
+
+    #[test]
+    fn a_restart_never_postpones_a_scrub() {
+        let at = |hour: u64| base::Instant(0) + Duration::from_hours(hour);
+        for (scrubbed, now, due) in [(None, 0, 1), (None, 5, 1), (Some(2), 5, 6), (Some(2), 26, 26), (Some(2), 99, 26)]
+        {
+            let revisions = RevisionTimes::default();
+            let times = Times { created: at(0), scrubbed: scrubbed.map(at), compared: None, revisions };
+            assert_eq!(first_due(&times, at(now), FIRST_DELAY_MAX, Duration::from_hours(24)), at(due), "at {now}");
+        }
+    }
 }

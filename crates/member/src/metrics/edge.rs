@@ -53,6 +53,7 @@ impl EdgeGauges<'_> {
             gauge(out, "etcd_debugging_mvcc_slow_watcher_total", help, watches.slow_watchers);
         }
         gauge(out, "sinew_client_connections_open", "Client connections that are open.", self.client_connections);
+        super::write_duties(out, &metrics.duties);
         metrics.calls.write(out);
         process::write(out);
         text

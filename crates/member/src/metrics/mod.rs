@@ -30,6 +30,7 @@ use mvcc::{Alarm, AlarmKind};
 use placement::Topology;
 
 use crate::config::{API_VERSION, CLUSTER_VERSION};
+use crate::duties::{Duties, Duty};
 use crate::metrics::calls::AllCalls;
 use crate::metrics::disks::Disks;
 use crate::metrics::line_limit::LineLimit;
@@ -110,6 +111,7 @@ impl Histogram {
 #[expect(missing_docs, reason = "`render` has the help text of each metric")]
 pub struct Metrics {
     pub calls: AllCalls,
+    pub duties: Arc<Duties>,
     /// Unary calls that exceeded the slow-request threshold, and the rate limit for logging them.
     pub slow_calls: Counter,
     pub slow_call_lines: LineLimit,
@@ -295,7 +297,7 @@ impl Metrics {
         write_certificates(o, &gauges.certificates);
         self.calls.write(o);
         process::write(o);
-        self.traffic.write(o, gauges.member);
+        self.traffic.write(o, gauges.member, &gauges.members);
         counter(o, "sinew_peer_sent_messages_total", "Messages sent to peers.", &self.peer_sent_messages);
         counter(o, "sinew_peer_dropped_messages_total", "Messages dropped: peer queue full.", &self.peer_dropped);
         counter(o, "sinew_member_comparisons_total", "Corruption checks completed.", &self.member_comparisons);
@@ -320,6 +322,7 @@ impl Metrics {
         replication::render(o, &gauges.replication);
         self.refusals.write(o);
         self.disks.write(o);
+        write_duties(o, &self.duties);
         write_alarms(o, &gauges.members, &gauges.alarms);
         out
     }
@@ -339,6 +342,14 @@ fn write_alarms(out: &mut String, members: &[NodeId], alarms: &[Alarm]) {
             AlarmKind::Corrupt => "CORRUPT",
         };
         line(out, format_args!("{name}{{kind=\"{kind}\",member=\"{member:x}\"}} {is_up}"));
+    }
+}
+
+fn write_duties(out: &mut String, duties: &Duties) {
+    let name = "sinew_duty_failing";
+    header(out, name, "gauge", "Whether a background duty keeps failing.");
+    for &duty in Duty::ALL {
+        line(out, format_args!("{name}{{duty=\"{}\"}} {}", duty.label(), u8::from(duties.is_failing(duty))));
     }
 }
 

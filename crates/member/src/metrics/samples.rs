@@ -37,7 +37,7 @@ impl MetricSamples {
         let metrics = Metrics::default();
         metrics.traffic.with(NodeId(2)).connected();
         drop(metrics.calls.for_thread().start("/etcdserverpb.KV/Range", None));
-        let mut gauges = Gauges { members: vec![NodeId(1)], ..Gauges::default() };
+        let mut gauges = Gauges { members: vec![NodeId(1), NodeId(2)], ..Gauges::default() };
         let member = metrics.render(&gauges);
         gauges.certificates = vec![("clients", certificate()), ("members", certificate())];
         let tls = metrics.render(&gauges);

@@ -39,6 +39,8 @@ pub(super) fn render(out: &mut String, topology: &Topology, is_live: impl Fn(Nod
         topology.epoch.saturating_sub(topology.merges),
     );
     gauge(out, "sinew_merges_finished", "Pairs of partitions that have been merged.", topology.merges);
+    let highest = topology.live_rows().map(|(group, _)| group.0).max().unwrap_or(0);
+    gauge(out, "sinew_partition_numbers_used", "The highest partition number. Numbers are never reused.", highest);
     let help = "Whether partitions are split and merged automatically.";
     gauge(out, "sinew_partitions_automatic", help, u8::from(topology.auto.is_some()));
     let retired = topology.rows.keys().filter(|group| topology.role(**group) == Role::Retired);
@@ -86,6 +88,7 @@ mod tests {
             assert!(expected.iter().all(|wanted| out.lines().any(|line| line == *wanted)), "{out}");
         };
         check(0, &["sinew_nodes{state=\"serving\"} 4", "sinew_partitions_under_replicated 0"]);
+        check(0, &["sinew_partition_numbers_used 2"]);
         check(1, &["sinew_partitions_under_replicated 1", "sinew_partitions_unavailable 0"]);
         check(2, &["sinew_nodes{state=\"unreachable\"} 2", "sinew_partitions_unavailable 1"]);
     }

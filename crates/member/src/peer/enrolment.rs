@@ -20,9 +20,11 @@ use crate::clock::unix_ms;
 use crate::config::Config;
 use crate::peer::call::{self, ADMIT, Request};
 use crate::peer::join::{self, JoinRequest, JoinResponse, Joined};
+use crate::peer::lookups;
 use crate::peer::preflight::{DESCRIBE, Description};
 use crate::peer::survey::{self, Response};
 use crate::shared::certificates::Certificates;
+use crate::shared::settings::Settings;
 use crate::startup::{StartError, block_on};
 
 /// How long a cluster that is unreachable or has no leader is retried.
@@ -83,6 +85,7 @@ fn request_admission(
         weight: config.weight,
         token: config.join_token.clone().unwrap_or_default(),
         cluster_version: ClusterVersion::LATEST.0,
+        settings: Settings::of(config).report(),
     };
     // All nodes may share one list of addresses. This node does not respond at its own address yet.
     let urls: Vec<&String> = config.join.iter().filter(|url| !request.peer_urls.contains(url)).collect();
@@ -107,6 +110,7 @@ fn request_admission(
             if is_final {
                 return Err(format!("cannot join the cluster at {url}: {reason}"));
             }
+            lookups::rotate(url);
             if failures.insert(url, reason.clone()).as_ref() != Some(&reason) {
                 warn!(%url, %reason, "cannot join the cluster yet; retrying");
             }
@@ -192,6 +196,7 @@ mod tests {
             weight: 100,
             token: "t".into(),
             cluster_version: 3,
+            settings: Vec::new(),
         };
         let mut out = Vec::new();
         admit_call(&request).encode(&mut out);

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use base::codec::{put_bytes, put_list, put_varint};
@@ -17,13 +16,15 @@ use base::{ClusterId, ClusterVersion, DecodeError, NodeId, Reader};
 use bytes::{Bytes, BytesMut};
 use placement::Topology;
 use socket2::{Domain, SockAddr, Socket, Type};
+use tls::dial;
 
 use crate::config::{Config, InitialMember};
-use crate::peer::frame;
 use crate::peer::socket::NO_CERTIFICATES;
+use crate::peer::{frame, lookups};
 use crate::shared::certificates::Certificates;
 use crate::shared::member_list::Member;
 use crate::shared::peer_url::{self, PeerUrl};
+use crate::startup::block_on;
 
 /// Every request begins with this: "SINEWJ" and the version of the format.
 const MAGIC: &[u8; 7] = b"SINEWJ\x01";
@@ -252,7 +253,10 @@ pub fn request_admission(config: &Config, certificates: &Certificates, incarnati
                     urls.extend(others.filter(|other| !urls.contains(other)).cloned().collect::<Vec<_>>());
                     admissions.insert(url, *joined);
                 }
-                Err(error) => last_error = format!("{url}: {error}"),
+                Err(error) => {
+                    lookups::rotate(&url);
+                    last_error = format!("{url}: {error}");
+                }
             }
         }
         if let Some(joined) = agreed(&admissions) {
@@ -333,9 +337,7 @@ pub(super) fn exchange(
 fn connect(url: &PeerUrl) -> io::Result<Socket> {
     match url {
         PeerUrl::Tcp(url) => {
-            let unresolved = Err(io::Error::other("the host name resolves to no address"));
-            let connect = |address| TcpStream::connect_timeout(&address, ATTEMPT_TIMEOUT).map(Socket::from);
-            url.authority().to_socket_addrs()?.fold(unresolved, |found, address| found.or_else(|_| connect(address)))
+            block_on(connect_tcp(&url.authority())).map_err(|error| io::Error::other(error.to_string()))?
         }
         PeerUrl::Unix(url) => {
             let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
@@ -345,6 +347,17 @@ fn connect(url: &PeerUrl) -> io::Result<Socket> {
             Ok(socket)
         }
     }
+}
+
+async fn connect_tcp(authority: &str) -> io::Result<Socket> {
+    dial::resolve_within(authority, lookups::TIMEOUT).await.map_err(io::Error::other)?;
+    let Ok(connected) = tokio::time::timeout(ATTEMPT_TIMEOUT, dial::connect(authority)).await else {
+        return Err(io::Error::new(io::ErrorKind::TimedOut, dial::describe_timeout(authority, ATTEMPT_TIMEOUT)));
+    };
+    let (stream, _) = connected.map_err(io::Error::other)?;
+    let stream = stream.into_std()?;
+    stream.set_nonblocking(false)?;
+    Ok(stream.into())
 }
 
 fn round_trip(mut stream: impl Read + Write, request: &[u8]) -> Result<Bytes, String> {

@@ -41,6 +41,12 @@ impl LinkMeter {
         self.peers.entry(id).or_insert_with(new)
     }
 
+    /// Drops the state and the metrics of removed members.
+    pub(crate) fn forget(&mut self, was_removed: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|id, _| !was_removed(*id));
+        self.metrics.traffic.forget(was_removed);
+    }
+
     /// Notes an event that the node is about to handle.
     pub(crate) fn on_event(&mut self, now: Instant, event: &Event) {
         match event {
@@ -168,6 +174,23 @@ mod tests {
         assert_eq!(heartbeats.on_receive(&response(1, 7), ms(201)), None, "of another leadership");
         heartbeats.on_send(&heartbeat(2, 8), ms(20_000));
         assert_eq!(heartbeats.on_receive(&response(2, 8), ms(20_001)), Some(Duration::from_millis(1)), "7 was lost");
+    }
+
+    #[test]
+    fn removed_members_leave_only_their_bytes_in_the_totals() {
+        let metrics = Arc::<Metrics>::default();
+        let mut link_meter = LinkMeter::new(Arc::clone(&metrics), Duration::from_millis(100));
+        let all: Vec<_> = (2..367).map(NodeId).collect();
+        for &peer in &all {
+            link_meter.on_event(ms(0), &Event::PeerConnected(peer));
+            metrics.traffic.with(peer).sent_bytes.add(1);
+            link_meter.forget(|id| id < peer);
+        }
+        let mut out = String::new();
+        metrics.traffic.write(&mut out, NodeId(1), &all);
+        assert_eq!(link_meter.peers.len(), 1);
+        assert_eq!(out.matches("active_peers{").count(), 1, "{out}");
+        assert!(out.contains("peer_sent_bytes_total 365\n"), "{out}");
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub(crate) mod inbox;
 pub(crate) mod introduction;
 pub mod join;
 pub(crate) mod link_meter;
+pub mod lookups;
 mod outgoing;
 pub mod preflight;
 mod referral;

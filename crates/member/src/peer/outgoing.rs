@@ -99,11 +99,9 @@ impl Outgoing {
         self.gone.get()
     }
 
-    /// Nothing listens at the peer's address. Before the first connection, the peer may only be starting.
+    /// Nothing listens at the address at which the peer was last reached.
     pub(crate) fn mark_refused(&self) {
-        if self.was_reached.get() {
-            self.inbox.push(Event::PeerStopped(self.peer));
-        }
+        self.inbox.push(Event::PeerStopped(self.peer));
     }
 
     /// The peer cannot be reached at its known address.

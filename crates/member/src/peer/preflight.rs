@@ -18,7 +18,7 @@ use tracing::debug;
 use crate::clock;
 use crate::peer::call::{self, Request};
 use crate::peer::context::Shared;
-use crate::peer::vetting;
+use crate::peer::{lookups, vetting};
 use crate::shared::certificates::Certificates;
 use crate::shared::disk_space::low_bytes;
 use crate::shared::member_list::{Member, MemberList};
@@ -123,6 +123,7 @@ pub async fn objection(certificates: &Certificates, member_list: &MemberList, ot
         }
         response
     };
+    lookups::wait(&other.peer_urls).await;
     let response = tokio::time::timeout(FOUNDER_TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
     let log = |reason: &String| debug!(peer = %other.name, %reason, "a founding member did not check this node");
     Some(response.inspect_err(log).ok()?.refusal).filter(|refusal| !refusal.is_empty())

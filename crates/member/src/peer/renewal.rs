@@ -5,8 +5,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tracing::{debug, warn};
+use tracing::debug;
 
+use crate::duties::Duty;
 use crate::peer::context::Shared;
 use crate::peer::introduction::{self, HostMessage};
 
@@ -27,12 +28,13 @@ pub(super) async fn keep_renewing(shared: Rc<Shared>) {
         let latest = match tokio::task::spawn_blocking(renew).await {
             Ok(Ok(latest)) => latest,
             Ok(Err(fault)) => {
-                warn!(%fault, "cannot record a new start; a recent copy of this data cannot be detected as stale until the retry in an hour");
+                shared.metrics.duties.on_lasting_failure(Duty::RecordStart, &format!("{fault}; retrying hourly"));
                 continue;
             }
             // The runtime is shutting down.
             Err(_) => return,
         };
+        shared.metrics.duties.on_success(Duty::RecordStart);
         shared.latest_starts.replace(latest.clone());
         let message = HostMessage::Starts(latest);
         for peer in shared.peers.borrow().values() {

@@ -16,6 +16,8 @@ use tls::Socket;
 use tokio::time::timeout;
 
 use crate::config::Config;
+use crate::duties::Duties;
+use crate::peer::lookups;
 use crate::peer::socket::{self, PEERS, read_more, read_one_frame, send, send_frame};
 use crate::shared::certificates::Certificates;
 use crate::shared::listening::{Acceptor, BindOptions};
@@ -58,11 +60,12 @@ impl Download {
     ) -> Result<Self, String> {
         let first = config.initial_cluster.iter().flat_map(|member| &member.peer_urls).find_map(|url| PeerUrl::of(url));
         let exchange = timeout(FRAME_TIMEOUT, async {
-            let mut stream = socket::dial_as(certificates, url, first.as_ref().map(PeerUrl::host)).await?;
+            let (mut stream, _) = socket::dial(certificates, url, first.as_ref().map(PeerUrl::host)).await?;
             send_frame(&mut stream, |out| encode_request(founders, out)).await?;
             read_one_frame(&mut stream).await.map(|body| (stream, body))
         });
-        let (stream, body) = exchange.await.map_err(|_| String::from("it is busy or unreachable; see its log"))??;
+        let timed_out = |_| lookups::explain(String::from("it is busy or unreachable; see its log"), &[url.to_owned()]);
+        let (stream, body) = exchange.await.map_err(timed_out).flatten().inspect_err(|_| lookups::rotate(url))?;
         Ok(Self { stream, offer: decode_response(body).map_err(|error| error.to_string())?? })
     }
 
@@ -99,7 +102,7 @@ impl Listener {
         let (accepted, index, _) = select_all(self.ports.iter().map(|(listener, _)| Box::pin(listener.accept()))).await;
         let (stream, address) = accepted.map_err(|error| error.to_string())?;
         // They may have been renewed many times before a disaster.
-        self.certificates.refresh();
+        self.certificates.refresh(&Duties::default());
         let stream = self.ports[index].1.greet(stream, address, FRAME_TIMEOUT, &PEERS).await;
         let mut stream = stream.ok_or_else(|| format!("the handshake with {address} has failed"))?;
         Ok(Upload { founders: read_request(&mut stream).await?, stream })

@@ -1,12 +1,14 @@
 //! Peer sockets: connecting, reading frames, and detecting dead peers.
 
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tls::{Socket, Stream};
+use tls::dial::ConnectError;
+use tls::{Socket, Stream, UnixUrl};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::Instant;
 
 use crate::peer::frame;
@@ -48,24 +50,31 @@ fn wants_tls(_first: &[u8]) -> Vec<u8> {
     out
 }
 
+/// The socket that a peer URL has led to.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Destination {
+    Tcp(SocketAddr),
+    Unix(UnixUrl),
+}
+
 /// Why a connection or its handshake has failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(crate) struct DialError {
     pub(crate) reason: String,
-    /// The machine is reachable, and nothing listens at the address.
-    pub(crate) is_refused: bool,
+    /// The sockets at which nothing listens, although their machines are reachable.
+    pub(crate) refused: Vec<Destination>,
 }
 
 impl From<String> for DialError {
     fn from(reason: String) -> Self {
-        Self { reason, is_refused: false }
+        Self { reason, refused: Vec::new() }
     }
 }
 
-impl From<std::io::Error> for DialError {
-    fn from(error: std::io::Error) -> Self {
-        Self { reason: error.to_string(), is_refused: error.kind() == ErrorKind::ConnectionRefused }
+impl From<ConnectError> for DialError {
+    fn from(error: ConnectError) -> Self {
+        Self { reason: error.to_string(), refused: error.refused().map(Destination::Tcp).collect() }
     }
 }
 
@@ -75,24 +84,41 @@ impl From<DialError> for String {
     }
 }
 
-/// Connects to the member at this URL, with TLS if the URL says so.
-pub(crate) async fn dial(certificates: &Certificates, url: &str) -> Result<Socket, DialError> {
-    dial_as(certificates, url, None).await
-}
-
-/// The same, but the certificate must be valid for `host`, if that is given, instead of the host of the URL.
-pub(crate) async fn dial_as(certificates: &Certificates, url: &str, host: Option<&str>) -> Result<Socket, DialError> {
+/// Connects to the member at this URL, with TLS if the URL says so. The certificate must be valid for `host`, or by
+/// default for the host of the URL.
+pub(crate) async fn dial(
+    certificates: &Certificates,
+    url: &str,
+    host: Option<&str>,
+) -> Result<(Socket, Destination), DialError> {
     let place = PeerUrl::of(url).ok_or_else(|| String::from("invalid peer URL"))?;
-    let stream: Stream = match &place {
-        PeerUrl::Tcp(url) => TcpStream::connect(url.authority()).await?.into(),
-        PeerUrl::Unix(url) => UnixStream::connect(url.path()).await?.into(),
-    };
-    set_keepalive(&stream)?;
+    let (stream, destination) = connect(&place).await?;
+    set_keepalive(&stream).map_err(|error| error.to_string())?;
     if !place.is_secure() {
-        return Ok(Socket::Plain(stream));
+        return Ok((Socket::Plain(stream), destination));
     }
     let tls = certificates.peer.as_ref().ok_or_else(|| String::from(NO_CERTIFICATES))?;
-    Ok(tls.connect(stream, host.unwrap_or(place.host()), PEERS.protocols).await?)
+    Ok((tls.connect(stream, host.unwrap_or(place.host()), PEERS.protocols).await?, destination))
+}
+
+/// Opens the connection below TLS.
+async fn connect(url: &PeerUrl) -> Result<(Stream, Destination), DialError> {
+    match url {
+        PeerUrl::Tcp(url) => {
+            let (stream, address) = tls::dial::connect(&url.authority()).await?;
+            Ok((stream.into(), Destination::Tcp(address)))
+        }
+        PeerUrl::Unix(url) => {
+            let destination = Destination::Unix(url.clone());
+            match UnixStream::connect(url.path()).await {
+                Ok(stream) => Ok((stream.into(), destination)),
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                    Err(DialError { reason: error.to_string(), refused: vec![destination] })
+                }
+                Err(error) => Err(error.to_string().into()),
+            }
+        }
+    }
 }
 
 /// Connects, sends one frame, and reads one frame in return.
@@ -101,7 +127,7 @@ pub(crate) async fn exchange(
     url: &str,
     encode: impl FnOnce(&mut Vec<u8>),
 ) -> Result<(Socket, bytes::Bytes), DialError> {
-    let mut stream = dial(certificates, url).await?;
+    let (mut stream, _) = dial(certificates, url, None).await?;
     send_frame(&mut stream, encode).await?;
     let response = read_one_frame(&mut stream).await?;
     Ok((stream, response))

@@ -20,6 +20,7 @@ use tracing::{debug, warn};
 use crate::config::Config;
 use crate::peer::context::Shared;
 use crate::peer::join::NOT_A_PEER;
+use crate::peer::lookups;
 use crate::peer::socket::{self, PEERS, read_one_frame, send_frame};
 use crate::shared::certificates::Certificates;
 use crate::shared::listening::{Acceptor, BindOptions};
@@ -136,8 +137,9 @@ pub async fn query(certificates: &Certificates, urls: &[String], request: &Reque
         match timeout(TIMEOUT, exchange(certificates, url, request)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(reason)) => failure = reason,
-            Err(_) => failure = format!("no response within {TIMEOUT:?}"),
+            Err(_) => failure = lookups::describe_timeout(url, TIMEOUT),
         }
+        lookups::rotate(url);
     }
     Err(failure)
 }
@@ -163,6 +165,7 @@ pub(crate) async fn respond_as_member(shared: &Shared, mut stream: Socket, body:
 
 /// Checks that these URLs lead to the node with this incarnation.
 pub async fn verify_address(certificates: &Certificates, urls: &[String], incarnation: u64) -> Result<(), String> {
+    lookups::wait(urls).await;
     let request = Request { incarnation, node: NodeId(0), name: String::new() };
     let (Response::Empty { incarnation: found, .. } | Response::Member { incarnation: found, .. }) =
         query(certificates, urls, &request).await?;

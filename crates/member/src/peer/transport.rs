@@ -7,7 +7,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fmt::Display;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 use storage::starts::Start;
 use tls::{Socket, Stream};
 use tokio::io::{ReadHalf, WriteHalf};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tracing::{debug, info, warn};
 
@@ -33,9 +36,9 @@ use crate::peer::join::JoinRequest;
 use crate::peer::outgoing::Outgoing;
 use crate::peer::remote::handover::{Dial, NodeSide};
 use crate::peer::renewal::keep_renewing;
-use crate::peer::socket::{self, DialError, PEERS, read_frame, read_rest, set_keepalive};
+use crate::peer::socket::{self, Destination, DialError, PEERS, read_frame, read_rest, set_keepalive};
 use crate::peer::vetting::{self, Refusal};
-use crate::peer::{call_handshake, referral, support_window, survey};
+use crate::peer::{call_handshake, lookups, referral, support_window, survey};
 use crate::shared::listening::Acceptor;
 use crate::shared::member_list::Member;
 use crate::shared::port::Port;
@@ -47,6 +50,8 @@ const REDIAL_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duratio
 /// The initial backoff after the loss of a connection that outlasted the maximum one. If the peer has stopped, the
 /// refusals start the elections.
 const PROBE_BACKOFF: Duration = Duration::from_millis(5);
+/// How often the last address of a peer is probed while an attempt waits for a lookup or for other addresses.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of inbound connections, including those still in the handshake. Each member keeps one for
 /// messages, and opens others for single calls. A call connection counts only during its handshake.
 const ACCEPTED_MAX: usize = 5 * placement::admin::NODES_MAX;
@@ -110,11 +115,11 @@ impl Transport {
         transport
     }
 
-    /// Connects to new members and disconnects from removed ones.
-    pub(crate) fn follow_members(&mut self) {
+    /// Connects to new members and disconnects from removed ones. Returns whether the list has changed.
+    pub(crate) fn follow_members(&mut self) -> bool {
         let version = self.shared.member_list.version();
         if self.version.replace(version) == Some(version) {
-            return;
+            return false;
         }
         let members: BTreeMap<_, _> =
             self.shared.member_list.members().into_iter().map(|member| (member.id, member)).collect();
@@ -129,6 +134,12 @@ impl Transport {
                 outgoing
             });
         }
+        true
+    }
+
+    /// Whether a node has been removed from the cluster.
+    pub(crate) fn was_removed(&self, id: NodeId) -> bool {
+        self.shared.member_list.was_removed(id)
     }
 
     /// Queues a message; dropped if the peer is not connected or its queue is full.
@@ -172,10 +183,18 @@ impl Transport {
 async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
     let mut pause = REDIAL_BACKOFF.0;
     let mut last_error = String::new();
+    // Only a refusal here shows that the peer has stopped. It may never have listened at its other addresses.
+    let mut last_reached = None;
     let link = shared.metrics.traffic.with(id);
     while let Some(member) = shared.member_list.member(id).filter(|_| !outgoing.is_gone()) {
-        match dial(&member, |url| dial_for_messages(&shared, id, url)).await {
-            Ok(stream) => {
+        let dialled = tokio::select! {
+            biased;
+            dialled = dial(&member, |url| dial_for_messages(&shared, id, url)) => dialled,
+            never = keep_probing(&member, last_reached.as_ref(), &outgoing) => match never {},
+        };
+        match dialled {
+            Ok((stream, destination)) => {
+                last_reached = Some(destination);
                 info!(peer = %member.name, id = %format_args!("{:x}", member.id.0), "connected to peer");
                 last_error.clear();
                 let connected_at = tokio::time::Instant::now();
@@ -183,13 +202,11 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
                 pause = if connected_at.elapsed() > REDIAL_BACKOFF.1 { PROBE_BACKOFF } else { REDIAL_BACKOFF.0 };
                 warn!(peer = %member.name, id = %format_args!("{:x}", member.id.0), reason = %ended, "lost connection to peer");
             }
-            Err(DialError { reason: error, is_refused }) => {
+            Err(DialError { reason: error, refused }) => {
                 link.failures.add(1);
                 outgoing.mark_unreachable();
-                if is_refused {
-                    // A connection that the peer has made takes over first. It shows that only a proxy has stopped.
-                    tokio::task::yield_now().await;
-                    outgoing.mark_refused();
+                if last_reached.as_ref().is_some_and(|last| refused.contains(last)) {
+                    report_refusal(&outgoing).await;
                 }
                 // Logged once per reason, not once per attempt.
                 if error != last_error {
@@ -203,13 +220,34 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
     }
 }
 
+/// Reports the refusals at the peer's last address, so that a slow attempt to connect does not delay the elections.
+async fn keep_probing(member: &Member, last_reached: Option<&Destination>, outgoing: &Outgoing) -> Infallible {
+    if let Some(Destination::Tcp(address)) = last_reached
+        && lookups::is_indirect(&member.peer_urls)
+    {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        while TcpStream::connect(*address).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused) {
+            outgoing.mark_unreachable();
+            report_refusal(outgoing).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+    std::future::pending().await
+}
+
+async fn report_refusal(outgoing: &Outgoing) {
+    // A connection that the peer has made takes over first. It shows that only a proxy has stopped.
+    tokio::task::yield_now().await;
+    outgoing.mark_refused();
+}
+
 /// Opens the call connections that client threads request.
 async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
     while let Some(Dial { to, result }) = dials.recv().await {
         let shared = Rc::clone(&shared);
         tokio::task::spawn_local(async move {
             let dialled = match shared.member_list.member(to).filter(|_| to != shared.me.id) {
-                Some(member) => dial(&member, |url| call_handshake::dial(&shared, to, url)).await,
+                Some(member) => dial(&member, |url| call_handshake::dial(&shared, to, url)).await.map_err(String::from),
                 None => Err(String::from("not another member")),
             };
             let error = dialled.as_ref().err();
@@ -223,31 +261,38 @@ async fn dial_for_calls(shared: Rc<Shared>, mut dials: mpsc::Receiver<Dial>) {
 }
 
 /// Performs a handshake at the first URL of the member at which it succeeds.
-async fn dial<'a, T, E: From<String>, F>(member: &'a Member, handshake: impl Fn(&'a str) -> F) -> Result<T, E>
+async fn dial<'a, T, E, F>(member: &'a Member, handshake: impl Fn(&'a str) -> F) -> Result<T, DialError>
 where
+    E: Into<DialError>,
     F: Future<Output = Result<T, E>>,
 {
-    let mut error = String::from("the member has no peer URL").into();
+    let mut error = DialError::from(String::from("the member has no peer URL"));
     for url in &member.peer_urls {
-        match tokio::time::timeout(HELLO_TIMEOUT, handshake(url)).await {
+        let failure: DialError = match tokio::time::timeout(HELLO_TIMEOUT, handshake(url)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(reason)) => error = reason,
-            Err(_) => error = format!("{url}: no response within {HELLO_TIMEOUT:?}").into(),
-        }
+            Ok(Err(failure)) => failure.into(),
+            Err(_) => format!("{url}: {}", lookups::describe_timeout(url, HELLO_TIMEOUT)).into(),
+        };
+        lookups::rotate(url);
+        error.reason = failure.reason;
+        error.refused.extend(failure.refused);
     }
     Err(error)
 }
 
-async fn dial_for_messages(shared: &Rc<Shared>, to: NodeId, url: &str) -> Result<Socket, DialError> {
-    let exchange = socket::exchange(&shared.certificates, url, |out| context::hello(shared, to).encode(out));
-    let (stream, body) = exchange.await.map_err(|error| DialError { reason: format!("{url}: {error}"), ..error })?;
+async fn dial_for_messages(shared: &Rc<Shared>, to: NodeId, url: &str) -> Result<(Socket, Destination), DialError> {
+    let with_url = |reason: String| format!("{url}: {reason}");
+    let dialled = socket::dial(&shared.certificates, url, None).await;
+    let (mut stream, destination) = dialled.map_err(|error| DialError { reason: with_url(error.reason), ..error })?;
+    socket::send_frame(&mut stream, |out| context::hello(shared, to).encode(out)).await.map_err(with_url)?;
+    let body = socket::read_one_frame(&mut stream).await.map_err(with_url)?;
     let welcome = Welcome::decode(body).map_err(|error| format!("{url} does not speak the peer protocol: {error}"))?;
     let is_refused = matches!(welcome, Welcome::Refused(_));
     let checked = check_welcome(shared, to, url, welcome).await;
     if is_refused || checked.is_ok() {
         referral::send(shared, to, url);
     }
-    Ok(checked.map(|()| stream)?)
+    Ok(checked.map(|()| (stream, destination))?)
 }
 
 /// Checks that the member `to` has accepted this node, and still has its data.

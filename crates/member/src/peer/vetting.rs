@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterVersion, Fault, NodeId};
+use futures_util::future::join_all;
 use kernel::Protocol;
 use placement::{Partitioning, Topology};
 use storage::starts::{self, LatestStarts, Start};
@@ -17,13 +18,15 @@ use tracing::{debug, info, warn};
 use crate::peer::context::Shared;
 use crate::peer::hello::Hello;
 use crate::peer::join::{JoinRequest, JoinResponse, Joined, Managed};
-use crate::peer::socket;
+use crate::peer::{lookups, socket};
 use crate::shared::member_list::Member;
 use crate::shared::node_status::votes;
 use crate::shared::peer_url;
 
 /// The timeout for querying a member about an unknown node, whose handshake waits in the meantime.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Only this many URLs of a join request are looked up, since each lookup takes a thread.
+const LOOKUPS_MAX: usize = 16;
 
 /// Why a peer with a stale data directory is refused.
 pub(super) const STALE_DATA: &str =
@@ -212,13 +215,11 @@ async fn find_by_url(shared: &Shared, urls: &[String]) -> Option<Member> {
     if let Some(member) = members.iter().find(|member| peer_url::overlap(&member.peer_urls, urls)) {
         return Some(member.clone());
     }
-    // Off this thread, which never waits for a name server.
-    let urls = urls.to_vec();
-    let look_up = move || {
-        let wanted = peer_url::with_ip_addresses(&urls);
-        members.into_iter().find(|member| peer_url::overlap(&peer_url::with_ip_addresses(&member.peer_urls), &wanted))
-    };
-    tokio::time::timeout(QUERY_TIMEOUT, tokio::task::spawn_blocking(look_up)).await.ok()?.ok()?
+    let wanted = lookups::resolve(&urls[..urls.len().min(LOOKUPS_MAX)], QUERY_TIMEOUT);
+    let known = join_all(members.iter().map(|member| lookups::resolve(&member.peer_urls, QUERY_TIMEOUT)));
+    let (wanted, known) = tokio::join!(wanted, known);
+    let index = known.iter().position(|known| peer_url::overlap(known, &wanted) || peer_url::overlap(known, urls))?;
+    members.get(index).cloned()
 }
 
 fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> JoinResponse {
@@ -227,10 +228,12 @@ fn admit(shared: &Shared, request: &JoinRequest, member: Option<Member>) -> Join
     }
     let urls = request.peer_urls.join(",");
     let Some(member) = member else {
-        return JoinResponse::Refused(format!(
+        let reason = format!(
             "no member of this cluster has the peer URL {urls}: first add it with \
              `sinew member add NAME --peer-urls={urls}`"
-        ));
+        );
+        let known: Vec<_> = shared.member_list.members().into_iter().flat_map(|member| member.peer_urls).collect();
+        return JoinResponse::Refused(lookups::explain(reason, &known));
     };
     // Every member that votes has had the data: a learner gets its vote only after that.
     let topology = shared.topology.get();

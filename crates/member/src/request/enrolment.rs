@@ -19,6 +19,7 @@ use crate::clock::{random, unix_ms};
 use crate::errors::Error;
 use crate::peer::survey;
 use crate::shared::peer_url;
+use crate::shared::settings::Settings;
 use crate::state::MemberState;
 
 /// The longest name of a joining node.
@@ -88,7 +89,13 @@ impl Enrolment {
         let (before, admitted) = self.editor.change(&Context::MEMBER, Reports::new(), decide).await?;
         info!(name = %record.name, id = %format_args!("{:x}", id.0), urls = ?record.peer_urls, "node admitted");
         let factor = factor_notice(&before.topology, &admitted.topology);
-        let notices = [factor, self.auto_notice(&admitted.topology), self.address_notice(&record.peer_urls)];
+        let notices = [
+            factor,
+            self.auto_notice(&admitted.topology),
+            self.address_notice(&record.peer_urls),
+            self.settings_notice(request),
+            self.zone_notice(request),
+        ];
         let notices: Vec<String> = notices.into_iter().flatten().collect();
         for notice in &notices {
             warn!("{notice}");
@@ -193,6 +200,31 @@ impl Enrolment {
                 "the partitions of the cluster can use only {usable} of its {} nodes; to spread data and load over all \
                  of them, run: sinew partition auto",
                 topology.nodes.len()
+            )
+        })
+    }
+
+    /// Warns if the new node has other settings than this member.
+    fn settings_notice(&self, request: &AdmitRequest) -> Option<String> {
+        let differences = Settings::of(&self.state.config).differences(&request.settings);
+        (!differences.is_empty()).then(|| {
+            format!(
+                "node {} has other settings than member {}, which has {}; `sinew status` shows the differences that \
+                 matter",
+                request.name,
+                self.state.config.name,
+                differences.join(", ")
+            )
+        })
+    }
+
+    /// Warns if the new node has no zone, because placement then assumes that it fails independently of all others.
+    fn zone_notice(&self, request: &AdmitRequest) -> Option<String> {
+        (request.zone.is_empty() && self.editor.uses_zones()).then(|| {
+            format!(
+                "node {} has no --zone, although other nodes have one, so the failure of a zone may cause an outage; \
+                 restart it with --zone",
+                request.name
             )
         })
     }

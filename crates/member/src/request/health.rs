@@ -8,6 +8,7 @@ use base::{GroupId, Index};
 use mvcc::Space;
 use node::{AppliedIndexes, ReplicaHealth};
 
+use crate::shared::settings::Settings;
 use crate::state::MemberState;
 
 /// The request. It is empty below cluster version 6.
@@ -42,6 +43,12 @@ pub struct Health {
     /// See [`NodeStatus::long_wait`](crate::shared::node_status::NodeStatus::long_wait).
     #[prost(message, optional, tag = "6")]
     pub long_wait: Option<LongWait>,
+    /// A clause for each of its [duties](crate::duties) that keeps failing.
+    #[prost(string, repeated, tag = "7")]
+    pub failing_duties: Vec<String>,
+    /// See [`Settings::report`]. Empty before release 0.6.
+    #[prost(string, repeated, tag = "30")]
+    pub settings: Vec<String>,
 }
 
 /// A replica without known damage.
@@ -82,6 +89,8 @@ impl Health {
             applied: applied.into_iter().map(|(group, index)| (group.0, index.0)).collect(),
             undamaged,
             long_wait: node_status.long_wait(),
+            failing_duties: state.duties.failing(),
+            settings: Settings::of(&state.config).report(),
         }
     }
 

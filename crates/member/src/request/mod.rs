@@ -30,7 +30,7 @@
 //! | [`NodeClient`], [`Peers`] | typed calls to the local node; calls to other members |
 //!
 //! Several files limit requests: `admission` by the number in flight, `write_limits` by entry size and storage quota,
-//! and `quota_check` by the quota of a prefix. `request_memory` and `delete_check` apply under a memory limit.
+//! and `quota_check` by the quota of a prefix. `request_memory` and `delete_check` apply the memory limit.
 
 mod accesses;
 mod ack;
@@ -96,7 +96,7 @@ pub use partitioned::Partitioned;
 pub use read::{Cursor, Reader, TxnRead, read_whole_txn};
 pub use read_limits::{BlockingReads, ReadPermits};
 pub use replication::{ReplicationEditor, replication_status};
-pub use request_memory::{WAITING_REQUESTS_MAX, request_permit};
+pub use request_memory::{MEDIUM_BYTES_MIN, WAITING_REQUESTS_MAX, request_permit};
 pub use response_permit::{ResponsePermit, UNIT_BYTES};
 pub use topology::{Proposal, REPORT, Reports, TopologyEditor, fetch_report, own_report};
 pub(crate) use views::Views;

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::errors::Error;
 use crate::peer::call::{self, CONNECT_TIMEOUT};
+use crate::peer::lookups;
 use crate::peer::remote::Connections;
 use crate::request::health::{Health, HealthRequest};
 use crate::shared::member_list::MemberList;
@@ -65,7 +66,9 @@ pub struct Peers {
 impl Peers {
     /// Opens the connection to a member, unless it is open. That member may have failed since its last response.
     pub async fn open(&self, id: NodeId) -> Result<OtherMember, String> {
-        self.connections.open(id).await.map(|_| self.member(id))
+        let urls = || self.member_list.member(id).map(|member| member.peer_urls).unwrap_or_default();
+        self.connections.open(id).await.map_err(|reason| lookups::explain(reason, &urls()))?;
+        Ok(self.member(id))
     }
 
     /// Like [`Self::open`], but checks that the member responds. Use it before a call that changes something: if the
@@ -93,7 +96,7 @@ impl Peers {
     }
 
     /// The health of those of these members that report it. Empty while the cluster version does not have the call.
-    pub(crate) async fn health(&self, members: BTreeSet<NodeId>) -> BTreeMap<NodeId, Health> {
+    pub async fn health(&self, members: BTreeSet<NodeId>) -> BTreeMap<NodeId, Health> {
         self.health_with(members, &HealthRequest::default()).await
     }
 
@@ -120,6 +123,8 @@ impl Peers {
             let reported = health.remove(&NodeId(node.id)).unwrap_or_default();
             node.unreachable = reported.unreachable;
             node.long_wait = reported.long_wait;
+            node.failing_duties = reported.failing_duties;
+            node.settings = reported.settings;
         }
     }
 

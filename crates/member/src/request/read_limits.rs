@@ -18,7 +18,7 @@ use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
 use crate::memory::{large_pages_bytes_max, read_ahead_bytes_max, response_bytes_max, responses_bytes_max};
 use crate::shared::call_timing::{self, Stage};
-use crate::shared::fair_queue::{FairQueue, Permit};
+use crate::shared::fair_queue::{Capacity, FairQueue, Permit};
 use crate::shared::requester::Requester;
 use crate::state::MemberState;
 use crate::store::{Stores, read_in};
@@ -77,8 +77,9 @@ impl Reservation {
     pub(super) async fn wait(&mut self) -> Result<(), Error> {
         self.permit = None;
         let lacking = self.lacking.take().unwrap_or(0);
+        let bytes_max = response_bytes_max();
         // Each attempt reads a quarter more. A larger step may never be free beside the client's other responses.
-        let bytes = (lacking + lacking / 4).clamp(response_bytes_max() / 16, response_bytes_max());
+        let bytes = (lacking + lacking / 4).clamp(bytes_max / 16, bytes_max);
         self.permit = Some(acquire(&self.budget, units(bytes)).await?);
         Ok(())
     }
@@ -163,17 +164,23 @@ impl Default for ReadPermits {
 impl ReadPermits {
     /// Creates the permits of one process.
     pub fn new() -> Self {
-        let history_fetches = read_ahead_bytes_max() / WATCH_RESPONSE_BYTES;
+        let history_fetches = || {
+            let pages = read_ahead_bytes_max() / WATCH_RESPONSE_BYTES;
+            Capacity::new(pages, pages / 2)
+        };
+        let responses = || Capacity::new(units(responses_bytes_max()), units(response_bytes_max()));
+        let streams = || Capacity::new(units(response_bytes_max()), units(response_bytes_max() / 4 * 3));
+        let large_pages = || Capacity::new(units(large_pages_bytes_max()), units(large_pages_bytes_max() / 2));
         Self {
             large_reads: FairQueue::new(LARGE_READS_MAX, LARGE_READS_MAX),
             snapshots: FairQueue::new(SNAPSHOTS_MAX, SNAPSHOTS_MAX),
             remote_reads: FairQueue::new(REMOTE_READS_MAX.0, REMOTE_READS_MAX.1),
             history_reads: FairQueue::new(WATCH_HISTORY_READS_MAX, WATCH_HISTORY_READS_MAX),
-            history_fetches: FairQueue::new(history_fetches, history_fetches / 2),
-            large_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
-            streams: FairQueue::new(units(response_bytes_max()), units(response_bytes_max() / 4 * 3)),
-            waiting_responses: FairQueue::new(units(responses_bytes_max()), units(response_bytes_max())),
-            large_pages: FairQueue::new(units(large_pages_bytes_max()), units(large_pages_bytes_max() / 2)),
+            history_fetches: FairQueue::following(history_fetches),
+            large_responses: FairQueue::following(responses),
+            streams: FairQueue::following(streams),
+            waiting_responses: FairQueue::following(responses),
+            large_pages: FairQueue::following(large_pages),
             scanned_bytes: Arc::default(),
         }
     }

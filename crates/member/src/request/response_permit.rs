@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::shared::fair_queue::Permit;
 
-/// The unit of the memory budgets. A smaller response or request does not count.
+/// The unit of the memory budgets. A smaller response does not count.
 pub const UNIT_BYTES: usize = 64 * 1024;
 
 /// Holds a large response's share of the budget until the client has received the response or has disconnected. Its

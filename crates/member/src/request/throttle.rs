@@ -17,7 +17,7 @@ use crate::limits::{Charges, Cost, Enforced};
 use crate::memory;
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
-use crate::shared::fair_queue::{FairQueue, Permit};
+use crate::shared::fair_queue::{Capacity, FairQueue, Permit};
 use crate::state::MemberState;
 
 /// How long a request may wait for a rate limit.
@@ -39,9 +39,14 @@ pub(super) struct Throttle {
 
 /// The queue of a member's writes.
 pub(super) fn write_queue() -> FairQueue {
-    let units_max = memory::requests_bytes_max().map_or(usize::MAX, |bytes| bytes / ADMISSION_UNIT_BYTES);
-    FairQueue::new(WRITES_MAX.min(units_max), WRITES_PER_CLIENT_MAX.min(units_max / 2))
-        .with_waiting_max(WRITES_WAITING_MAX.min(units_max))
+    FairQueue::following(|| {
+        let units_max = memory::requests_bytes_max() / ADMISSION_UNIT_BYTES;
+        Capacity {
+            units: WRITES_MAX.min(units_max),
+            share: WRITES_PER_CLIENT_MAX.min(units_max / 2),
+            waiting_max: WRITES_WAITING_MAX.min(units_max),
+        }
+    })
 }
 
 impl Throttle {

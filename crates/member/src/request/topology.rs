@@ -84,6 +84,11 @@ impl TopologyEditor {
         )))
     }
 
+    /// Whether a member is known to have a zone. An unmanaged cluster records none, so this member stands for all.
+    pub fn uses_zones(&self) -> bool {
+        !self.state.config.zone.is_empty() || self.current().nodes.values().any(|node| !node.zone.is_empty())
+    }
+
     /// Fetches the reports of all members concurrently. It needs no leader.
     pub async fn reports(&self) -> Reports {
         let me = self.state.me;

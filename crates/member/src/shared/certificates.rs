@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use tls::certificate::{Expiry, date, now};
 use tls::{LoadedCertificate, Refreshed, Settings, Tls};
-use tracing::{info, warn};
+use tracing::info;
+
+use crate::duties::{Duties, Duty};
 
 /// The TLS state of the client and peer ports.
 #[derive(Debug, Default)]
@@ -26,15 +28,20 @@ impl Certificates {
     }
 
     /// Reloads the files that have changed. This blocks.
-    pub(crate) fn refresh(&self) {
-        for (who, tls) in self.all() {
-            match tls.refresh() {
-                Refreshed::Unchanged => {}
-                Refreshed::Renewed => info!(used_for = who, "reloaded the certificates"),
-                Refreshed::Failed(reason) => warn!(
-                    used_for = who, %reason,
-                    "cannot load the changed certificates; the previous ones stay in use until the files are fixed"
-                ),
+    pub(crate) fn refresh(&self, duties: &Duties) {
+        let client = ("clients", &self.client, Duty::ReloadClientCertificates);
+        let peer = ("members", &self.peer, Duty::ReloadPeerCertificates);
+        for (who, tls, duty) in [client, peer] {
+            match tls.as_deref().map(Tls::refresh) {
+                None | Some(Refreshed::Unchanged) => {}
+                Some(Refreshed::Renewed) => {
+                    info!(used_for = who, "reloaded the certificates");
+                    duties.on_success(duty);
+                }
+                Some(Refreshed::Failed(reason)) => {
+                    let reason = format!("{reason}; the previous ones stay in use until the files are fixed");
+                    duties.on_lasting_failure(duty, &reason);
+                }
             }
         }
     }

@@ -27,6 +27,23 @@ type Ticket = (Option<ConnectionId>, u64);
 #[derive(Debug, Clone)]
 pub(crate) struct FairQueue(Arc<Mutex<State>>);
 
+/// The bounds of a queue.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Capacity {
+    pub(crate) units: usize,
+    /// The most units that one client may hold.
+    pub(crate) share: usize,
+    /// While this many units wait, a connection may have only one waiting request.
+    pub(crate) waiting_max: usize,
+}
+
+impl Capacity {
+    /// Any number of requests may wait.
+    pub(crate) const fn new(units: usize, share: usize) -> Self {
+        Self { units, share, waiting_max: usize::MAX }
+    }
+}
+
 /// Holds units until it is dropped. Before they are granted, it holds a place in the queue.
 #[derive(Debug)]
 pub struct Permit {
@@ -40,15 +57,14 @@ pub struct Permit {
 
 #[derive(Debug, Default)]
 struct State {
-    units: usize,
-    free: usize,
-    /// The most units that one client may hold.
-    share: usize,
+    capacity: Capacity,
+    /// Computes the capacity, if that can change.
+    current_capacity: Option<fn() -> Capacity>,
+    /// The units of all permits. They can exceed a capacity that has shrunk.
+    used: usize,
     held: BTreeMap<Client, usize>,
     waiting: BTreeMap<Client, Waiting>,
     waiting_units: usize,
-    /// While this many units wait, a connection may have only one waiting request.
-    waiting_units_max: Option<usize>,
     last_served: Client,
     arrivals: u64,
 }
@@ -64,13 +80,12 @@ struct Waiting {
 
 impl FairQueue {
     pub(crate) fn new(units: usize, share: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { units, free: units, share, ..State::default() })))
+        Self(Arc::new(Mutex::new(State { capacity: Capacity::new(units, share), ..State::default() })))
     }
 
-    /// Bounds the waiting requests, for those that occupy memory while they wait.
-    pub(crate) fn with_waiting_max(self, units: usize) -> Self {
-        self.0.lock().waiting_units_max = Some(units);
-        self
+    /// A queue that computes its capacity for each request. Permits keep their units when it shrinks.
+    pub(crate) fn following(capacity: fn() -> Capacity) -> Self {
+        Self(Arc::new(Mutex::new(State { capacity: capacity(), current_capacity: Some(capacity), ..State::default() })))
     }
 
     /// Waits for `units`, or for a client's whole share if that is less. Returns `None` if too much is waiting, or if
@@ -91,9 +106,11 @@ impl FairQueue {
     /// Takes units if that overtakes nobody.
     pub(crate) fn try_acquire(&self, requester: &Requester, units: usize) -> Option<Permit> {
         let mut state = self.0.lock();
-        let (client, units) = (requester.client(), units.min(state.share));
+        state.maybe_resize();
+        let client = requester.client();
+        let units = units.min(state.capacity.share);
         let held = state.try_take(&client, units)?;
-        let is_uncontended = held <= state.share / 2 && state.free >= state.units / 2;
+        let is_uncontended = held <= state.capacity.share / 2 && state.free() >= state.capacity.units / 2;
         Some(Permit { state: Arc::clone(&self.0), client, ticket: state.ticket(requester), units, is_uncontended })
     }
 
@@ -114,11 +131,11 @@ impl FairQueue {
 
     fn enqueue(&self, requester: &Requester, units: usize) -> Option<(Permit, oneshot::Receiver<()>)> {
         let (mut state, (sender, granted)) = (self.0.lock(), oneshot::channel());
-        let (client, ticket, units) = (requester.client(), state.ticket(requester), units.min(state.share));
+        let client = requester.client();
+        let ticket = state.ticket(requester);
+        let units = units.min(state.capacity.share);
         let has_earlier = |waiting: &Waiting| waiting.requests.range((ticket.0, 0)..ticket).next().is_some();
-        if state.waiting_units_max.is_some_and(|max| state.waiting_units >= max)
-            && state.waiting.get(&client).is_some_and(has_earlier)
-        {
+        if state.waiting_units >= state.capacity.waiting_max && state.waiting.get(&client).is_some_and(has_earlier) {
             return None;
         }
         let new = || Waiting { requests: BTreeMap::new(), last_served: None, since: Instant::now() };
@@ -185,6 +202,23 @@ impl Drop for Permit {
 }
 
 impl State {
+    fn maybe_resize(&mut self) {
+        let capacity = self.current_capacity.map_or(self.capacity, |current| current());
+        if capacity != self.capacity {
+            self.capacity = capacity;
+            self.grant();
+        }
+    }
+
+    const fn free(&self) -> usize {
+        self.capacity.units.saturating_sub(self.used)
+    }
+
+    /// The units that must be available to a waiting request. It may exceed a share that has shrunk since it arrived.
+    fn required(&self, units: usize) -> usize {
+        units.min(self.capacity.share).min(self.capacity.units)
+    }
+
     fn ticket(&mut self, requester: &Requester) -> Ticket {
         self.arrivals += 1;
         (requester.connection(), self.arrivals)
@@ -193,22 +227,28 @@ impl State {
     /// Takes units unless another request is next, and returns how many the client then holds.
     fn try_take(&mut self, client: &Client, units: usize) -> Option<usize> {
         let held = self.held.get(client).unwrap_or(&0) + units;
-        if units > self.free || held > self.share || self.waiting.contains_key(client) || self.next().is_some() {
+        if units > self.free()
+            || held > self.capacity.share
+            || self.waiting.contains_key(client)
+            || self.next().is_some()
+        {
             return None;
         }
-        self.free -= units;
+        self.used += units;
         self.held.insert(client.clone(), held);
         Some(held)
     }
 
     /// Grants permits in turn. A request that does not fit yet is not overtaken, so large ones do not starve.
     fn grant(&mut self) {
-        while let Some((client, ticket, units)) = self.next().filter(|(_, _, units)| *units <= self.free) {
+        while let Some((client, ticket, units)) =
+            self.next().filter(|(_, _, units)| self.required(*units) <= self.free())
+        {
             let granted = self.remove(&client, ticket).expect("the next request is waiting");
             if let Some(waiting) = self.waiting.get_mut(&client) {
                 (waiting.last_served, waiting.since) = (ticket.0, Instant::now());
             }
-            self.free -= units;
+            self.used += units;
             *self.held.entry(client.clone()).or_default() += units;
             self.last_served = client;
             // If the request has just been cancelled, its permit releases the units.
@@ -221,7 +261,8 @@ impl State {
         later.chain(self.waiting.range(..=&self.last_served)).find_map(|(client, waiting)| {
             let later = waiting.requests.range((waiting.last_served, u64::MAX)..);
             let (ticket, (units, _)) = later.chain(&waiting.requests).next()?;
-            (self.held.get(client).unwrap_or(&0) + units <= self.share).then(|| (client.clone(), *ticket, *units))
+            let held = self.held.get(client).unwrap_or(&0) + self.required(*units);
+            (held <= self.capacity.share).then(|| (client.clone(), *ticket, *units))
         })
     }
 
@@ -241,7 +282,7 @@ impl State {
     }
 
     fn release(&mut self, client: &Client, units: usize) {
-        self.free += units;
+        self.used -= units;
         match self.held.get_mut(client) {
             Some(held) if *held > units => *held -= units,
             _ => drop(self.held.remove(client)),
@@ -278,7 +319,7 @@ mod tests {
         }
         assert_eq!(order, [0, 2, 0, 2, 1, 0, 1, 0]);
         let state = queue.0.lock();
-        assert_eq!((state.free, state.held.len(), state.waiting.len()), (1, 0, 0));
+        assert_eq!((state.free(), state.held.len(), state.waiting.len()), (1, 0, 0));
     }
 
     #[test]
@@ -291,7 +332,7 @@ mod tests {
         assert_eq!([&second, &small].map(is_granted), [false, true]);
         first.shrink_to(3);
         assert!(is_granted(&second));
-        assert_eq!(queue.0.lock().free, 1);
+        assert_eq!(queue.0.lock().free(), 1);
     }
 
     #[tokio::test]
@@ -308,11 +349,28 @@ mod tests {
 
     #[test]
     fn a_full_queue_refuses_only_connections_that_are_waiting() {
-        let (queue, [flood, small]) = (FairQueue::new(1, 1).with_waiting_max(2), requesters([1, 1]));
+        let queue = FairQueue::following(|| Capacity { units: 1, share: 1, waiting_max: 2 });
+        let [flood, small] = requesters([1, 1]);
         let permits = [&flood, &flood, &flood, &flood, &small, &small].map(|who| queue.enqueue(who, 1));
         assert_eq!(permits.each_ref().map(Option::is_some), [true, true, true, false, true, false]);
         drop(permits);
         assert_eq!(queue.0.lock().waiting_units, 0);
+    }
+
+    #[test]
+    fn a_queue_shrinks_and_grows_without_stranding_a_request() {
+        let queue = FairQueue::new(8, 8);
+        let [client, other] = requesters([1, 2]);
+        let [first, second, third] = [6, 6, 1].map(|units| enqueue(&queue, &client, units));
+        queue.0.lock().current_capacity = Some(|| Capacity::new(2, 1));
+        assert!(queue.try_acquire(&other, 1).is_none());
+        drop(first);
+        assert_eq!([&second, &third].map(is_granted), [true, false]);
+        queue.0.lock().current_capacity = Some(|| Capacity::new(16, 8));
+        assert_eq!(queue.try_acquire(&other, 9).map(|permit| permit.units()), Some(8));
+        assert!(is_granted(&third));
+        drop((second, third));
+        assert_eq!(queue.0.lock().used, 0);
     }
 
     #[test]

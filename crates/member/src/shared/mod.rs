@@ -29,5 +29,6 @@ pub mod port;
 pub mod quota;
 pub mod readiness;
 pub mod requester;
+pub mod settings;
 pub(crate) mod sliding;
 pub mod topology;

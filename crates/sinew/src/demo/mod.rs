@@ -79,6 +79,7 @@ pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
     private_files::by_default();
     logging::install(&arguments.log_level, "console", "stderr", None)?;
     rlimit::raise_for_members()?;
+    crate::serve::limit_memory(None)?;
     let port_choice = PortChoice { base: arguments.base_port, is_kept: arguments.data_dir.is_some() };
     let founders = port_choice.pick(0..arguments.nodes).map_err(Failure::Usage)?;
     let signals = Signals::install(None::<fn()>)?;

@@ -34,6 +34,7 @@ const READ: &[Variable] = &[
     ["ETCD_VERSION", "`serve`", "Ignored without a warning"],
     ["NOTIFY_SOCKET", "`serve`, `edge`", "The socket on which readiness is reported; set by systemd"],
     ["PATH", "`job`, `lock`, `watch`", "The directories that are searched for the command to run"],
+    ["PLANTED_LEAK", "`serve`, `edge`", "Makes a debug build leak, for [a test](../testing.md#endurance)"],
 ];
 
 /// Libraries read these, so they do not occur in the source.

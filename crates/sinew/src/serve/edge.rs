@@ -90,8 +90,8 @@ pub(crate) struct EdgeFlags {
     #[arg(long, value_name = "BYTES", default_value_t = limits::REQUEST_BYTES_MAX, help_heading = "Limits")]
     #[arg(value_parser = connect::flags::size::<usize>)]
     max_request_bytes: usize,
-    /// Memory that the edge may use, in bytes, which limits requests and responses; 0 for no limit [default: the limit
-    /// of its cgroup]
+    /// Memory that the edge may use, in bytes, which limits requests and responses. A lower limit of its cgroup or
+    /// machine takes precedence; 0 ignores the cgroup [default: the limit of its cgroup or machine]
     #[arg(long, value_name = "BYTES", value_parser = connect::flags::size::<u64>, help_heading = "Limits")]
     memory_limit: Option<u64>,
     /// Size of the data cache, in bytes
@@ -143,11 +143,14 @@ pub(crate) fn edge_command(command: Command) -> Command {
 pub(crate) fn run_edge(flags: &EdgeFlags, sources: &Sources) -> Result<(), Failure> {
     let socket_mode = private_files::by_default();
     let outputs = logging::install(&flags.log_level, &flags.log_format, &flags.log_outputs, None)?;
+    for note in &sources.notes {
+        tracing::warn!("{note}");
+    }
     rlimit::raise_for_members()?;
     let config = config(flags, socket_mode).map_err(|failure| sources.substitute_in_failure(failure))?;
     let signals = Signals::install(Some(move || outputs.reopen()))?;
     tune_allocator();
-    super::limit_memory(flags.memory_limit);
+    super::limit_memory(flags.memory_limit)?;
     let edge = Edge::start(config).map_err(|error| Failure::Request(error.to_string()))?;
     let manager = Arc::new(ServiceManager::from_environment());
     let (clients, notified) = (edge.client_addresses().to_vec(), Arc::clone(&manager));

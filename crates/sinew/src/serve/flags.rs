@@ -155,7 +155,7 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "COUNT", help_heading = "Limits")]
     pub(crate) max_txn_ops: Option<usize>,
     /// Maximum number of learners (members added with --learner); set the same value on all members
-    #[arg(long, value_name = "COUNT", default_value_t = 1, help_heading = "Limits")]
+    #[arg(long, value_name = "COUNT", default_value_t = member::config::LEARNERS_MAX, help_heading = "Limits")]
     pub(crate) max_learners: usize,
     /// Maximum number of concurrent requests per client connection
     #[arg(long, value_name = "COUNT", default_value_t = limits::STREAMS_PER_CONNECTION_MAX, help_heading = "Limits")]
@@ -175,8 +175,8 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "BYTES", default_value_t = CACHE_BYTES, help_heading = "Limits")]
     #[arg(value_parser = connect::flags::go_size::<u64>)]
     pub(crate) cache_bytes: u64,
-    /// Memory that the member may use, in bytes, which limits requests and responses; 0 for no limit [default: the
-    /// limit of its cgroup]
+    /// Memory that the member may use, in bytes, which limits requests and responses. A lower limit of its cgroup or
+    /// machine takes precedence; 0 ignores the cgroup [default: the limit of its cgroup or machine]
     #[arg(long, value_name = "BYTES", value_parser = connect::flags::go_size::<u64>, help_heading = "Limits")]
     pub(crate) memory_limit: Option<u64>,
     /// Interval between scrubs, in which the member verifies the checksums of its stored data; 0 disables them

@@ -75,8 +75,8 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     let outputs = start_log(flags)?;
     warn_about_ignored_settings(sources);
     rlimit::raise_for_members()?;
-    limit_memory(flags.memory_limit);
     let mut config = config::from_flags(flags).map_err(Failure::Usage)?;
+    limit_memory(flags.memory_limit)?;
     // As in etcd, the umask with which the member is started decides who may connect to its Unix sockets.
     config.socket_mode = inherited_mode;
     let audit = start_audit(flags)?;
@@ -123,12 +123,9 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Adapts the memory for responses to the given limit, or else to that of the cgroup.
-fn limit_memory(given: Option<u64>) {
-    if let Some(bytes) = given.or_else(member::memory::cgroup_limit).filter(|bytes| *bytes > 0) {
-        member::memory::set_limit(bytes);
-        tracing::info!(bytes, response_bytes_max = member::memory::response_bytes_max(), "memory is limited");
-    }
+/// Makes the memory for requests and responses follow the lowest limit of this process.
+pub(crate) fn limit_memory(flag: Option<u64>) -> Result<(), Failure> {
+    member::memory::follow_limit(flag).map_err(|error| Failure::Request(format!("cannot start a thread: {error}")))
 }
 
 fn start_log(flags: &ServeFlags) -> Result<Arc<Outputs>, Failure> {

@@ -3410,6 +3410,9 @@ pub struct AdmitRequest {
     /// The highest cluster version that it supports.
     #[prost(uint32, tag = "7")]
     pub cluster_version: u32,
+    /// Its settings that should agree on all members, each as FLAG=VALUE; empty before release 0.6.
+    #[prost(string, repeated, tag = "8")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The cluster's decision. A transient failure is reported as a status instead.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3629,6 +3632,13 @@ pub struct Node {
     /// Only in Availability: the longest recent wait in the partitions that it leads, if there was a long one.
     #[prost(message, optional, tag = "20")]
     pub long_wait: ::core::option::Option<LongWait>,
+    /// Only in Availability, for the root role: the settings that should agree on all members, each as FLAG=VALUE. Empty
+    /// if it is unreachable or older than release 0.6.
+    #[prost(string, repeated, tag = "22")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only in Availability: a clause for each of its background duties that keeps failing, with the reason.
+    #[prost(string, repeated, tag = "21")]
+    pub failing_duties: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {
@@ -3854,6 +3864,15 @@ pub struct JoinTokenResponse {
     /// The peer URLs of the responding member, for `sinew serve --join`.
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The arguments of `sinew serve` that give a new node the most common settings of the members that respond.
+    #[prost(string, repeated, tag = "4")]
+    pub flags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether some of those members have other settings.
+    #[prost(bool, tag = "5")]
+    pub settings_differ: bool,
+    /// Whether the cluster uses zones, so that a new node needs `--zone`.
+    #[prost(bool, tag = "6")]
+    pub uses_zones: bool,
 }
 /// Selects the node to drain.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4208,8 +4227,8 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Like List, but only what is available and what is moving: no zones, weights, quotas or stored sizes. It also reports
-        /// the free disk space and the certificate expiry of each node.
+        /// Like List, but only what is available and what is moving: no stored sizes, and zones, weights and quotas only for
+        /// the root role. It also reports the free disk space and the certificate expiry of each node.
         pub async fn availability(
             &mut self,
             request: impl tonic::IntoRequest<super::AvailabilityRequest>,
@@ -4433,8 +4452,8 @@ pub mod nodes_server {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         >;
-        /// Like List, but only what is available and what is moving: no zones, weights, quotas or stored sizes. It also reports
-        /// the free disk space and the certificate expiry of each node.
+        /// Like List, but only what is available and what is moving: no stored sizes, and zones, weights and quotas only for
+        /// the root role. It also reports the free disk space and the certificate expiry of each node.
         async fn availability(
             &self,
             request: tonic::Request<super::AvailabilityRequest>,

@@ -17,7 +17,7 @@ use super::errors::{TLS_REQUIRED, is_closed_with, is_connect_error, not_connecte
 use super::security::Security;
 use super::server_error::ServerError;
 use super::token::token_value;
-use super::transport::{self, Dialler, TlsRejection};
+use super::transport::{self, Address, Dialler, TlsRejection};
 use super::{AttemptError, Boxed, Identity, RECEIVE_BYTES_DEFAULT, encoded};
 
 /// How to reach a cluster.
@@ -87,7 +87,28 @@ impl Connector {
 
     /// Makes the next connection start with another endpoint, because the current one stopped responding.
     pub fn skip_endpoint(&self) {
+        if let Some(endpoint) = self.config.endpoints.get(self.first()) {
+            self.skip_address(endpoint);
+        }
         self.hints.first.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Makes the next connection to `endpoint` start with another of its addresses, because the server has failed.
+    pub fn skip_address(&self, endpoint: &str) {
+        if let Some(address) = self.address(endpoint) {
+            address.rotate();
+        }
+    }
+
+    /// Describes a timeout while connecting to `endpoint`, if the lookup of its name is slow or has failed.
+    pub fn describe_lookup_timeout(&self, endpoint: &str, limit: Duration) -> Option<String> {
+        let address = self.address(endpoint)?;
+        tls::dial::lookup_problem(address.authority()).map(|_| address.describe_timeout(limit))
+    }
+
+    /// `None` for an invalid endpoint, which every attempt to connect reports.
+    fn address(&self, endpoint: &str) -> Option<Address> {
+        Some(self.config.security.target(endpoint).ok()?.address)
     }
 
     /// Pings later connections less often if the server has closed one for its pings.
@@ -142,10 +163,26 @@ impl Connector {
         Box::pin(async move { self.try_connect(endpoint).await.map_err(|error| error.to_string()) })
     }
 
+    /// The addresses of the only endpoint count as several endpoints: a server that accepts and then fails is skipped.
     pub(super) async fn try_connect(&self, endpoint: &str) -> Result<Channel, AttemptError> {
         let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
+        let mut attempts = 0;
+        loop {
+            let error = match self.connect_once(&target, &dialler).await {
+                Ok(channel) => return Ok(channel),
+                Err(error) => error,
+            };
+            attempts += 1;
+            let was_accepted = dialler.demote_accepted();
+            if !was_accepted || self.config.endpoints.len() > 1 || attempts >= dialler.address_count() {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn connect_once(&self, target: &Endpoint, dialler: &Dialler) -> Result<Channel, AttemptError> {
         let channel = target.connect_with_connector(dialler.clone()).await.map_err(|error| not_connected(&error))?;
-        if self.config.endpoints.len() > 1 || self.config.is_monitored {
+        if self.config.endpoints.len() > 1 || dialler.address_count() > 1 || self.config.is_monitored {
             self.probe(&channel).await?;
         }
         if self.config.is_monitored {
@@ -174,11 +211,11 @@ impl Connector {
     pub fn target(&self, endpoint: &str) -> Result<(Endpoint, Dialler), String> {
         let target = self.config.security.target(endpoint)?;
         let endpoint = Endpoint::from_shared(target.url()).map_err(|error| root_cause(&error))?;
-        let mut endpoint = transport::tuned(endpoint).connect_timeout(self.config.dial_timeout);
+        let mut endpoint = transport::tuned(endpoint);
         if self.config.is_monitored && !self.hints.refuses_fast_pings.load(Ordering::Relaxed) {
             endpoint = transport::with_fast_pings(endpoint);
         }
-        Ok((endpoint, Dialler::new(target.address, target.tls, self.tls_rejection.clone())))
+        Ok((endpoint, Dialler::new(target.address, target.tls, self.tls_rejection.clone(), self.config.dial_timeout)))
     }
 
     /// Authenticates and returns a token, or `None` if the client is anonymous or authentication is disabled.

@@ -125,7 +125,7 @@ pub fn describe(status: &Status) -> String {
 }
 
 /// The innermost error, which is the useful one ("Connection refused").
-pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
+pub fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
         cause = inner;

@@ -37,9 +37,9 @@ impl<T> Failover<T> {
         Ok(opened)
     }
 
-    /// Makes the next request use another endpoint, unless a concurrent request has replaced `failed` already.
-    pub fn discard(&self, failed: &Arc<T>) {
-        self.current.lock().take_if(|current| Arc::ptr_eq(current, failed));
+    /// Makes the next request use another endpoint. Returns false if a concurrent request has discarded `failed`.
+    pub fn discard(&self, failed: &Arc<T>) -> bool {
+        self.current.lock().take_if(|current| Arc::ptr_eq(current, failed)).is_some()
     }
 
     fn current(&self) -> Option<Arc<T>> {

@@ -32,7 +32,7 @@ pub mod work_stream;
 
 pub use connector::{Config, Connector};
 pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};
-pub use errors::{AttemptError, CallError, describe};
+pub use errors::{AttemptError, CallError, describe, root_cause};
 pub use failover::Failover;
 pub use feature::Feature;
 pub use retry::{Call, Connection, Kind, RETRY_BACKOFF};

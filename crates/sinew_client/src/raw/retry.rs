@@ -61,6 +61,8 @@ type Step<'a, T> = dyn Fn(Arc<Session>) -> Boxed<'a, Result<T, Status>> + Sync +
 /// The state of a call, which outlives its timeout.
 #[derive(Default)]
 struct Attempts {
+    /// The index of the endpoint with which the attempt in progress is opening a session.
+    opening: Option<usize>,
     /// The session of the attempt in progress.
     session: Option<Arc<Session>>,
     /// Whether that attempt has sent the request, and lacks a proof that it was not applied.
@@ -145,9 +147,17 @@ impl Connection {
                 self.discard(session);
             }
             let cause = attempts.cause.filter(|_| call.is_persistent && !is_in_doubt);
+            let cause = cause.or_else(|| self.lookup_timeout(attempts.opening?, call.timeout?));
             Err(cause.unwrap_or_else(|| AttemptError::Refused(Status::deadline_exceeded("the request timed out"))))
         });
         result.map_err(|cause| CallError { cause, may_be_applied: is_in_doubt || attempts.was_in_doubt })
+    }
+
+    /// The error of a call that has timed out while connecting to the endpoint `at`, if its lookup has a problem.
+    fn lookup_timeout(&self, at: usize, limit: Duration) -> Option<AttemptError> {
+        let endpoint = &self.connector.config.endpoints[at];
+        let reason = self.connector.describe_lookup_timeout(endpoint, limit)?;
+        Some(AttemptError::Unreachable(format!("cannot connect ({endpoint}: {reason})")))
     }
 
     /// Tries the endpoints in turn until one responds.
@@ -208,7 +218,13 @@ impl Connection {
         step: &Step<'_, T>,
         attempts: &mut Attempts,
     ) -> Result<T, (String, AttemptError)> {
-        let session = self.sessions.get(|at| self.open(at)).await?;
+        let open = |at| {
+            attempts.opening = Some(at);
+            self.open(at)
+        };
+        let opened = self.sessions.get(open).await;
+        attempts.opening = None;
+        let session = opened?;
         attempts.session = Some(Arc::clone(&session));
         let is_in_doubt = &attempts.is_in_doubt;
         let send = || async {
@@ -238,7 +254,9 @@ impl Connection {
 
     /// Makes the next call use another endpoint, because a call or a stream of this session has failed.
     pub fn discard(&self, session: &Arc<Session>) {
-        self.sessions.discard(session);
+        if self.sessions.discard(session) {
+            self.connector.skip_address(&session.endpoint);
+        }
     }
 
     fn open(&self, at: usize) -> Boxed<'_, Result<Session, (String, AttemptError)>> {
@@ -248,7 +266,10 @@ impl Connection {
             let session = connector.open(endpoint).await.map_err(|error| (endpoint.clone(), error))?;
             *session.token.value.lock() = hints.token.lock().clone();
             if !session.has_token() {
-                session.authenticate().await.map_err(|status| (endpoint.clone(), connector.classify(status)))?;
+                if let Err(status) = session.authenticate().await {
+                    connector.skip_address(endpoint);
+                    return Err((endpoint.clone(), connector.classify(status)));
+                }
                 *hints.token.lock() = session.token.value.lock().clone();
             }
             hints.first.store(at, Ordering::Relaxed);

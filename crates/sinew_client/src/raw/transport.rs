@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tls::{Refreshed, Socket, Stream, Tls, UnixUrl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
@@ -70,6 +71,16 @@ impl Address {
             Self::Unix(_) => "localhost",
         }
     }
+
+    /// Describes a timeout that has included [`dial`], and names a slow or failed lookup.
+    pub fn describe_timeout(&self, limit: Duration) -> String {
+        tls::dial::describe_timeout(self.authority(), limit)
+    }
+
+    /// Makes the next connection prefer another address of the name, because the server at the last one has failed.
+    pub fn rotate(&self) {
+        tls::dial::rotate(self.authority());
+    }
 }
 
 impl fmt::Display for Address {
@@ -87,10 +98,22 @@ impl fmt::Display for Address {
 /// # Errors
 /// The connection or the TLS handshake failed. The message is suitable for the user.
 pub async fn dial(address: &Address, tls: Option<&Tls>, protocol: &[u8]) -> io::Result<Socket> {
+    dial_observed(address, tls, protocol, |_| {}).await
+}
+
+/// Like [`dial`], and passes the IP address that has accepted to `on_accepted`, before the TLS handshake.
+async fn dial_observed(
+    address: &Address,
+    tls: Option<&Tls>,
+    protocol: &[u8],
+    on_accepted: impl FnOnce(SocketAddr),
+) -> io::Result<Socket> {
     let (stream, host): (Stream, _) = match address {
         Address::Tcp(authority) => {
             let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
-            (TcpStream::connect(authority).await?.into(), host)
+            let (stream, accepted) = tls::dial::connect(authority).await.map_err(io::Error::other)?;
+            on_accepted(accepted);
+            (stream.into(), host)
         }
         Address::Unix(url) => (UnixStream::connect(url.path()).await?.into(), url.host()),
     };
@@ -190,13 +213,28 @@ pub struct Dialler {
     address: Address,
     tls: Option<Arc<Tls>>,
     rejection: TlsRejection,
+    timeout: Duration,
+    /// The IP address that has accepted the last connection.
+    accepted: Arc<Mutex<Option<SocketAddr>>>,
     is_disabled: Arc<AtomicBool>,
 }
 
 impl Dialler {
-    /// Creates a connector to `address` that uses TLS if `tls` is given.
-    pub fn new(address: Address, tls: Option<Arc<Tls>>, rejection: TlsRejection) -> Self {
-        Self { address, tls, rejection, is_disabled: Arc::default() }
+    /// Creates a connector to `address` that uses TLS if `tls` is given. The timeout includes the lookup.
+    pub fn new(address: Address, tls: Option<Arc<Tls>>, rejection: TlsRejection, timeout: Duration) -> Self {
+        Self { address, tls, rejection, timeout, accepted: Arc::default(), is_disabled: Arc::default() }
+    }
+
+    /// The number of known addresses, if the host is a name.
+    pub(crate) fn address_count(&self) -> usize {
+        tls::dial::address_count(self.address.authority())
+    }
+
+    /// Makes later connections avoid the address that has accepted the last one. Returns false if none has.
+    pub(crate) fn demote_accepted(&self) -> bool {
+        let Some(accepted) = self.accepted.lock().take() else { return false };
+        tls::dial::demote(self.address.authority(), accepted);
+        true
     }
 
     /// Keeps the channel from reconnecting by itself, perhaps to a server with other features.
@@ -215,12 +253,15 @@ impl Service<Uri> for Dialler {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, tls, rejection, is_disabled } = self.clone();
+        let Self { address, tls, rejection, timeout, accepted, is_disabled } = self.clone();
         Box::pin(async move {
             if is_disabled.load(Ordering::Relaxed) {
                 return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost"));
             }
-            let socket = dial(&address, tls.as_deref(), b"h2").await?;
+            let dialling = dial_observed(&address, tls.as_deref(), b"h2", |found| *accepted.lock() = Some(found));
+            let dialled = tokio::time::timeout(timeout, dialling).await;
+            let socket =
+                dialled.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, address.describe_timeout(timeout)))??;
             Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection }))
         })
     }

@@ -128,6 +128,7 @@ impl Watcher {
             };
             let endpoint = connection.endpoint.clone();
             self.connection = None;
+            self.connector.skip_address(&endpoint);
             self.connector.adapt_pings(&lost);
             let is_token_rejected = self.connector.can_reauthenticate(&lost);
             if is_final(&lost) && !is_token_rejected {
@@ -213,7 +214,8 @@ impl Watcher {
 
     async fn attempt(&mut self, endpoint: &str) -> Result<Connection, AttemptError> {
         let watches = self.watches.iter().flatten().cloned().collect();
-        let stream = self.connector.watch(endpoint, watches, REQUESTS_AHEAD).await?;
+        let stream = self.connector.watch(endpoint, watches, REQUESTS_AHEAD).await;
+        let stream = stream.inspect_err(|_| self.connector.skip_address(endpoint))?;
         Ok(Connection { stream, endpoint: endpoint.to_owned() })
     }
 }

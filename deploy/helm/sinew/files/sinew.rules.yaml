@@ -71,6 +71,20 @@ groups:
           description: >-
             The partitions keep serving. `sinew status` shows the reason, and how to resume or cancel the change.
 
+      - alert: SinewPartitionNumbersRunningOut
+        # The first condition ignores the splits of an initial load.
+        expr: >-
+          max by (job) (sinew_partition_numbers_used) > 2048
+            and max by (job) (predict_linear(sinew_partition_numbers_used[7d], 180 * 86400)) >= 32767
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "at the rate of the last week, the partition numbers for merges last less than 180 days"
+          description: >-
+            Partitions are then no longer merged. A larger `sinew partition auto --split-bytes` uses fewer numbers, and
+            only a restore frees them: see docs/limits.md.
+
       - alert: SinewAlarm
         expr: max by (job, kind, member) (sinew_alarm) > 0
         labels:
@@ -173,6 +187,17 @@ groups:
           description: >-
             The member repairs it from the others if it can. `sinew status` says what is damaged, and what prevents a
             repair. Check the disk.
+
+      - alert: SinewDutyFailing
+        expr: sinew_duty_failing == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the background duty {{ $labels.duty }} of {{ $labels.instance }} keeps failing"
+          description: >-
+            Requests may still succeed, but work such as compaction, scrubs or scheduled jobs is not done.
+            `sinew status` and the log of the instance show the reason.
 
       - alert: SinewLinkBroken
         expr: sinew_unreachable_members > 0 unless on (job) (up{job=~".*sinew.*"} == 0)
