@@ -3,4 +3,5 @@
 mod clock_jumps;
 mod commands;
 mod edge_cases;
+mod housekeeping;
 mod workers;

@@ -1,4 +1,4 @@
-//! The cluster's wall-clock time, used for schedules, deadlines and retention.
+//! The cluster's wall-clock time, used for schedules, deadlines and retries.
 //!
 //! Invariant: one badly skewed clock has no effect, even if it is the leader's. The time is the median of the members'
 //! clocks. With an even count it is the earlier of the middle two, because a late action can be made up and an early
@@ -6,6 +6,8 @@
 
 use base::Instant;
 
+/// A stored time that is further ahead than this was written before a clock was set back.
+pub(crate) const AHEAD_MS_MAX: u64 = 60_000;
 /// A larger skew produces a warning.
 const OFF_MS_MAX: u64 = 5_000;
 

@@ -45,6 +45,7 @@ impl Control {
             (Self::Cancel { reason, lets_finish }, Waiting | Open | Paused | Cancelling | Retrying) => {
                 Ok(job::cancel(record, reason, *lets_finish, now_ms))
             }
+            (Self::Cancel { .. }, Loading) => refuse("cancelled: remove it instead"),
             (Self::Cancel { .. }, _) => refuse("cancelled"),
             (Self::Retry { cancelled }, Ended)
                 if record.job.report.is_some_and(|all| all.failed == 0 && (!cancelled || all.cancelled == 0)) =>

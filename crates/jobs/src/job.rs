@@ -48,8 +48,8 @@ pub fn chunk(tasks: &[Task]) -> usize {
     fits.count().max(1)
 }
 
-/// Writes the next tasks of a lane. `hash` covers the list up to the last of them; it is `None` if the job
-/// already stores the fingerprint of the whole list.
+/// Writes the next tasks of a lane. `hash` covers the list up to the last of them, or the whole list of a scheduled
+/// job. It is `None` if the job already stores the hash of the whole list.
 #[must_use]
 pub fn load(lane: &LaneKeys, loaded: &Loaded, tasks: &[Task], hash: Option<&str>) -> Txn {
     let (key, changed) = (lane.load(), loaded.changed);
@@ -77,7 +77,7 @@ pub struct Loaded {
     pub next: u32,
     /// When that was written; 0 for never.
     pub changed: Revision,
-    /// The fingerprint of all tasks before it, if their whole list was not known beforehand.
+    /// The hash that [`load`] has stored.
     pub hash: Option<String>,
 }
 

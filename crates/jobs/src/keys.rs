@@ -6,6 +6,7 @@
 //! ```text
 //! sinew-jobs/-/job/J          definition and state of job J
 //! sinew-jobs/-/cron/S         schedule S; `…/last`, `…/running`
+//! sinew-jobs/-/uptime         the time by which ended jobs expire
 //! sinew-jobs/LANE/J/load      how many tasks are loaded        sinew-jobs/LANE/J/open    tasks may be claimed
 //! sinew-jobs/LANE/J/t/I       task I as submitted              sinew-jobs/LANE/J/k/N     slot N of the job's limit
 //! sinew-jobs/LANE/J/q/P/I  b/KEY/P/I  w/MS/I  r/I  c/I  f/I  x/I   its state, see [`State`]
@@ -392,6 +393,25 @@ pub fn schedule(name: &str) -> Bytes {
 #[must_use]
 pub fn schedules() -> Bytes {
     schedule("")
+}
+
+/// The name in any key of a schedule.
+#[must_use]
+pub fn schedule_name(key: &[u8]) -> Option<String> {
+    let rest = std::str::from_utf8(key.strip_prefix(&schedules()[..])?).ok()?;
+    rest.split('/').next().map(str::to_owned)
+}
+
+/// The prefix of the definitions of a schedule's jobs. Other jobs may have it too.
+#[must_use]
+pub fn jobs_of(schedule: &str) -> Bytes {
+    job(&format!("{schedule}-"))
+}
+
+/// The time that leaders have counted; see [`crate::retention`].
+#[must_use]
+pub fn uptime() -> Bytes {
+    Bytes::from(format!("{ROOT}-/uptime"))
 }
 
 /// The last scheduled time that has been handled.

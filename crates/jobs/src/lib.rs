@@ -17,6 +17,7 @@
 //! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
 //! | [`run_status`] | whether the result of a run counts that another pool may hold |
 //! | [`reaper`] | housekeeping: reclaims the tasks of lost workers, ends jobs |
+//! | [`retention`], [`agenda`] | when ended jobs are removed; what is due next |
 //! | [`clock`] | the median of the members' clocks, for deadlines and schedules |
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
 //! | [`count`], [`verify`] | a job's progress, and whether every task is accounted for |
@@ -24,6 +25,7 @@
 //! The crate is in layer 2 of ARCHITECTURE.md: it uses no clock, file, thread or OS randomness. Its hosts are the
 //! command line, the server and the simulator.
 
+pub mod agenda;
 pub mod batch;
 pub mod clock;
 pub mod control;
@@ -38,6 +40,7 @@ pub mod pool_set;
 pub mod queue;
 pub mod reaper;
 pub mod record;
+pub mod retention;
 mod rules;
 pub mod run_status;
 pub mod schedule;

@@ -9,9 +9,10 @@ use base::Prng;
 use bytes::Bytes;
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 
+use crate::clock::AHEAD_MS_MAX;
 use crate::keys::{self, Group, LaneKeys, State};
 use crate::record::{Damaged, JobRecord, Slots};
-use crate::task::IdleTask;
+use crate::task::{IdleTask, PAUSE_MS_MAX};
 use crate::txn;
 
 /// Ready tasks read per scan.
@@ -29,6 +30,8 @@ pub struct QueueScan {
     now_ms: u64,
     /// Where to continue among the tasks that wait for a slot.
     blocked_from: Bytes,
+    /// See [`ScanResult::has_stranded`].
+    reads_stranded: bool,
 }
 
 /// The result of a scan.
@@ -46,6 +49,9 @@ pub struct ScanResult {
     pub has_more: bool,
     /// When the next retry is due.
     pub next_due_ms: Option<u64>,
+    /// Whether that retry is later than any backoff allows, because a clock was wrong. It is due at once, so the next
+    /// scan must read it.
+    pub has_stranded: bool,
     /// Slots of the job that are taken.
     pub job_slots: BTreeSet<u32>,
     /// Slots of keys that are taken.
@@ -62,7 +68,21 @@ impl QueueScan {
     pub fn new(record: &JobRecord, lane: &LaneKeys, now_ms: u64, blocked_from: Bytes) -> Self {
         let start = lane.group(Group::Blocked);
         let blocked_from = if blocked_from.is_empty() { start } else { blocked_from };
-        Self { record: record.clone(), lane: lane.clone(), now_ms, blocked_from }
+        Self { record: record.clone(), lane: lane.clone(), now_ms, blocked_from, reads_stranded: false }
+    }
+
+    /// Also reads the stranded retries, if the [`ScanResult::next_due_ms`] of the previous scan is one of them.
+    #[must_use]
+    pub fn after(self, next_due_ms: Option<u64>) -> Self {
+        Self { reads_stranded: self.is_stranded(next_due_ms), ..self }
+    }
+
+    fn is_stranded(&self, due_ms: Option<u64>) -> bool {
+        due_ms.is_some_and(|due_ms| due_ms >= self.stranded_from_ms())
+    }
+
+    fn stranded_from_ms(&self) -> u64 {
+        self.now_ms.saturating_add(self.record.job.rules.pause_ms.max(PAUSE_MS_MAX)).saturating_add(AHEAD_MS_MAX)
     }
 
     /// What to read.
@@ -80,6 +100,9 @@ impl QueueScan {
             txn::first(lane.group(Group::Delayed), due.clone(), WINDOW_OF_OTHERS),
             names(txn::first(due, end(Group::Delayed), 1)),
         ];
+        if self.reads_stranded {
+            reads.push(txn::first(lane.delayed_from(self.stranded_from_ms()), end(Group::Delayed), WINDOW_OF_OTHERS));
+        }
         if job.rules.limit.is_some() {
             reads.push(names(of(lane.job_slots(), SLOTS_MAX)));
         }
@@ -110,11 +133,16 @@ impl QueueScan {
         scanned.has_more = ready.more;
         let ready = scanned.idle(lane, &ready.kvs);
         let due = next().kvs;
-        let due = scanned.idle(lane, &due);
+        let mut due = scanned.idle(lane, &due);
         scanned.next_due_ms = next().kvs.first().and_then(|kv| match lane.read(&kv.key) {
             Some(keys::Entry::State(State::Delayed { until_ms }, _)) => Some(until_ms),
             _ => None,
         });
+        if self.reads_stranded {
+            due.extend(scanned.idle(lane, &next().kvs));
+        } else {
+            scanned.has_stranded = self.is_stranded(scanned.next_due_ms);
+        }
         if self.record.job.rules.limit.is_some() {
             let slots = next().kvs;
             scanned.job_slots = slots.iter().filter_map(|kv| slot(lane, kv)).collect();

@@ -1,5 +1,5 @@
 //! Housekeeping that no worker does: reclaims the runs of lost workers, completes cancellations and retries, ends jobs,
-//! starts jobs whose dependencies have ended, and removes expired jobs.
+//! starts jobs whose dependencies have ended, and completes removals.
 //!
 //! Invariant: a reaper is stateless. The store rejects each of its steps if the data that it read is stale, so any
 //! number of reapers may run, and each may stop at any time.
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use mvcc::{DeleteRange, KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 
 use crate::batch::{self, Batch, GROUPED_MAX, grouped};
+use crate::clock::AHEAD_MS_MAX;
 use crate::count::{self, Counts};
 use crate::job;
 use crate::keys::{Entry, Group, LaneKeys, State};
@@ -23,8 +24,6 @@ use crate::txn;
 const STOP_MS: u64 = 10_000;
 /// Added to a run's timeout, because its worker normally enforces the timeout and clocks differ.
 const TIMEOUT_GRACE_MS: u64 = 30_000;
-/// A job that is still loading after this time is removed.
-const LOADING_MS_MAX: u64 = 24 * 3600 * 1000;
 /// Runs examined per round.
 const RUNS: usize = 1000;
 /// Sessions of a lane.
@@ -32,7 +31,7 @@ const SESSIONS_MAX: usize = 10_000;
 /// Keys of a removed job that are deleted by one request.
 const REMOVED: usize = 1000;
 
-/// All jobs by name, as they were read.
+/// Jobs by name, as they were read.
 pub type Jobs = BTreeMap<String, JobRecord>;
 
 /// Reads the definitions of all jobs.
@@ -56,10 +55,9 @@ pub fn listed(kvs: &[KeyValue]) -> (Jobs, Vec<Damaged>) {
 
 /// Whether the job may need housekeeping, and so is worth a [`scan`].
 #[must_use]
-pub fn may_need_work(record: &JobRecord, now_ms: u64) -> bool {
+pub fn may_need_work(record: &JobRecord) -> bool {
     match record.job.state {
-        JobState::Ended => record.job.since_ms + record.job.rules.keep_ms <= now_ms,
-        JobState::Loading => record.job.since_ms + LOADING_MS_MAX <= now_ms,
+        JobState::Ended | JobState::Loading => false,
         JobState::Waiting
         | JobState::Open
         | JobState::Paused
@@ -69,18 +67,21 @@ pub fn may_need_work(record: &JobRecord, now_ms: u64) -> bool {
     }
 }
 
-/// Whether time or another job has made a step due. Any other step follows a change of the job's definition, or needs a
-/// task that runs or has run since the last [`scan`].
+/// Whether a step is due in any case. Any other step follows a change of the job's definition or of its
+/// [`dependencies`], or needs a task that runs or has run since the last [`scan`].
 #[must_use]
-pub fn is_due(record: &JobRecord, jobs: &Jobs, now_ms: u64) -> bool {
+pub fn is_due(record: &JobRecord, now_ms: u64) -> bool {
     match record.job.state {
-        JobState::Open | JobState::Paused => is_late(record, now_ms),
-        JobState::Waiting => is_late(record, now_ms) || begin(record, jobs, now_ms).is_some(),
-        JobState::Ended => may_need_work(record, now_ms) && !is_awaited(record, jobs),
-        JobState::Loading | JobState::Cancelling | JobState::Retrying | JobState::Removing => {
-            may_need_work(record, now_ms)
-        }
+        JobState::Open | JobState::Paused | JobState::Waiting => is_late(record, now_ms),
+        JobState::Ended | JobState::Loading => false,
+        JobState::Cancelling | JobState::Retrying | JobState::Removing => true,
     }
+}
+
+/// The names of the other jobs on which the next [`steps`] depend.
+#[must_use]
+pub fn dependencies(record: &JobRecord) -> &[String] {
+    if record.job.state == JobState::Waiting { record.job.rules.after.as_slice() } else { &[] }
 }
 
 fn is_late(record: &JobRecord, now_ms: u64) -> bool {
@@ -143,8 +144,7 @@ fn read(lane: LaneKeys, result: TxnResult) -> Result<LaneScan, Damaged> {
     Ok(LaneScan { lane, counts, runs, sessions, rest: ranges.flatten().collect() })
 }
 
-/// The steps to take. If there are any, scan again at once. `jobs` holds all jobs, read earlier; it matters only for a
-/// job that is waiting or has ended.
+/// The steps to take. If there are any, scan again at once. `jobs` holds the [`dependencies`] that exist.
 ///
 /// # Errors
 /// A value is damaged. The job cannot make progress until it is repaired.
@@ -160,8 +160,7 @@ pub fn steps(
     let mut counts = Counts::default();
     lanes.iter().for_each(|scanned| counts.add(&scanned.counts));
     Ok(match record.job.state {
-        JobState::Loading if record.job.since_ms + LOADING_MS_MAX <= now_ms => vec![job::remove(record, now_ms)],
-        JobState::Loading => Vec::new(),
+        JobState::Loading | JobState::Ended => Vec::new(),
         JobState::Waiting | JobState::Open | JobState::Paused if is_late(record, now_ms) => {
             vec![job::cancel(record, "its deadline has passed", false, now_ms)]
         }
@@ -179,11 +178,6 @@ pub fn steps(
         }
         JobState::Retrying if lanes.iter().all(|scanned| scanned.rest.is_empty()) => vec![job::retried(record, now_ms)],
         JobState::Retrying => moves(record, &lanes, &|past| State::Ready { priority: past.priority })?,
-        JobState::Ended if is_awaited(record, jobs) => Vec::new(),
-        JobState::Ended if record.job.since_ms + record.job.rules.keep_ms <= now_ms => {
-            vec![job::remove(record, now_ms)]
-        }
-        JobState::Ended => Vec::new(),
         JobState::Removing => {
             let ends = |scanned: &LaneScan| Some((scanned.rest.first()?.key.clone(), scanned.rest.last()?.key.clone()));
             let found: Vec<_> = lanes.iter().filter_map(ends).collect();
@@ -193,12 +187,6 @@ pub fn steps(
             }
         }
     })
-}
-
-/// Whether another job still has to learn how this one ended.
-fn is_awaited(record: &JobRecord, jobs: &Jobs) -> bool {
-    let mut waiting = jobs.values().filter(|other| !other.job.has_begun && other.job.state != JobState::Ended);
-    waiting.any(|other| other.job.rules.after.contains(&record.name))
 }
 
 /// Opens a job whose dependencies have ended, or cancels it if they cannot be met.
@@ -253,7 +241,9 @@ fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prn
 
 /// Reclaims the running tasks of a cancelled job from workers that are lost or do not stop.
 fn cancelled_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
-    if record.job.lets_finish || record.job.since_ms + STOP_MS > now_ms {
+    let since_ms = record.job.since_ms;
+    let grace_period = since_ms.saturating_sub(AHEAD_MS_MAX)..since_ms.saturating_add(STOP_MS);
+    if record.job.lets_finish || grace_period.contains(&now_ms) {
         // Lost ones become delayed, and are cancelled in the next round.
         return lost_runs(record, scanned, now_ms, prng);
     }

@@ -2,16 +2,21 @@
 //!
 //! Invariant: a planned time is marked as handled in the same transaction that creates its job, and only if it was not
 //! marked before. So each planned time creates at most one job, however many members evaluate the schedule.
+//!
+//! If the clock jumps ahead and is then corrected, the schedule returns to the times that it has missed. It omits the
+//! ones that it has handled early.
+
+use std::collections::BTreeMap;
 
 use base::Revision;
 use bytes::Bytes;
-use mvcc::{KeyValue, RangeRequest, Txn};
+use mvcc::{KeyValue, Txn};
 use serde::{Deserialize, Serialize};
 
-use crate::cron::{Cron, stamp};
+use crate::clock::AHEAD_MS_MAX;
+use crate::cron::{Cron, stamp, utc};
 use crate::job;
 use crate::keys;
-use crate::pool_set::POOLS_MAX;
 use crate::record::{Damaged, Job, JobRecord, JobState, Lane, Rules, decode, encode, split_body, with_body};
 use crate::txn;
 
@@ -19,6 +24,12 @@ use crate::txn;
 const MISSED_MAX: usize = 100;
 /// A planned time that is older was missed.
 const LATE_MS: u64 = 60_000;
+/// The most periods in [`Last::early`].
+const EARLY_MAX: usize = 8;
+/// A job that holds up this many planned times is reported.
+const BLOCKED_TIMES_REPORTED: usize = 3;
+/// How often a schedule is evaluated while it cannot start jobs.
+const BLOCKED_POLL_INTERVAL_MS: u64 = 30_000;
 
 /// The policy for planned times that were missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -70,7 +81,7 @@ pub struct Schedule {
 }
 
 /// The progress of a schedule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Last {
     /// The last planned time that was handled. 0 for a new schedule, which starts counting when a server first sees it,
     /// because the clock of its creator may be skewed.
@@ -78,6 +89,75 @@ pub struct Last {
     /// The number of planned times skipped so far.
     #[serde(default)]
     pub skipped: u64,
+    /// The latest period whose planned times were all missed. The schedule may return to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed: Option<Period>,
+    /// The periods that were handled while the clock was ahead.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub early: Vec<Period>,
+}
+
+/// A period in milliseconds since 1970.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Period {
+    after_ms: u64,
+    until_ms: u64,
+}
+
+impl Period {
+    fn contains(self, time_ms: u64) -> bool {
+        self.after_ms < time_ms && time_ms <= self.until_ms
+    }
+}
+
+impl Last {
+    /// The first planned time after `after_ms` that was not handled early.
+    #[must_use]
+    pub fn next(&self, cron: &Cron, mut after_ms: u64) -> Option<u64> {
+        loop {
+            let next = cron.next(after_ms)?;
+            match self.early.iter().find(|period| period.contains(next)) {
+                Some(period) => after_ms = period.until_ms,
+                None => return Some(next),
+            }
+        }
+    }
+
+    fn is_ahead_of(&self, now_ms: u64) -> bool {
+        self.time_ms > now_ms.saturating_add(AHEAD_MS_MAX)
+    }
+
+    /// Notes that the times from the last handled one up to `until_ms` get no job.
+    fn miss(&mut self, until_ms: u64) {
+        let adjacent = self.missed.filter(|missed| missed.until_ms == self.time_ms);
+        let after_ms = adjacent.map_or(self.time_ms, |missed| missed.after_ms);
+        self.missed = Some(Period { after_ms, until_ms });
+        self.early.retain(|period| period.until_ms > after_ms);
+    }
+
+    /// The progress from which to continue, if the clock has returned to the missed period.
+    fn rewound(&self, now_ms: u64) -> Option<Self> {
+        let missed = self.missed?;
+        if !self.is_ahead_of(now_ms) || !missed.contains(now_ms) || self.early.len() >= EARLY_MAX {
+            return None;
+        }
+        let mut early = self.early.clone();
+        if missed.until_ms < self.time_ms {
+            early.push(Period { after_ms: missed.until_ms, until_ms: self.time_ms });
+        }
+        // A correction may come in several steps.
+        let missed = Some(Period { until_ms: now_ms, ..missed });
+        Some(Self { time_ms: now_ms, skipped: self.skipped, missed, early })
+    }
+}
+
+/// What to expect of a schedule whose keys do not change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outlook {
+    /// When to evaluate it again, if it has no step now.
+    pub due_ms: u64,
+    /// Why it starts no jobs, and the remedy.
+    pub problem: Option<String>,
 }
 
 /// A schedule as it was read.
@@ -117,11 +197,18 @@ pub fn remove(name: &str) -> Txn {
     Txn { compares, success: keys.map(txn::delete).to_vec(), failure: Vec::new() }
 }
 
+/// Reads the keys of one schedule.
+#[must_use]
+pub fn request(name: &str) -> Txn {
+    txn::always([keys::schedule(name), keys::schedule_last(name), keys::schedule_running(name)].map(txn::get).to_vec())
+}
+
 /// All schedules, out of the keys below [`keys::schedules`].
 #[must_use]
 pub fn read(kvs: &[KeyValue]) -> (Vec<Planned>, Vec<Damaged>) {
     let (mut found, mut damaged) = (Vec::new(), Vec::new());
-    let get = |key: Bytes| kvs.iter().find(|kv| kv.key == key);
+    let by_key: BTreeMap<&[u8], &KeyValue> = kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
+    let get = |key: Bytes| by_key.get(&key[..]).copied();
     for kv in kvs {
         let name = kv.key.strip_prefix(&keys::schedules()[..]).and_then(|name| std::str::from_utf8(name).ok());
         let Some(name) = name.filter(|name| !name.contains('/')) else { continue };
@@ -146,20 +233,11 @@ pub fn read(kvs: &[KeyValue]) -> (Vec<Planned>, Vec<Damaged>) {
     (found, damaged)
 }
 
-/// Reads the jobs that a schedule may have made.
+/// Whether a job belongs to the schedule with this name, and needs workers.
 #[must_use]
-pub fn jobs_of(name: &str) -> RangeRequest {
-    txn::first_of(keys::job(&format!("{name}-")), 0)
-}
-
-/// Those of them that need workers, the oldest first.
-#[must_use]
-pub fn unfinished(name: &str, kvs: &[KeyValue]) -> Vec<JobRecord> {
-    let needs_workers = |job: &Job| !matches!(job.state, JobState::Loading | JobState::Ended | JobState::Removing);
-    let jobs = kvs.iter().filter_map(|kv| JobRecord::read(kv).ok());
-    jobs.filter(|record| record.job.schedule.as_deref() == Some(name) && needs_workers(&record.job))
-        .take(POOLS_MAX)
-        .collect()
+pub fn needs_workers(name: &str, record: &JobRecord) -> bool {
+    record.job.schedule.as_deref() == Some(name)
+        && !matches!(record.job.state, JobState::Loading | JobState::Ended | JobState::Removing)
 }
 
 impl Planned {
@@ -170,18 +248,23 @@ impl Planned {
     pub fn tick(&self, running: Option<&JobRecord>, now_ms: u64) -> Result<Option<Txn>, String> {
         let cron = Cron::read(&self.schedule.cron, &self.schedule.zone)?;
         if self.last.time_ms == 0 {
-            return Ok(Some(self.begin(now_ms)));
+            return Ok(Some(self.continue_from(&Last { time_ms: now_ms, ..self.last.clone() })));
+        }
+        if let Some(last) = self.last.rewound(now_ms) {
+            return Ok(Some(self.continue_from(&last)));
         }
         let mut times = Vec::new();
         let mut time = self.last.time_ms;
         // The next time follows from the last one, not from now: a clock that is set back repeats nothing.
-        while let Some(next) = cron.next(time).filter(|&next| next <= now_ms && times.len() < 2 * MISSED_MAX) {
+        while let Some(next) =
+            self.last.next(&cron, time).filter(|&next| next <= now_ms && times.len() < 2 * MISSED_MAX)
+        {
             times.push(next);
             time = next;
         }
         let Some((&first, &latest)) = times.first().zip(times.last()) else { return Ok(None) };
         // A long outage takes several steps, and only the last of them may create a job.
-        let is_last = cron.next(latest).is_none_or(|next| next > now_ms);
+        let is_last = self.last.next(&cron, latest).is_none_or(|next| next > now_ms);
         let (time_ms, begins, skipped) = match self.schedule.missed {
             Missed::All if times.len() > MISSED_MAX => {
                 let too_old = times.len() - MISSED_MAX;
@@ -199,12 +282,55 @@ impl Planned {
         Ok(Some(self.fire(running, time_ms, begins, skipped as u64, now_ms)))
     }
 
-    /// Starts counting planned times at `now_ms`.
-    fn begin(&self, now_ms: u64) -> Txn {
+    /// When the schedule is due, and whether it needs an operator. `running` is the job that it started last.
+    #[must_use]
+    pub fn outlook(&self, running: Option<&JobRecord>, now_ms: u64) -> Outlook {
+        let cron = match Cron::read(&self.schedule.cron, &self.schedule.zone) {
+            Ok(cron) => cron,
+            Err(problem) => return Outlook { due_ms: u64::MAX, problem: Some(problem) },
+        };
+        let problem = self.problem(&cron, running, now_ms);
+        let poll_ms = now_ms.saturating_add(BLOCKED_POLL_INTERVAL_MS);
+        let due_ms = match self.last.next(&cron, self.last.time_ms).unwrap_or(u64::MAX) {
+            next if next <= now_ms => poll_ms,
+            next if problem.is_some() => next.min(poll_ms),
+            next => next,
+        };
+        Outlook { due_ms, problem }
+    }
+
+    fn problem(&self, cron: &Cron, running: Option<&JobRecord>, now_ms: u64) -> Option<String> {
+        if self.last.is_ahead_of(now_ms) && self.last.rewound(now_ms).is_none() {
+            return Some(format!(
+                "it starts no job until {}, because a clock was ahead or is behind; correct the clocks, or remove the \
+                 schedule and declare it again",
+                utc(self.last.time_ms)
+            ));
+        }
+        if self.schedule.overlap == Overlap::Allow {
+            return None;
+        }
+        let JobRecord { name, job, .. } = running?;
+        // A job from the future has held up the schedule since that returned to the present.
+        let since_ms = match self.last.missed {
+            Some(missed) if job.since_ms > now_ms.saturating_add(AHEAD_MS_MAX) => missed.until_ms,
+            _ => job.since_ms,
+        };
+        let reported_ms = (0..BLOCKED_TIMES_REPORTED).try_fold(since_ms, |time_ms, _| cron.next(time_ms))?;
+        (reported_ms <= now_ms).then(|| {
+            format!(
+                "at least {BLOCKED_TIMES_REPORTED} times in a row got no job, because {name} is still {}; start a \
+                 worker, or end that job",
+                job.state
+            )
+        })
+    }
+
+    /// Replaces the progress without creating a job.
+    fn continue_from(&self, last: &Last) -> Txn {
         let key = keys::schedule_last(&self.name);
-        let last = Last { time_ms: now_ms, ..self.last };
         let compares = vec![txn::is_changed_at(key.clone(), self.last_changed)];
-        Txn { compares, success: vec![txn::put(key, encode(&last))], failure: Vec::new() }
+        Txn { compares, success: vec![txn::put(key, encode(last))], failure: Vec::new() }
     }
 
     fn fire(&self, running: Option<&JobRecord>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
@@ -228,7 +354,12 @@ impl Planned {
                 false
             }
         };
-        let last = Last { time_ms, skipped: self.last.skipped + skipped + u64::from(begins && is_left_out) };
+        let mut last = self.last.clone();
+        if skipped > 0 {
+            last.miss(if is_left_out { time_ms } else { time_ms - 1 });
+        }
+        last.time_ms = time_ms;
+        last.skipped = last.skipped.saturating_add(skipped + u64::from(begins && is_left_out));
         let name = format!("{}-{}", self.name, stamp(time_ms));
         let (running_key, job_key) = (keys::schedule_running(&self.name), keys::job(&name));
         more.compares.extend([
@@ -275,7 +406,7 @@ mod tests {
             |key: Bytes, value: Bytes| KeyValue { key, value, mod_revision: Revision(5), ..KeyValue::default() };
         let mut kvs = vec![
             stored(keys::schedule("s"), with_body(&schedule, b"7")),
-            stored(keys::schedule_last("s"), encode(&Last { time_ms: 10 * HOUR, skipped: 2 })),
+            stored(keys::schedule_last("s"), encode(&Last { time_ms: 10 * HOUR, skipped: 2, ..Last::default() })),
         ];
         kvs.extend(running.map(|job| stored(keys::schedule_running("s"), Bytes::copy_from_slice(job.as_bytes()))));
         let (mut found, damaged) = read(&kvs);
@@ -342,6 +473,57 @@ mod tests {
     #[test]
     fn a_clock_that_is_set_back_repeats_nothing() {
         assert_eq!(planned(Missed::All, Overlap::Allow, None).tick(None, 7 * HOUR).unwrap(), None);
+    }
+
+    /// Takes all steps that are due just after each of these hours, and returns the hours that got a job.
+    fn run(planned: &mut Planned, hours: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let mut started = Vec::new();
+        for hour in hours {
+            while let Some(step) = planned.tick(None, hour * HOUR + 5).unwrap() {
+                let mvcc::Op::Put(put) = &step.success[0] else { panic!("{step:?}") };
+                planned.last = serde_json::from_slice(&put.value).unwrap();
+                if let (time, _, Some(_)) = written(&step) {
+                    started.push(time);
+                }
+            }
+        }
+        started
+    }
+
+    #[test]
+    fn a_schedule_continues_after_its_clock_was_ahead_and_repeats_no_time() {
+        for missed in [Missed::Last, Missed::None, Missed::All] {
+            let mut planned = planned(missed, Overlap::Allow, None);
+            let mut started = run(&mut planned, [11, 500, 501]);
+            assert_eq!(run(&mut planned, [11, 12, 13]), [12, 13], "{missed:?}");
+            started.extend([12, 13]);
+            started.extend(run(&mut planned, [900, 200, 13, 300]));
+            started.extend(run(&mut planned, 13..1000));
+            started.sort_unstable();
+            assert_eq!(started, (11..1000).collect::<Vec<u64>>(), "{missed:?}");
+        }
+    }
+
+    #[test]
+    fn no_sequence_of_clock_jumps_repeats_a_time() {
+        let mut prng = base::Prng::new(1);
+        for missed in [Missed::Last, Missed::None, Missed::All].repeat(10) {
+            let mut started = run(&mut planned(missed, Overlap::Allow, None), (0..30).map(|_| prng.below(300)));
+            started.sort_unstable();
+            assert!(started.is_sorted_by(|one, next| one < next), "{missed:?}: {started:?}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_that_starts_no_jobs_names_the_remedy() {
+        let planned = planned(Missed::Last, Overlap::Skip, Some("s-1"));
+        let job = planned.job("s-1", Rules::default(), 10 * HOUR);
+        let running = JobRecord { name: "s-1".into(), job, changed: Revision(7), created: Revision(7) };
+        let outlook = |now_ms| planned.outlook(Some(&running), now_ms);
+        assert_eq!(outlook(10 * HOUR), Outlook { due_ms: 11 * HOUR, problem: None });
+        assert_eq!(outlook(13 * HOUR - 1).problem, None);
+        assert!(outlook(13 * HOUR).problem.unwrap().contains("s-1 is still loading"));
+        assert!(outlook(7 * HOUR).problem.unwrap().contains("declare it again"));
     }
 
     #[test]

@@ -359,7 +359,7 @@ pub fn after_failure(past: &TaskHistory, tries: u32, pause_ms: u64, now_ms: u64,
 }
 
 /// The maximum backoff, unless the initial one is longer.
-const PAUSE_MS_MAX: u64 = 5 * 60 * 1000;
+pub(crate) const PAUSE_MS_MAX: u64 = 5 * 60 * 1000;
 
 #[cfg(test)]
 mod tests {

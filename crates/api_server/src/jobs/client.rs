@@ -84,6 +84,11 @@ impl Client {
         self.backend.state.key_waits.register(on)
     }
 
+    /// Whether a [`Wait`] may be woken late.
+    pub(super) fn has_unavailable_partition(&self) -> bool {
+        self.backend.state.locator.has_unavailable_partition()
+    }
+
     pub(super) fn next_lease_id(&self) -> LeaseId {
         self.backend.leases.next_id()
     }

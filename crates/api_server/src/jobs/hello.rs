@@ -15,20 +15,23 @@ use member::errors::{Denial, Error};
 use member::shared::key_waits::On;
 
 use super::client::Client;
-use super::{find, get, range};
+use super::scheduled_jobs::ScheduledJobs;
+use super::{find, get, lookup};
 
 /// The maximum number of runs in one read. Each may have a result of a megabyte.
 const READ_RUNS_MAX: usize = 32;
 /// How often a run is read while the outcome of its report depends on another member.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A waiting worker is woken by changes; it polls at this interval only in case one was missed.
+const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Finds the jobs with these comma-separated names, or the jobs of the schedule with this name.
-pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<JobRecord>, Error> {
+pub(super) async fn jobs(client: &Client, index: &ScheduledJobs, names: &str) -> Result<Vec<JobRecord>, Error> {
     let mut jobs = Vec::new();
     for name in names.split(',').collect::<BTreeSet<_>>() {
         match find(client, name).await {
             Err(none @ Error::Denied(Denial::NotFound(_))) if name == names => {
-                jobs = scheduled(client, name).await?.ok_or(none)?;
+                jobs = scheduled(client, index, name).await?.ok_or(none)?;
             }
             found => jobs.push(found?),
         }
@@ -40,14 +43,24 @@ pub(super) async fn jobs(client: &Client, names: &str) -> Result<Vec<JobRecord>,
 }
 
 /// Waits until a schedule has unfinished jobs; `None` if there is no such schedule.
-async fn scheduled(client: &Client, name: &str) -> Result<Option<Vec<JobRecord>>, Error> {
-    let wait = client.wait_for(On::Prefix(keys::definitions()))?;
+async fn scheduled(client: &Client, index: &ScheduledJobs, name: &str) -> Result<Option<Vec<JobRecord>>, Error> {
+    let schedule_wait = client.wait_for(On::Key(keys::schedule(name)))?;
+    let jobs_wait = client.wait_for(On::Prefix(keys::jobs_of(name)))?;
     while get(client, keys::schedule(name)).await?.is_some() {
-        let jobs = schedule::unfinished(name, &range(client, schedule::jobs_of(name)).await?);
+        let mut jobs = Vec::new();
+        for job in index.of(name).await? {
+            jobs.extend(lookup(client, &job).await?);
+        }
+        jobs.retain(|record| schedule::needs_workers(name, record));
         if !jobs.is_empty() {
             return Ok(Some(jobs));
         }
-        wait.changed().await;
+        tokio::select! {
+            () = schedule_wait.changed() => {}
+            _ = jobs_wait.changed_or_poll() => {}
+            // After an outage, the index may learn of a job without a further change.
+            () = tokio::time::sleep(SCHEDULE_POLL_INTERVAL) => {}
+        }
     }
     Ok(None)
 }

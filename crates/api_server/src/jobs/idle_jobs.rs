@@ -1,27 +1,28 @@
 //! The jobs that the reaper need not scan, because none of their tasks has run since it last found nothing to do.
 //!
-//! Invariant: the running tasks of a job are watched from before the scan that finds it idle.
+//! Invariant: the running tasks and the dependencies of a job are watched from before the scan that finds it idle.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use base::Revision;
 use jobs::JobRecord;
-use jobs::keys::Group;
-use jobs::reaper::Jobs;
+use jobs::keys::{self, Group};
+use jobs::reaper::{self, Jobs};
 use member::shared::key_waits::{On, Wait};
 
 use super::client::Client;
 
-/// The most lanes that are watched. Locks share the member's limit on waits. Further jobs are scanned in every round.
-const LANES_MAX: usize = 16_384;
+/// The most lanes and dependencies that are watched. Locks share the member's limit on waits. Further jobs are scanned
+/// in every round.
+const WAITS_MAX: usize = 16_384;
 /// Each round scans one job that has been idle for this long, because a lost partition can delay reports of changes.
 const RESCAN_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct IdleJobs {
     watched: BTreeMap<String, Watched>,
-    lanes: usize,
+    waits: usize,
 }
 
 struct Watched {
@@ -35,7 +36,7 @@ impl IdleJobs {
     /// Forgets the jobs whose definitions have changed, and chooses the one to scan again.
     pub(super) fn begin_round(&mut self, jobs: &Jobs) {
         self.watched.retain(|name, watched| jobs.get(name).is_some_and(|record| record.changed == watched.changed));
-        self.lanes = self.watched.values().map(|watched| watched.waits.len()).sum();
+        self.waits = self.watched.values().map(|watched| watched.waits.len()).sum();
         if let Some(oldest) = self.watched.values_mut().map(|it| &mut it.idle_since).filter(|it| it.is_some()).min() {
             oldest.take_if(|since| since.elapsed() >= RESCAN_AFTER);
         }
@@ -50,12 +51,15 @@ impl IdleJobs {
             return watched.idle_since.is_some();
         }
         let lanes = record.lane_keys();
+        let dependencies = reaper::dependencies(record);
+        let count = lanes.len() + dependencies.len();
+        let runs = lanes.iter().map(|lane| On::Prefix(lane.group(Group::Running)));
+        let triggers = runs.chain(dependencies.iter().map(|name| On::Key(keys::job(name))));
         // A job that cannot be watched never counts as idle.
-        if self.lanes + lanes.len() <= LANES_MAX
-            && let Ok(waits) =
-                lanes.iter().map(|lane| client.wait_for(On::Prefix(lane.group(Group::Running)))).collect()
+        if self.waits + count <= WAITS_MAX
+            && let Ok(waits) = triggers.map(|on| client.wait_for(on)).collect()
         {
-            self.lanes += lanes.len();
+            self.waits += count;
             self.watched.insert(record.name.clone(), Watched { changed: record.changed, waits, idle_since: None });
         }
         false

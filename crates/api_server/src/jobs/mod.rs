@@ -8,21 +8,28 @@
 //! service ── the gRPC methods
 //!   submit, responses ── submission of tasks; progress and results
 //!   hello ── the jobs and runs that a worker names when it connects
+//!   scheduled_jobs ── the jobs of schedules that need workers
 //!   worker_pool ── the workers of one job on one client thread: executes the effects of `jobs::WorkerPool`
 //!   session ── the lease under which a worker pool holds its tasks, while it has any
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   idle_jobs ── the jobs that need no scan
-//!   member_clocks ── the time that most members agree on
+//!   schedules, load ── the schedules that are due, and the tasks of their jobs
+//! definitions ── follows the changes of jobs and schedules
+//! member_clocks ── the time that most members agree on
 //! client ── access to the store on behalf of one caller
 //!   space ── the free space of the members that hold a job
 //! ```
 
 mod client;
+mod definitions;
 mod hello;
 mod idle_jobs;
+mod load;
 mod member_clocks;
 pub(crate) mod reaper;
 mod responses;
+mod scheduled_jobs;
+mod schedules;
 mod service;
 mod session;
 mod space;
@@ -35,9 +42,12 @@ use base::Revision;
 use bytes::Bytes;
 use jobs::{Damaged, JobRecord, StoreResponse, keys, txn};
 use member::errors::{self, Denial, Error};
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, Reject, Txn, TxnResult};
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult, Reject, Txn, TxnResult};
 
 use client::Client;
+
+/// The number of keys per read of a long range.
+const PAGE_KEYS: i64 = 1000;
 
 /// Sends a transaction once.
 async fn send(client: &Client, txn: Txn) -> StoreResponse {
@@ -68,11 +78,12 @@ fn is_permanent(error: &Error) -> bool {
 
 /// Reads a job by its name.
 async fn find(client: &Client, name: &str) -> Result<JobRecord, Error> {
-    match get(client, keys::job(name)).await?.as_ref().map(JobRecord::read) {
-        Some(Ok(record)) => Ok(record),
-        Some(Err(damaged)) => Err(data_loss(&damaged)),
-        None => Err(Error::not_found(format!("there is no job {name:?}"))),
-    }
+    lookup(client, name).await?.ok_or_else(|| Error::not_found(format!("there is no job {name:?}")))
+}
+
+/// Reads a job that may not exist.
+async fn lookup(client: &Client, name: &str) -> Result<Option<JobRecord>, Error> {
+    get(client, keys::job(name)).await?.as_ref().map(JobRecord::read).transpose().map_err(|damaged| data_loss(&damaged))
 }
 
 fn data_loss(damaged: &Damaged) -> Error {
@@ -86,9 +97,42 @@ async fn get(client: &Client, key: Bytes) -> Result<Option<KeyValue>, Error> {
 
 /// Reads a range.
 async fn range(client: &Client, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {
-    let (_, result) = client.txn(txn::always(vec![Op::Range(request)])).await?;
+    Ok(page(client, request).await?.1.kvs)
+}
+
+/// Reads a range, with the revision of the response.
+async fn page(client: &Client, request: RangeRequest) -> Result<(Revision, RangeResult), Error> {
+    let (revision, result) = client.txn(txn::always(vec![Op::Range(request)])).await?;
     match result.responses.into_iter().next().map(|response| response.result) {
-        Some(OpResult::Range(range)) => Ok(range.kvs),
+        Some(OpResult::Range(range)) => Ok((revision, range)),
         _ => Err(errors::mismatched_response()),
+    }
+}
+
+/// Reads a range of any size. Each page has its own revision, so that a compaction cannot interrupt the read.
+async fn pages(
+    client: &Client,
+    mut request: RangeRequest,
+    visit: &mut (dyn FnMut(Revision, KeyValue) -> Result<(), Error> + Send),
+) -> Result<(), Error> {
+    request.limit = PAGE_KEYS;
+    loop {
+        let (revision, found) = match page(client, request.clone()).await {
+            Err(Error::Denied(Denial::ResponseTooLarge)) if request.limit > 1 => {
+                request.limit /= 2;
+                continue;
+            }
+            result => result?,
+        };
+        let Some(last) = found.kvs.last() else { return Ok(()) };
+        request.key = [&last.key[..], &[0]].concat().into();
+        for kv in found.kvs {
+            visit(revision, kv)?;
+        }
+        if !found.more {
+            return Ok(());
+        }
+        // A local read may complete without yielding, and this thread also serves clients.
+        tokio::task::yield_now().await;
     }
 }

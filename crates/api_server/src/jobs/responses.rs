@@ -7,13 +7,13 @@ use base::Revision;
 use jobs::keys::{Entry, Group};
 use jobs::record::{Committed, TaskHistory, decode, split_body};
 use jobs::{Counts, JobRecord, JobState, LaneKeys, Task, count, keys, reaper, txn};
-use member::errors::{self, Denial, Error};
+use member::errors::{Denial, Error};
 use member::shared::key_waits::On;
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult};
+use mvcc::{KeyValue, OpResult, RangeRequest};
 use tokio::sync::mpsc;
 
 use super::client::Client;
-use super::{data_loss, find};
+use super::{data_loss, find, page, pages};
 
 /// The number of results per read. Each may be a megabyte in size.
 const PAGE: usize = 32;
@@ -46,16 +46,25 @@ pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressRespo
 
 /// The progress of all jobs.
 pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
-    let (revision, definitions) = range(client, reaper::list()).await?;
-    let (jobs, damaged) = reaper::listed(&definitions.kvs);
-    if let Some(damaged) = damaged.first() {
-        return Err(data_loss(damaged));
-    }
-    let mut all = Vec::with_capacity(jobs.len());
-    for record in jobs.values() {
-        let report = match record.job.report.filter(|_| record.job.state == JobState::Ended) {
-            Some(counts) => Ok(report(record, revision, counts)),
-            None => progress(client, &record.name).await,
+    // An ended job has its counts in its definition. Of any other, only the name is of use.
+    let mut listed = Vec::new();
+    let mut bytes_left = member::memory::response_bytes_max();
+    pages(client, reaper::list(), &mut |revision, kv| {
+        let record = JobRecord::read(&kv).map_err(|damaged| data_loss(&damaged))?;
+        let bytes = size_of::<Listed>() + record.name.len() + record.job.reason.as_ref().map_or(0, String::len);
+        bytes_left = bytes_left.checked_sub(bytes).ok_or(Denial::ResponseTooLarge)?;
+        listed.push(match (record.job.state, record.job.report) {
+            (JobState::Ended, Some(counts)) => Listed::Ended(report(&record, revision, counts)),
+            _ => Listed::Unfinished(record.name),
+        });
+        Ok(())
+    })
+    .await?;
+    let mut all = Vec::with_capacity(listed.len());
+    for job in listed {
+        let report = match job {
+            Listed::Ended(report) => Ok(report),
+            Listed::Unfinished(name) => progress(client, &name).await,
         };
         match report {
             Ok(report) => all.push(report),
@@ -65,6 +74,11 @@ pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, E
         }
     }
     Ok(all)
+}
+
+enum Listed {
+    Ended(pb::ProgressResponse),
+    Unfinished(String),
 }
 
 fn report(record: &JobRecord, revision: Revision, counts: Counts) -> pb::ProgressResponse {
@@ -90,14 +104,6 @@ pub(super) fn state(record: &JobRecord) -> String {
     text.expect("a job state serializes as a string")
 }
 
-async fn range(client: &Client, request: RangeRequest) -> Result<(Revision, RangeResult), Error> {
-    let (revision, result) = client.txn(txn::always(vec![Op::Range(request)])).await?;
-    match result.responses.into_iter().next().map(|response| response.result) {
-        Some(OpResult::Range(range)) => Ok((revision, range)),
-        _ => Err(errors::mismatched_response()),
-    }
-}
-
 /// Streams the results of a job's tasks, or their errors if `failed`, until the client disconnects.
 pub(super) async fn send_results(
     client: &Client,
@@ -111,7 +117,7 @@ pub(super) async fn send_results(
         let group = if failed { Group::Failed } else { Group::Committed };
         let mut request = RangeRequest { revision, ..txn::first_of(lane.group(group), PAGE) };
         loop {
-            let (read, page) = range(client, request.clone()).await?;
+            let (read, page) = page(client, request.clone()).await?;
             if revision == Revision(0) {
                 revision = read;
             }

@@ -12,7 +12,6 @@ use base::Revision;
 use jobs::pool_set::CAPACITY_MAX;
 use jobs::task::RESULT_BYTES_MAX;
 use jobs::{Changes, Control, End, JobRecord};
-use member::clock::{self, unix_ms};
 use member::convert;
 use member::errors::Error;
 use member::request::{Authorizer, Context, RequestPath};
@@ -24,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::client::{Backend, Client};
 use super::member_clocks::MemberClocks;
+use super::scheduled_jobs::ScheduledJobs;
 use super::submit::submit;
 use super::worker_pool::{Event, WorkerPoolHost};
 use super::{find, hello, responses};
@@ -41,17 +41,20 @@ pub(crate) struct JobsService {
     authorizer: Arc<Authorizer>,
     backend: Arc<Backend>,
     pools: Arc<Pools>,
-    clocks: tokio::sync::Mutex<MemberClocks>,
+    clocks: Arc<MemberClocks>,
+    scheduled: ScheduledJobs,
     next: AtomicU64,
 }
 
 impl JobsService {
     pub(crate) fn new(path: &RequestPath) -> Self {
+        let backend = Arc::new(Backend::new(path));
         Self {
             authorizer: Arc::clone(&path.authorizer),
-            backend: Arc::new(Backend::new(path)),
+            scheduled: ScheduledJobs::new(Client::new(Arc::clone(&backend), Context::MEMBER)),
+            backend,
             pools: Arc::default(),
-            clocks: tokio::sync::Mutex::new(MemberClocks::new(path)),
+            clocks: Arc::new(MemberClocks::new(path)),
             next: AtomicU64::new(0),
         }
     }
@@ -66,12 +69,6 @@ impl JobsService {
         Arc::new(Client::new(Arc::clone(&self.backend), self.authorizer.context(request)))
     }
 
-    /// The time that most members agree on, or the local time until enough of them have responded.
-    async fn now_ms(&self) -> u64 {
-        let agreed = self.clocks.lock().await.current().await;
-        agreed.map_or_else(unix_ms, |agreed| agreed.now_ms(clock::now()))
-    }
-
     /// Returns the pool host for these jobs, and starts one if there is none.
     fn pool(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
         let user = client.user()?;
@@ -80,7 +77,7 @@ impl JobsService {
         let names: Vec<_> = jobs.iter().map(|record| (record.name.clone(), record.created)).collect();
         let pool = pools.entry((user, names)).or_insert_with(|| {
             let (events, inbox) = mpsc::unbounded_channel();
-            let host = WorkerPoolHost::new(Arc::clone(client), jobs, events.clone());
+            let host = WorkerPoolHost::new(Arc::clone(client), Arc::clone(&self.clocks), jobs, events.clone());
             tokio::spawn(host.run(inbox));
             events
         });
@@ -104,7 +101,9 @@ impl pb::jobs_server::Jobs for JobsService {
         if hello.held.len() > HELD_MAX {
             return Err(Status::invalid_argument(format!("a worker can hold at most {HELD_MAX} tasks")));
         }
-        let jobs = hello::jobs(&client, &hello.job).await?;
+        let jobs = hello::jobs(&client, &self.scheduled, &hello.job).await?;
+        // A pool cannot wait for the agreed time, but needs it for its first task.
+        self.clocks.current().await;
         // After a linearizable read, so that this member knows of a finished import.
         if let Some(refusal) = client.refusal() {
             return Err(Error::from(refusal).into());
@@ -132,7 +131,7 @@ impl pb::jobs_server::Jobs for JobsService {
         request: Request<Streaming<pb::SubmitRequest>>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
         let client = self.client(&request);
-        let tasks = submit(&client, self.now_ms().await, request.into_inner()).await?;
+        let tasks = submit(&client, &self.clocks, request.into_inner()).await?;
         Ok(Response::new(pb::SubmitResponse { tasks }))
     }
 
@@ -154,7 +153,7 @@ impl pb::jobs_server::Jobs for JobsService {
         let control = control(&request)?;
         loop {
             let record = find(&client, &request.job).await?;
-            let step = control.step(&record, self.now_ms().await).map_err(Status::failed_precondition)?;
+            let step = control.step(&record, self.clocks.now_ms().await).map_err(Status::failed_precondition)?;
             // The guard fails if the job was changed concurrently; in that case, retry.
             if client.txn(step).await?.1.succeeded {
                 let state =
@@ -165,7 +164,7 @@ impl pb::jobs_server::Jobs for JobsService {
     }
 
     async fn time(&self, _: Request<pb::TimeRequest>) -> Result<Response<pb::TimeResponse>, Status> {
-        Ok(Response::new(pb::TimeResponse { unix_ms: self.now_ms().await }))
+        Ok(Response::new(pb::TimeResponse { unix_ms: self.clocks.now_ms().await }))
     }
 
     type ResultsStream = Pin<Box<dyn Stream<Item = Result<pb::ResultsResponse, Status>> + Send>>;

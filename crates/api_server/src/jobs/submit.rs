@@ -3,18 +3,20 @@
 //! Invariant: no task can run before the whole list is stored. An interrupted call leaves the job in the loading state,
 //! with the hash of the stored tasks, so that only the same list can resume it. A rejected call leaves nothing behind.
 
+use std::sync::Arc;
+
 use api::sinew::v1 as pb;
 use base::Revision;
 use jobs::Lane;
 use jobs::job::{List, Loaded, TASKS_MAX};
 use jobs::lanes::{LANES_MAX, spread};
 use jobs::{Job, JobRecord, JobState, Rules, Task, input, job, keys};
-use member::clock::unix_ms;
 use member::errors::{Denial, Error};
 use mvcc::Txn;
 use tonic::Streaming;
 
 use super::client::Client;
+use super::member_clocks::MemberClocks;
 use super::space::Usage;
 use super::{data_loss, find, get, is_permanent, send};
 
@@ -24,6 +26,7 @@ const TASK_BYTES_MAX: usize = 1_000_000;
 /// The state of one `Submit` call.
 struct Submission<'a> {
     client: &'a Client,
+    clocks: &'a Arc<MemberClocks>,
     /// The job as it is stored, or as it will be created.
     record: JobRecord,
     is_created: bool,
@@ -44,14 +47,15 @@ struct Submission<'a> {
 /// Receives and stores a list of tasks. Returns their number.
 pub(super) async fn submit(
     client: &Client,
-    now_ms: u64,
+    clocks: &Arc<MemberClocks>,
     mut requests: Streaming<pb::SubmitRequest>,
 ) -> Result<u32, Error> {
+    let now_ms = clocks.now_ms().await;
     let first = requests.message().await.map_err(Error::from_request_stream)?.unwrap_or_default();
     let Some(definition) = first.job else {
         return Err(Error::invalid("the first message must contain the job definition"));
     };
-    let mut submission = Submission::begin(client, &definition, now_ms).await?;
+    let mut submission = Submission::begin(client, clocks, &definition, now_ms).await?;
     let done = submission.take_all(first.tasks, requests, &definition).await;
     if submission.is_created
         && matches!(done, Err(Error::Denied(Denial::Invalid(_) | Denial::Exhausted(_) | Denial::ResponseTooLarge)))
@@ -111,7 +115,12 @@ fn task(new: pb::NewTask) -> Result<Task, String> {
 }
 
 impl<'a> Submission<'a> {
-    async fn begin(client: &'a Client, definition: &pb::Definition, now_ms: u64) -> Result<Self, Error> {
+    async fn begin(
+        client: &'a Client,
+        clocks: &'a Arc<MemberClocks>,
+        definition: &pb::Definition,
+        now_ms: u64,
+    ) -> Result<Self, Error> {
         let name = &definition.name;
         keys::check_name(name).map_err(Error::invalid)?;
         let rules = rules(definition, now_ms)?;
@@ -131,6 +140,7 @@ impl<'a> Submission<'a> {
         let usage = client.usage(&record).await?;
         let mut submission = Self {
             client,
+            clocks,
             record,
             is_created: false,
             usage,
@@ -284,7 +294,7 @@ impl<'a> Submission<'a> {
     /// Marks the job as loaded, so that its tasks can run.
     async fn finish(&mut self) -> Result<(), Error> {
         self.record.job = self.record.job.clone().with(&self.list);
-        let loaded = job::loaded(&self.record, unix_ms());
+        let loaded = job::loaded(&self.record, self.clocks.cached_now_ms());
         self.apply(loaded, "the job may or may not have started: repeat the call to find out").await.map(drop)
     }
 

@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::client::Client;
+use super::member_clocks::MemberClocks;
 use super::{hello, range, session, store_response};
 
 /// An idle pool is woken by changes; it polls at this interval only in case one was missed.
@@ -71,6 +72,8 @@ struct Worker {
 pub(super) struct WorkerPoolHost {
     /// The client of the newest worker, which has the newest token.
     client: watch::Sender<Arc<Client>>,
+    /// Other members compare the times that a pool stores with theirs.
+    clocks: Arc<MemberClocks>,
     jobs: Arc<[JobRecord]>,
     pools: PoolSet,
     events: mpsc::UnboundedSender<Event>,
@@ -100,11 +103,17 @@ impl Drop for WorkerPoolHost {
 }
 
 impl WorkerPoolHost {
-    pub(super) fn new(client: Arc<Client>, jobs: &[JobRecord], events: mpsc::UnboundedSender<Event>) -> Self {
+    pub(super) fn new(
+        client: Arc<Client>,
+        clocks: Arc<MemberClocks>,
+        jobs: &[JobRecord],
+        events: mpsc::UnboundedSender<Event>,
+    ) -> Self {
         let seed = unix_ms() ^ u64::from_le_bytes(client.next_lease_id().0.to_le_bytes());
         let pools = PoolSet::new(jobs, seed, IDLE_POLL_INTERVAL_MS);
         Self {
             client: watch::Sender::new(client),
+            clocks,
             jobs: jobs.into(),
             pools,
             events,
@@ -123,7 +132,7 @@ impl WorkerPoolHost {
         self.listen();
         loop {
             self.lose_orphans();
-            self.pools.set_wall_clock(unix_ms().wrapping_sub(now_ms()).cast_signed());
+            self.pools.set_wall_clock(self.clocks.cached_now_ms().wrapping_sub(now_ms()).cast_signed());
             let effects = self.pools.poll(now_ms());
             effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
             if self.failure.is_some() || self.had_workers && self.workers.is_empty() && self.pools.is_done() {

@@ -3,6 +3,7 @@
 //! Invariant: it follows the cluster's time, so a client with a wrong clock cannot end or remove a job early. The local
 //! clock is used only with etcd, which does not report its time.
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use connect::Failure;
@@ -24,6 +25,12 @@ pub(super) async fn synchronize(connection: &Connection) -> Result<bool, Failure
     let unix_ms = connection.time().await?;
     *LAST_READING.lock() = Some((unix_ms, Instant::now()));
     Ok(unix_ms.is_some())
+}
+
+/// The time for timeouts and backoffs, which must not follow a jump of the cluster's time.
+pub(super) fn monotonic_ms() -> u64 {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The current time in Unix milliseconds.

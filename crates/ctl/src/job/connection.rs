@@ -135,8 +135,13 @@ impl Connection {
     /// Watches all keys with this prefix for new events.
     pub(super) async fn watch(&self, prefix: Bytes) -> Result<WatchStream, Failure> {
         let create = WatchCreateRequest { range_end: txn::end_of(&prefix), key: prefix, ..Default::default() };
+        self.watch_all(&[create]).await
+    }
+
+    /// Creates several watches on one stream.
+    pub(super) async fn watch_all(&self, creates: &[WatchCreateRequest]) -> Result<WatchStream, Failure> {
         let call = self.options(Kind::Read);
-        Ok(self.shared.run(&call, &|session| session.watch(vec![create.clone()], 1, RECEIVE_BYTES_DEFAULT)).await?)
+        Ok(self.shared.run(&call, &|session| session.watch(creates.to_vec(), 1, RECEIVE_BYTES_DEFAULT)).await?)
     }
 }
 

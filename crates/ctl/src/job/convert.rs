@@ -99,7 +99,7 @@ fn outcome(op: pb::ResponseOp) -> OpOutcome {
     OpOutcome { revision: Revision(0), result }
 }
 
-fn pair(kv: api::mvccpb::KeyValue) -> KeyValue {
+pub(super) fn pair(kv: api::mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: kv.key,
         create_revision: Revision(kv.create_revision),

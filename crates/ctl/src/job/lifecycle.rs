@@ -27,14 +27,17 @@ pub(super) async fn job(connection: &Connection, name: &str) -> Result<JobRecord
 /// Runs one round of maintenance for a job. Returns whether there was anything to do.
 pub(super) async fn round(connection: &Connection, known: &JobRecord, prng: &mut Prng) -> Result<bool, Failure> {
     cluster_time::synchronize(connection).await?;
-    if !reaper::may_need_work(known, now_ms()) {
+    if !reaper::may_need_work(known) {
         return Ok(false);
     }
     let (_, result) = connection.send_with_retry(&reaper::scan(known, prng)).await?;
-    let jobs = match known.job.state {
-        JobState::Waiting | JobState::Ended => all_jobs(connection).await?,
-        _ => reaper::Jobs::new(),
-    };
+    let mut jobs = reaper::Jobs::new();
+    for name in reaper::dependencies(known) {
+        if let Some(found) = connection.get(keys::job(name)).await? {
+            let other = JobRecord::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))?;
+            jobs.insert(name.clone(), other);
+        }
+    }
     let steps = reaper::steps(known, &jobs, result, now_ms(), prng);
     let steps = steps.map_err(|damaged| Failure::Request(damaged.to_string()))?;
     let is_busy = !steps.is_empty();

@@ -196,7 +196,8 @@ fn show(planned: &Planned, is_json: bool, streams: &mut Streams<'_>) -> Result<(
     let cron = Cron::read(plan, zone).map_err(Failure::Request)?;
     // A new schedule starts from the current time.
     let since = if planned.last.time_ms == 0 { now_ms() } else { planned.last.time_ms };
-    let times = std::iter::successors(cron.next(since), |&time| cron.next(time)).take(TIMES_SHOWN);
+    let next = |time| planned.last.next(&cron, time);
+    let times = std::iter::successors(next(since), |&time| next(time)).take(TIMES_SHOWN);
     if is_json {
         let line = serde_json::json!({
             "schedule": planned.name,

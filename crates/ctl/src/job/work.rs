@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::cluster_time::monotonic_ms;
 use super::connection::{Connection, is_denied};
 use super::signals::stop;
 use super::template::{SAFE_FORM, Template};
@@ -162,11 +163,12 @@ pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut
     // This also receives the signal that stops the work on a job.
     let mut stopped = std::pin::pin!(stop());
     writeln!(streams.err, "{name}: waiting for the jobs of this schedule")?;
+    let mut follower = scheduled::Follower::new(&connection, name);
     loop {
         let jobs = tokio::select! {
             biased;
             () = &mut stopped => return Ok(()),
-            jobs = scheduled::next(&connection, name, streams) => jobs?,
+            jobs = follower.next(streams) => jobs?,
         };
         if jobs.is_empty() {
             return Ok(writeln!(streams.err, "{name}: the schedule was removed")?);
@@ -290,7 +292,8 @@ impl Work {
         let mut stopped = std::pin::pin!(stop());
         let mut deadline: Option<Instant> = None;
         loop {
-            let effects = self.crews.poll(now_ms());
+            self.crews.set_wall_clock(now_ms().wrapping_sub(monotonic_ms()).cast_signed());
+            let effects = self.crews.poll(monotonic_ms());
             effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
             for warning in self.warnings.drain(..) {
                 writeln!(streams.err, "{warning}")?;
@@ -310,7 +313,7 @@ impl Work {
             }
             self.watch_when_idle();
             self.stop_timed_out();
-            let wake = self.crews.wake_ms().saturating_sub(now_ms()).clamp(1, 60_000);
+            let wake = self.crews.wake_ms().saturating_sub(monotonic_ms()).clamp(1, 60_000);
             let wake = Instant::now() + Duration::from_millis(wake);
             tokio::select! {
                 event = queue.recv() => {
@@ -345,8 +348,8 @@ impl Work {
             self.report_outage(response);
         }
         match event {
-            Event::Polled(pool, response) => self.crews.at(pool).on_scan(response, now_ms()),
-            Event::Written(pool, number, response) => self.crews.at(pool).on_response(number, response, now_ms()),
+            Event::Polled(pool, response) => self.crews.at(pool).on_scan(response, monotonic_ms()),
+            Event::Written(pool, number, response) => self.crews.at(pool).on_response(number, response, monotonic_ms()),
             Event::Woken(pool) => self.crews.at(pool).wake(),
             Event::Opened(pool, Ok(session)) => {
                 let id = format!("{:x}", session.id);
@@ -365,11 +368,11 @@ impl Work {
                 if let Failure::Request(reason) | Failure::Usage(reason) = failure {
                     self.warnings.push(format!("cannot open a session: {reason}"));
                 }
-                self.crews.at(pool).session_lost(now_ms());
+                self.crews.at(pool).session_lost(monotonic_ms());
             }
             Event::SessionEnded(pool, id) if self.sessions.get(&pool) == Some(&id) => {
                 self.sessions.remove(&pool);
-                self.crews.at(pool).session_lost(now_ms());
+                self.crews.at(pool).session_lost(monotonic_ms());
             }
             Event::SessionEnded(..) => {}
             Event::Ready(run, target) => self.begin(run, target),

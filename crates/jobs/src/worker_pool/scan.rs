@@ -24,6 +24,7 @@ impl WorkerPool {
         if since >= self.scan_pause_ms && (checks || self.wants_tasks() && finds) {
             let scan =
                 QueueScan::new(&self.record, &self.lane, self.unix_ms(now_ms), std::mem::take(&mut self.blocked_from));
+            let scan = scan.after(self.next_due_ms);
             self.effects.push(Effect::Scan(scan.request()));
             self.scan = Some(scan);
             self.scanned_ms = Some(now_ms);
@@ -109,7 +110,7 @@ impl WorkerPool {
             }
         }
         self.is_full = false;
-        self.has_more = scanned.has_more && scanned.is_open;
+        self.has_more = (scanned.has_more || scanned.has_stranded) && scanned.is_open;
         self.next_due_ms = scanned.next_due_ms.filter(|_| scanned.is_open);
         self.blocked_from = scanned.blocked_from;
         self.lowest = scanned.lowest;

@@ -2,6 +2,7 @@
 
 use base::Prng;
 use jobs::keys::State;
+use jobs::retention::{Now, Retention};
 use jobs::{
     Changes, Control, Counts, Effect, End, Job, JobRecord, JobState, Outcome, Rules, Run, StopReason, StoreResponse,
     Task, WorkerPool,
@@ -93,6 +94,7 @@ impl Stage {
     fn keep(&mut self) {
         let mut prng = Prng::new(1);
         for _ in 0..8 {
+            self.remove_expired();
             let (jobs, _) = reaper::listed(&self.store.range(&reaper::list()));
             for record in jobs.values() {
                 let (_, scanned) = self.store.apply(reaper::scan(record, &mut prng));
@@ -100,6 +102,20 @@ impl Stage {
                     self.store.apply(step);
                 }
             }
+        }
+    }
+
+    /// Acts as a new leader, for which only the jobs without a retention have expired.
+    fn remove_expired(&mut self) {
+        let now = Now { monotonic_ms: 0, unix_ms: self.now_ms };
+        let mut retention = Retention::new(None, now);
+        let (mut jobs, _) = reaper::listed(&self.store.range(&reaper::list()));
+        for record in jobs.values() {
+            retention.insert(record, now);
+        }
+        jobs.retain(|_, record| record.job.state != JobState::Ended);
+        for name in retention.due(&jobs, now, usize::MAX) {
+            self.store.apply(job::remove(&self.record(&name), self.now_ms));
         }
     }
 
@@ -146,6 +162,34 @@ fn a_silent_worker_is_stopped_and_another_gets_its_task() {
     let reported: Vec<_> = (0..5).flat_map(|_| stage.turn(&mut pool)).collect();
     assert!(reported.contains(&Effect::Stop(0, run.token, StopReason::Late)), "{reported:?}");
     assert_eq!(stage.start(&mut pool).holder.past.error, "no result within 1s");
+}
+
+#[test]
+fn a_retry_that_a_fast_clock_has_stored_is_not_delayed_by_the_difference() {
+    for (ahead_ms, is_retried) in [(0, false), (3_600_000, true)] {
+        let mut stage = Stage::new();
+        stage.submit("a", Rules { pause_ms: 600_000, ..Rules::default() }, &[0]);
+        let mut first = stage.pool("a");
+        first.set_wall_clock(ahead_ms);
+        let run = stage.start(&mut first);
+        first.finished(run.index, run.token, End::Failed("a test".into(), false));
+        stage.turn(&mut first);
+        let mut second = stage.pool("a");
+        second.add_workers(1);
+        stage.turn(&mut second);
+        stage.turn(&mut second);
+        assert_eq!(stage.counts("a").running, u64::from(is_retried));
+    }
+}
+
+#[test]
+fn a_cancellation_that_began_in_the_future_is_completed() {
+    let mut stage = Stage::new();
+    stage.submit("a", Rules::default(), &[0]);
+    stage.start(&mut stage.pool("a"));
+    stage.store.apply(job::cancel(&stage.record("a"), "a test", false, 3_600_000));
+    stage.keep();
+    assert_eq!(stage.record("a").job.state, JobState::Ended);
 }
 
 #[test]

@@ -334,7 +334,7 @@ impl World {
 
     fn keep(&mut self) {
         let record = self.record();
-        if reaper::may_need_work(&record, self.now) {
+        if reaper::may_need_work(&record) {
             let (_, result): (_, TxnResult) = self.store.apply(reaper::scan(&record, &mut self.prng));
             let jobs = reaper::Jobs::new();
             let steps = reaper::steps(&record, &jobs, result, self.now, &mut self.prng).expect("readable");

@@ -82,7 +82,7 @@ impl Feeds {
     /// partition may hold back the changes of theirs. One client thread runs this.
     pub async fn poll_waiters(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         while tokio::time::timeout(WAITER_POLL_INTERVAL, stop.changed()).await.is_err() {
-            if self.state.key_waits.any() && self.state.locator.with(|locator| locator.has_unavailable_partition()) {
+            if self.state.key_waits.any() && self.state.locator.has_unavailable_partition() {
                 self.state.key_waits.poll();
             }
         }

@@ -10,7 +10,7 @@
 //! Neither reports the changes of a partition after the prepare of a transaction that is still open, and one that waits
 //! for a lost partition stays open. A request that must not wait for it uses [`Wait::changed_or_poll`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,6 +28,9 @@ use crate::errors::{self, Error};
 
 /// The maximum number of waiting requests per node.
 const WAITS_MAX: usize = 65_536;
+/// The maximum number of keys that [`Wait::take_changed_keys`] reports, and the maximum size of each.
+const CHANGED_KEYS_MAX: usize = 8192;
+const CHANGED_KEY_BYTES_MAX: usize = 256;
 /// The backoff before a waiting request repeats a read that failed for a transient reason.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
@@ -38,6 +41,20 @@ struct Signal {
     notify: Notify,
     /// See [`Wait::deleted_at`].
     deleted_at: AtomicI64,
+    /// See [`Wait::take_changed_keys`].
+    changed_keys: Mutex<Option<BTreeSet<Bytes>>>,
+}
+
+impl Signal {
+    fn record(&self, key: Option<&[u8]>) {
+        let mut changed = self.changed_keys.lock();
+        match (changed.as_mut(), key) {
+            (Some(keys), Some(key)) if keys.len() < CHANGED_KEYS_MAX && key.len() <= CHANGED_KEY_BYTES_MAX => {
+                keys.insert(Bytes::copy_from_slice(key));
+            }
+            _ => *changed = None,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +135,13 @@ impl Wait {
     pub fn take_changed(&self) -> bool {
         pin!(self.signal.notify.notified()).enable()
     }
+
+    /// The keys that have changed since the last call. `None` if they are unknown or too many, and for the first call.
+    pub fn take_changed_keys(&self) -> Option<BTreeSet<Bytes>> {
+        // With this lock, the result includes every change that has already woken another request.
+        let _waiting = self.waits.waiting.lock();
+        self.signal.changed_keys.lock().replace(BTreeSet::new())
+    }
 }
 
 impl Drop for Wait {
@@ -160,7 +184,7 @@ impl KeyWaits {
         let mut subscriptions = BTreeMap::new();
         for (on, waiters) in keys.chain(prefixes) {
             subscriptions.extend(waiters.keys().map(|number| (*number, feed.subscribe(on.span()))));
-            wake(Some(waiters));
+            wake(Some(waiters), None);
         }
         waiting.subscriptions = Some(subscriptions);
     }
@@ -201,7 +225,7 @@ impl KeyWaits {
                     signal.deleted_at.fetch_max(event.kv.mod_revision.0, Ordering::SeqCst);
                 }
             }
-            wake(waiters);
+            wake(waiters, Some(&event.kv.key[..]));
             wake_prefixes(&waiting.prefixes, &event.kv.key);
         }
     }
@@ -215,7 +239,7 @@ impl KeyWaits {
     pub(crate) fn anything(&self) {
         let waiting = self.waiting.lock();
         for waiters in waiting.keys.values().chain(waiting.prefixes.values()) {
-            wake(Some(waiters));
+            wake(Some(waiters), None);
         }
     }
 }
@@ -241,7 +265,7 @@ fn wake_prefixes(prefixes: &BTreeMap<Bytes, Waiters>, key: &[u8]) {
     while let Some((prefix, waiters)) = prefixes.range::<[u8], _>((Bound::Unbounded, end)).next_back() {
         let common = &key[..prefix.iter().zip(key).take_while(|(one, other)| one == other).count()];
         if common.len() == prefix.len() {
-            wake(Some(waiters));
+            wake(Some(waiters), Some(key));
             end = Bound::Excluded(common);
         } else {
             end = Bound::Included(common);
@@ -249,8 +273,10 @@ fn wake_prefixes(prefixes: &BTreeMap<Bytes, Waiters>, key: &[u8]) {
     }
 }
 
-fn wake(waiters: Option<&Waiters>) {
+/// `key` is the key that has changed, if it is known.
+fn wake(waiters: Option<&Waiters>, key: Option<&[u8]>) {
     for signal in waiters.into_iter().flat_map(BTreeMap::values) {
+        signal.record(key);
         // If the request is not in `changed` now, its next call returns at once.
         signal.notify.notify_one();
     }
@@ -292,6 +318,23 @@ mod tests {
         assert_eq!(wait.deleted_at(), Revision(0));
         waits.changed(&[change("a")]);
         assert_eq!(wait.deleted_at(), Revision(2));
+    }
+
+    #[test]
+    fn changed_keys_are_reported_completely_or_not_at_all() {
+        let waits = Arc::<KeyWaits>::default();
+        let wait = waits.register(On::Prefix("a".into())).unwrap();
+        assert_eq!(wait.take_changed_keys(), None);
+        waits.changed(&[change("a1"), change("b"), change("a1")]);
+        assert_eq!(wait.take_changed_keys(), Some(BTreeSet::from([Bytes::from("a1")])));
+        waits.anything();
+        waits.changed(&[change("a2")]);
+        assert_eq!(wait.take_changed_keys(), None);
+        for number in 0..=CHANGED_KEYS_MAX {
+            wait.signal.record(Some(&number.to_be_bytes()[..]));
+        }
+        assert_eq!(wait.take_changed_keys(), None);
+        assert_eq!(wait.take_changed_keys(), Some(BTreeSet::new()));
     }
 
     #[test]

@@ -68,6 +68,11 @@ impl SharedLocator {
         with(locator)
     }
 
+    /// See [`Locator::has_unavailable_partition`].
+    pub fn has_unavailable_partition(&self) -> bool {
+        self.with(|locator| locator.has_unavailable_partition())
+    }
+
     /// Records what the node knows of leaders and of unresponsive members.
     pub(crate) fn observe(&self, node: &Node) {
         node.update_locator(&mut self.current.lock().0);

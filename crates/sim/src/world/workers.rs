@@ -290,7 +290,7 @@ impl Work {
                 context.schedule.after(1_000_000, SimEvent::Job(step));
             }
             Purpose::ReaperFind => {
-                let Some(known) = found(&reply).filter(|known| reaper::may_need_work(known, now_ms)) else { return };
+                let Some(known) = found(&reply).filter(reaper::may_need_work) else { return };
                 let look = reaper::scan(&known, &mut self.prng);
                 self.send(context, process, Purpose::ReaperScan(Box::new(known)), ClientRequest::ReadTxn(look));
             }
