@@ -1,5 +1,8 @@
 //! Builds a second tree from the rows of a snapshot, in key order, to replace the current tree, or the rows that the
 //! snapshot's group has in it.
+//!
+//! The rows go straight into compressed tables, which the tree gets together at the end. So the cost of a row does not
+//! depend on how many came before it.
 
 use std::sync::Arc;
 
@@ -9,9 +12,15 @@ use kernel::Mark;
 use mvcc::{Batch, Space};
 
 use super::MARK_KEY;
+use super::blobs::Update;
+use super::compaction_strategy::grown_table_bytes;
 use super::config::Caches;
-use super::store::Store;
+use super::internals::{Format, Row, TableWriter, row_bytes};
+use super::new_tables::{NewTables, write_gently};
+use super::store::{Store, check_rows};
 
+/// The name of this work in faults.
+const OPERATION: &str = "install";
 /// Rows written at a time.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -19,25 +28,21 @@ const BATCH_BYTES: usize = 1 << 20;
 pub struct EngineBuilder {
     /// Whose snapshot it is. The rows are kept under the keys that they have in a store of their own.
     space: Space,
+    writer: TableWriter,
     store: Store,
+    /// The index of the blobs, which follows all other rows.
+    index_rows: Vec<Row>,
     last: Option<Bytes>,
     batch: Batch,
     batch_bytes: usize,
-    row_bytes: u64,
+    /// The size of the rows in the tables so far.
+    written_bytes: u64,
 }
 
 /// A complete tree, durable, waiting for [`super::LsmEngine::install`]. Dropped, it leaves nothing behind.
 pub struct Built {
     pub(super) space: Space,
     store: Box<Store>,
-    row_bytes: u64,
-}
-
-/// The rows of a snapshot, to be copied into another tree.
-pub(super) struct Source {
-    pub(super) store: Arc<Store>,
-    /// Their size without compression.
-    pub(super) row_bytes: u64,
 }
 
 impl Built {
@@ -47,15 +52,24 @@ impl Built {
     }
 
     /// The rows, to be copied. The files are removed with the last view.
-    pub(super) fn into_source(self) -> Source {
-        Source { store: Arc::new(*self.store), row_bytes: self.row_bytes }
+    pub(super) fn into_source(self) -> Arc<Store> {
+        Arc::new(*self.store)
     }
 }
 
 impl EngineBuilder {
     pub(super) fn new(space: Space, store: Store) -> Self {
         store.doom();
-        Self { space, store, last: None, batch: Batch::default(), batch_bytes: 0, row_bytes: 0 }
+        Self {
+            space,
+            writer: TableWriter::new(store.tree(), Format::Compressed),
+            store,
+            index_rows: Vec::new(),
+            last: None,
+            batch: Batch::default(),
+            batch_bytes: 0,
+            written_bytes: 0,
+        }
     }
 
     /// Adds rows; keys must ascend over all calls. The mark row, if it is among them, is left out: [`Self::finish`]
@@ -86,15 +100,41 @@ impl EngineBuilder {
         Ok(())
     }
 
+    /// A failure loses rows, so every later call fails too.
     fn write(&mut self) -> Result<(), Fault> {
-        self.row_bytes += std::mem::take(&mut self.batch_bytes) as u64;
-        self.store.write(std::mem::take(&mut self.batch))?;
-        // The caller's maintenance thread does not know this tree. Rows arrive in order, so every flush is a run of its
-        // own that only has to be moved down.
-        if self.store.flush()? {
-            while self.store.compact()? {}
+        self.store.check_usable()?;
+        self.write_batch().map_err(|fault| self.store.failed.get_or_init(|| fault).clone())
+    }
+
+    fn write_batch(&mut self) -> Result<(), Fault> {
+        let store = &self.store;
+        let batch = std::mem::take(&mut self.batch);
+        check_rows(&batch)?;
+        store.disk_full.check(OPERATION, std::mem::take(&mut self.batch_bytes) as u64)?;
+        let table_bytes = grown_table_bytes(self.written_bytes, store.options.table_bytes);
+        let seqno = store.seqno.next();
+        let mut blobs = Update::new(&store.blobs);
+        for (key, value) in &batch.rows {
+            let row = blobs.row((&key[..], seqno, value.as_deref()))?;
+            self.written_bytes += row_bytes(&row) as u64;
+            write_gently(store, &mut self.writer, row, table_bytes).map_err(|error| store.fault(OPERATION, &error))?;
         }
+        self.index_rows.extend(blobs.index_rows());
+        blobs.sync()?;
+        // The tables are not registered yet, but the tree is only used if they all are.
+        blobs.commit();
         Ok(())
+    }
+
+    fn register_tables(&mut self) -> Result<(), Fault> {
+        let store = &self.store;
+        let fault = |error| store.fault(OPERATION, &error);
+        let table_bytes = grown_table_bytes(self.written_bytes, store.options.table_bytes);
+        for row in std::mem::take(&mut self.index_rows) {
+            write_gently(store, &mut self.writer, row, table_bytes).map_err(fault)?;
+        }
+        let tables = self.writer.finish().map_err(fault)?;
+        store.fill(NewTables { tables, blobs: Update::new(&store.blobs) })
     }
 
     /// The last key received, after which an interrupted transfer resumes.
@@ -108,13 +148,14 @@ impl EngineBuilder {
     /// # Errors
     /// [`Fault::Io`].
     pub fn finish(mut self, mark: &Mark) -> Result<Built, Fault> {
+        self.write()?;
+        self.register_tables()?;
         let mut row = Vec::new();
         kernel::wire::encode_mark(mark, &mut row);
-        self.batch.rows.push((Bytes::from_static(MARK_KEY), Some(row.into())));
-        self.write()?;
+        self.store.write(Batch { rows: vec![(Bytes::from_static(MARK_KEY), Some(row.into()))] })?;
         self.store.seal();
         self.store.flush()?;
         assert!(!self.store.has_sealed(), "the tree is flushed");
-        Ok(Built { space: self.space, store: Box::new(self.store), row_bytes: self.row_bytes })
+        Ok(Built { space: self.space, store: Box::new(self.store) })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Memory must not grow with the data: only the small top level of each table's index and filter stays in memory, the
 //! rest is read through the block cache. The exception is level 0, which is small and searched by every read.
-//! Its tables are rewritten soon, so only those of the other levels are compressed.
+//! `internals::writer` sets the format of the tables.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,19 +10,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::Fault;
-use lsm_tree::config::{
-    BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry, PartitioningPolicy, PinningPolicy,
-};
-use lsm_tree::{AnyTree, Cache, CompressionType, Config, DescriptorTable, SequenceNumberCounter, Tree};
+use lsm_tree::config::PinningPolicy;
+use lsm_tree::{AnyTree, Cache, Config, DescriptorTable, SequenceNumberCounter, Tree};
 
-use super::early_writeback::{CompactionWriteback, TABLES, numbers};
+use super::early_writeback::{TABLES, numbers};
 use super::internals::open_table;
 use crate::disk::{drop_cache, is_bad_sector};
 
 /// Open table files kept, of all trees of an engine.
 const DESCRIPTORS_MAX: usize = 256;
-/// Bits per row in bloom filters: about one false positive in a hundred.
-pub(super) const FILTER_BITS_PER_ROW: f32 = 10.0;
 
 /// Memory limits and options of an engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +30,8 @@ pub struct EngineOptions {
     pub memtable_bytes: u64,
     /// Sealed buffers above which writers should wait, see [`super::LsmEngine::write_stall`].
     pub sealed_max: usize,
-    /// The size of a table below level 0. The sizes of levels and of the steps that free disk space follow from it.
+    /// The size of a full table before compression, while the store has at most 128 of them; then they grow. The sizes
+    /// of levels and of the steps that free disk space follow from it.
     pub table_bytes: u64,
     /// Current and history rows with larger values get files of their own, see [`super::LsmEngine::raise_format`].
     pub inline_bytes_max: usize,
@@ -69,15 +66,6 @@ impl EngineOptions {
     }
 }
 
-/// Where the tables of a flush are going to stay.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Flushes {
-    /// In level 0, until a compaction rewrites them.
-    Rewritten,
-    /// In the last level: the rows arrive in order, so the tables are moved down as they are.
-    Moved,
-}
-
 /// What the trees of an engine share, so that a second one for a snapshot takes no more memory and open files.
 #[derive(Clone)]
 pub(super) struct Caches {
@@ -96,27 +84,14 @@ impl Caches {
 }
 
 /// Opens or creates the tree in `path`.
-pub(super) fn open_tree(
-    path: &Path,
-    caches: &Caches,
-    seqno: &SequenceNumberCounter,
-    flushes: Flushes,
-) -> Result<Tree, Fault> {
-    let filter = BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_ROW);
-    let is_whole = flushes == Flushes::Rewritten;
-    let flushed = if is_whole { CompressionType::None } else { CompressionType::Lz4 };
+pub(super) fn open_tree(path: &Path, caches: &Caches, seqno: &SequenceNumberCounter) -> Result<Tree, Fault> {
     // The tree's own notion of visibility is not used: it moves whenever a version is installed, even in the middle of
     // a batch. The store publishes its own.
     let config = Config::new(path, seqno.clone(), SequenceNumberCounter::default())
         .use_cache(Arc::clone(&caches.blocks))
         .use_descriptor_table(Some(Arc::clone(&caches.tables)))
-        .with_compaction_filter_factory(Some(Arc::new(CompactionWriteback(path.to_owned()))))
-        .data_block_compression_policy(CompressionPolicy::new([flushed, CompressionType::Lz4]))
-        .filter_policy(FilterPolicy::all(FilterPolicyEntry::Bloom(filter)))
-        .index_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))
-        .filter_block_partitioning_policy(PartitioningPolicy::new([!is_whole, true]))
-        .index_block_pinning_policy(PinningPolicy::new([is_whole, false]))
-        .filter_block_pinning_policy(PinningPolicy::new([is_whole, false]));
+        .index_block_pinning_policy(PinningPolicy::new([true, false]))
+        .filter_block_pinning_policy(PinningPolicy::new([true, false]));
     // The library decodes the end of each table before it verifies its checksum.
     let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
     match opened.unwrap_or(Err(lsm_tree::Error::Unrecoverable)) {

@@ -6,13 +6,11 @@
 //! only advice: durability comes from the sync at the end.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAccessor, Verdict};
 use rustix::fs::{Advice, fadvise};
 
 use super::disk_full::free_beyond;
@@ -24,52 +22,36 @@ const PIECE_BYTES: usize = 128 << 10;
 /// Pause after each piece in a flush that is not urgent, so that the disk is free for the log in between.
 const PIECE_PAUSE: Duration = Duration::from_millis(2);
 
-/// Starts the writeback of the tables that are being written in a directory.
-#[derive(Debug)]
+/// Starts the writeback of the table that is being written.
+#[derive(Default, Debug)]
 pub(super) struct EarlyWriteback {
-    tables: PathBuf,
-    /// Tables up to this number were there before.
-    before: u64,
-    /// Tables that are being written, and how much of each is on its way.
-    growing: BTreeMap<u64, (File, u64)>,
-    /// Bytes since the last piece.
+    table: PathBuf,
+    /// How much of the table is on its way.
+    pushed: u64,
+    /// Bytes of rows since the last piece.
     bytes: usize,
 }
 
 impl EarlyWriteback {
-    /// For tables in the tree `path` that are made from now on.
-    pub(super) fn new(path: &Path) -> Self {
-        let tables = path.join(TABLES);
-        let before = numbers(&tables).max().unwrap_or(0);
-        Self { tables, before, growing: BTreeMap::new(), bytes: 0 }
+    /// Continues with the next table.
+    pub(super) fn follow(&mut self, table: PathBuf) {
+        self.table = table;
+        self.pushed = 0;
     }
 
-    /// Counts a row of `bytes` bytes. Returns whether this started the writeback of a piece.
-    pub(super) fn written(&mut self, bytes: usize) -> bool {
-        self.bytes += bytes;
-        if self.bytes < PIECE_BYTES {
-            return false;
-        }
-        self.bytes = 0;
-        if !self.push() {
-            self.find();
-            self.push();
-        }
-        true
-    }
-
-    /// As [`Self::written`], and pauses after each piece unless the flush `is_urgent`.
+    /// Counts a row of a flush or a snapshot, and pauses after each writeback unless the work `is_urgent`.
     pub(super) fn written_gently(&mut self, bytes: usize, is_urgent: impl FnOnce() -> bool) {
-        if self.written(bytes) && !is_urgent() {
+        if self.completes_piece(bytes) && self.push() && !is_urgent() {
             std::thread::sleep(PIECE_PAUSE);
         }
     }
 
-    /// As [`Self::written`], for a row of a compaction, which is [paced](pace_compactions). One that does not fit ends
-    /// before it has filled the disk: it can wait, the log cannot.
+    /// Counts a row of a compaction, which is [paced](pace_compactions). One that does not fit ends before it has
+    /// filled the disk: it can wait, the log cannot.
     pub(super) fn compacted(&mut self, bytes: usize) -> std::io::Result<()> {
-        if self.written(bytes) {
-            if free_beyond(&self.tables) == Some(0) {
+        if self.completes_piece(bytes) {
+            self.push();
+            if free_beyond(&self.table) == Some(0) {
                 return Err(std::io::ErrorKind::StorageFull.into());
             }
             PACER.with_borrow(|pacer| pacer.iter().for_each(|pace| pace(PIECE_BYTES as u64)));
@@ -77,30 +59,25 @@ impl EarlyWriteback {
         Ok(())
     }
 
-    /// Opens new tables and closes complete ones: a compaction may write thousands.
-    fn find(&mut self) {
-        self.before = self.growing.last_key_value().map_or(self.before, |(last, _)| *last);
-        self.growing.clear();
-        for number in numbers(&self.tables).filter(|number| *number > self.before) {
-            // Already removed by another compaction.
-            let Ok(file) = File::open(self.tables.join(number.to_string())) else { continue };
-            self.growing.entry(number).or_insert((file, 0));
+    const fn completes_piece(&mut self, bytes: usize) -> bool {
+        self.bytes += bytes;
+        if self.bytes < PIECE_BYTES {
+            return false;
         }
+        self.bytes = 0;
+        true
     }
 
     /// Starts the writeback of what was written since the last call. Returns whether there was anything.
     fn push(&mut self) -> bool {
-        let mut any = false;
-        for (file, pushed) in self.growing.values_mut() {
-            let Ok(written) = file.metadata().map(|metadata| metadata.len()) else { continue };
-            let Some(fresh) = NonZeroU64::new(written.saturating_sub(*pushed)) else { continue };
-            // Pages that are on their way to the disk are not dropped, whatever the name says, and those that were sent
-            // before are not named again.
-            let _ = fadvise(&*file, *pushed, Some(fresh), Advice::DontNeed);
-            *pushed = written;
-            any = true;
-        }
-        any
+        let Ok(file) = File::open(&self.table) else { return false };
+        let Ok(written) = file.metadata().map(|metadata| metadata.len()) else { return false };
+        let Some(fresh) = NonZeroU64::new(written.saturating_sub(self.pushed)) else { return false };
+        // Pages that are on their way to the disk are not dropped, whatever the name says, and those that were sent
+        // before are not named again.
+        let _ = fadvise(&file, self.pushed, Some(fresh), Advice::DontNeed);
+        self.pushed = written;
+        true
     }
 }
 
@@ -121,28 +98,6 @@ pub fn pace_compactions(pace: impl Fn(u64) + 'static) {
     PACER.set(Some(Box::new(pace)));
 }
 
-/// Drives early writeback during compactions. The tree shows the rows of a compaction only to compaction filters, so
-/// this is a filter that keeps every row.
-#[derive(Debug)]
-pub(super) struct CompactionWriteback(pub(super) PathBuf);
-
-impl Factory for CompactionWriteback {
-    fn name(&self) -> &str {
-        "early-writeback"
-    }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(EarlyWriteback::new(&self.0))
-    }
-}
-
-impl CompactionFilter for EarlyWriteback {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        self.compacted(item.key().len() + item.value()?.len())?;
-        Ok(Verdict::Keep)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
@@ -150,27 +105,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_tables_are_followed_as_they_grow_and_old_ones_left_alone() {
-        let tree = tempfile::tempdir().expect("temporary directory");
-        let tables = tree.path().join(TABLES);
-        std::fs::create_dir(&tables).expect("create");
-        std::fs::write(tables.join("7"), b"old").expect("write");
-        let mut writeback = EarlyWriteback::new(tree.path());
-        let pushed = |writeback: &EarlyWriteback| -> Vec<_> {
-            writeback.growing.iter().map(|(number, (_, pushed))| (*number, *pushed)).collect()
-        };
-        assert!(!writeback.written(PIECE_BYTES - 1));
-        let mut table = File::create(tables.join("8")).expect("create");
-        table.write_all(&[0; 5000]).expect("write");
-        assert!(writeback.written(1));
-        assert_eq!(pushed(&writeback), [(8, 5000)]);
-        table.write_all(&[0; 1000]).expect("write");
-        std::fs::write(tables.join("9"), b"the next").expect("write");
-        assert!(writeback.written(PIECE_BYTES));
-        assert_eq!(pushed(&writeback), [(8, 6000)], "looked for only when the known ones are whole");
-        assert!(writeback.written(PIECE_BYTES));
-        assert_eq!(pushed(&writeback), [(9, 8)], "the one that is whole is closed");
-        drop(tree);
-        assert!(writeback.written(PIECE_BYTES), "advice that cannot be given is no fault");
+    fn a_table_is_followed_even_if_a_compressed_piece_does_not_make_it_grow() {
+        let tables = tempfile::tempdir().expect("temporary directory");
+        let mut writeback = EarlyWriteback::default();
+        for path in ["8", "9"].map(|name| tables.path().join(name)) {
+            let mut table = File::create(&path).expect("create");
+            writeback.follow(path);
+            let pieces = [(5000, PIECE_BYTES - 1), (0, 1), (0, PIECE_BYTES), (1000, PIECE_BYTES)];
+            let pushed = pieces.map(|(file_bytes, row_bytes)| {
+                table.write_all(&vec![0; file_bytes]).expect("write");
+                writeback.written_gently(row_bytes, || true);
+                writeback.pushed
+            });
+            assert_eq!(pushed, [0, 5000, 5000, 6000]);
+        }
+        drop(tables);
+        writeback.compacted(PIECE_BYTES).expect("advice that cannot be given is no fault");
     }
 }

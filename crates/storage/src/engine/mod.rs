@@ -16,8 +16,8 @@
 //! Flushes and compactions run on the caller's threads. The tree's own memtable stays empty, because its skip list took
 //! most of the time of a write.
 //!
-//! - `store`: one tree: batches, visibility, flush, compaction. `config`: the tree's memory and shape.
-//! - `compaction_strategy`: when the tree compacts. `backpressure`: when writers slow down.
+//! - `store`: one tree: batches, visibility, flush. `config`: the tree's memory.
+//! - `compaction_strategy`: what is compacted, and when. `compaction`: does it. `backpressure`: when writers slow down.
 //! - `layers`: the write buffers in front of a tree. `buffer`: one of them, made of `sorted_keys` and `arena` (bytes).
 //! - `new_tables`: the output of a flush. `blobs`: large values, which are stored outside the tables.
 //! - `view`: snapshots. `merge`: their scans.
@@ -39,6 +39,7 @@ mod backpressure;
 mod blobs;
 mod buffer;
 mod builder;
+mod compaction;
 mod compaction_strategy;
 mod config;
 mod copy;
@@ -79,8 +80,7 @@ use mvcc::{Batch, Engine, Space, View};
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::disk::{OsDisk, SyncMode, is_full};
-use builder::Source;
-use config::{Caches, Flushes};
+use config::Caches;
 use key_ranges::KeyRange;
 use store::{Loading, Store};
 
@@ -166,7 +166,7 @@ impl LsmEngine {
             Some(number) => Store::open(&root, number, options, &caches, loading)?,
             None => {
                 pointer::write(&disk, 0)?;
-                let store = Store::create(&root, 1, options, &caches, Flushes::Rewritten)?;
+                let store = Store::create(&root, 1, options, &caches)?;
                 pointer::write(&disk, 1)?;
                 store
             }
@@ -338,7 +338,7 @@ impl LsmEngine {
         while pointer::tree_path(&self.root, number).exists() {
             number += 1;
         }
-        let store = Store::create(&self.root, number, self.options, &self.caches, Flushes::Moved)?;
+        let store = Store::create(&self.root, number, self.options, &self.caches)?;
         store.blobs.enable_like(&self.store().blobs);
         Ok(EngineBuilder::new(space, store))
     }
@@ -420,7 +420,7 @@ impl LsmEngine {
         &self,
         mut writer: MutexGuard<'_, Option<Space>>,
         space: Space,
-        new: Option<&Source>,
+        new: Option<&Arc<Store>>,
     ) -> Result<(), Fault> {
         *writer = Some(space);
         drop(writer);
@@ -430,7 +430,7 @@ impl LsmEngine {
         done
     }
 
-    fn replace_rows(&self, space: Space, new: Option<&Source>) -> Result<(), Fault> {
+    fn replace_rows(&self, space: Space, new: Option<&Arc<Store>>) -> Result<(), Fault> {
         let _one = self.replacing.lock();
         if new.is_none() && self.remove_ranges(&self.store(), space, &space.ranges().collect::<Vec<_>>())? {
             return Ok(());

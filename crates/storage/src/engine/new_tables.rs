@@ -7,8 +7,7 @@ use lsm_tree::SeqNo;
 
 use super::backpressure::Pressure;
 use super::blobs::Update;
-use super::early_writeback::EarlyWriteback;
-use super::internals::{TableFile, row_bytes, write_tables};
+use super::internals::{Format, Row, TableFile, TableWriter};
 use super::store::Store;
 
 /// Tables that are not part of the tree yet.
@@ -18,31 +17,39 @@ pub(super) struct NewTables<'a> {
 }
 
 impl<'a> NewTables<'a> {
-    /// Writes rows, which come in key order.
+    /// Writes rows, which come in key order, to tables of about `table_bytes` before compression.
     pub(super) fn write<B: AsRef<[u8]>>(
         store: &'a Store,
         operation: &'static str,
+        format: Format,
+        table_bytes: u64,
         rows: impl Iterator<Item = Result<(B, SeqNo, Option<B>), Fault>>,
     ) -> Result<Self, Fault> {
+        let fault = |error| store.fault(operation, &error);
         let mut blobs = Update::new(&store.blobs);
-        let (mut rows, mut index_rows, mut complete) = (rows.fuse(), None, Ok(()));
-        let stored = std::iter::from_fn(|| {
-            let Some(row) = rows.next() else {
-                return index_rows.get_or_insert_with(|| blobs.index_rows().into_iter()).next();
-            };
-            let row =
-                row.and_then(|(key, seqno, value)| blobs.row((key.as_ref(), seqno, value.as_ref().map(B::as_ref))));
-            row.map_err(|fault| complete = Err(fault)).ok()
-        });
-        let mut writeback = EarlyWriteback::new(&store.path);
-        let stored = stored.inspect(|row| {
-            let is_urgent = || !store.options.pauses_flushes || store.pressure() > Pressure::None;
-            writeback.written_gently(row_bytes(row), is_urgent);
-        });
-        let written = write_tables(store.tree(), stored);
-        complete?;
-        let tables = written.map_err(|error| store.fault(operation, &error))?;
+        let mut writer = TableWriter::new(store.tree(), format);
+        for row in rows {
+            let (key, seqno, value) = row?;
+            let row = blobs.row((key.as_ref(), seqno, value.as_ref().map(B::as_ref)))?;
+            write_gently(store, &mut writer, row, table_bytes).map_err(fault)?;
+        }
+        for row in blobs.index_rows() {
+            write_gently(store, &mut writer, row, table_bytes).map_err(fault)?;
+        }
+        let tables = writer.finish().map_err(fault)?;
         blobs.sync()?;
         Ok(Self { tables, blobs })
     }
+}
+
+/// Writes a row, with pauses for the log unless the store's writers would have to wait.
+pub(super) fn write_gently(
+    store: &Store,
+    writer: &mut TableWriter,
+    row: Row,
+    table_bytes: u64,
+) -> lsm_tree::Result<()> {
+    let bytes = writer.write(row, table_bytes)?;
+    writer.writeback.written_gently(bytes, || !store.options.pauses_flushes || store.pressure() > Pressure::None);
+    Ok(())
 }

@@ -22,8 +22,9 @@ use super::survey::Sample;
 use crate::disk::is_full;
 use crate::free_space::no_space;
 
-/// The name of this work in faults.
+/// The names of the work in faults.
 const OPERATION: &str = "reclaim space";
+const REWRITE: &str = "rewrite tables";
 /// A thorough reclamation rewrites a tree of up to this many full tables completely.
 const SMALL_TREE_TABLES: u64 = 2;
 /// More than a table needs for a row besides its key and value: lengths, sequence number, index and filter.
@@ -54,7 +55,8 @@ impl Store {
         let (levels, flushed_buffers) = (Levels::of(self.tree()), self.flushed_buffers());
         let blob_bytes = self.blobs.group_bytes();
         drop(flusher);
-        let is_complete = survey.update(&levels, self.options.table_bytes, &|error| drop(self.fault("read", error)));
+        let table_bytes = self.full_table_bytes(&levels);
+        let is_complete = survey.update(&levels, table_bytes, &|error| drop(self.fault("read", error)));
         if is_complete {
             let mut sizes = survey.sizes();
             blob_bytes.into_iter().for_each(|(space, bytes)| sizes.entry(space).or_default().key_bytes += bytes);
@@ -121,7 +123,8 @@ impl Store {
     }
 
     fn choose_slice(&self, reclamation: &mut Reclamation) -> Result<Option<Slice>, Fault> {
-        let (Reclamation { effort, horizon, .. }, table_bytes) = (*reclamation, self.options.table_bytes);
+        let Reclamation { effort, horizon, .. } = *reclamation;
+        let table_bytes = self.full_table_bytes(&Levels::of(self.tree()));
         let free_bytes = free_beyond(&self.path).unwrap_or(u64::MAX);
         let survey = self.survey.lock();
         let mut slices = worthwhile(survey.tables(), Goal { effort, horizon, table_bytes, free_bytes });
@@ -179,15 +182,24 @@ impl Store {
             if self.reads_any(change, &self.damaged_tables()) {
                 return Ok(false);
             }
-            let (tree, before) = (self.tree(), Levels::of(self.tree()));
-            let fault = |error| self.fault(OPERATION, &error);
-            let after = rewrite(tree, &before, change, self.options.table_bytes).map_err(fault)?;
-            let swap = Swap::prepare(tree, &self.seqno, &before, &after).map_err(fault)?;
-            let flusher = self.flusher.lock();
-            commit(&swap)?;
-            drop((flusher, swap, after));
-            self.settle_versions(before).map(|()| true)
+            self.swap_tables(Levels::of(self.tree()), change, commit).map(|()| true)
         })
+    }
+
+    /// The maintenance step of [`Self::change_tables`]. Since `before`, tables may only have been added to level 0.
+    pub(super) fn swap_tables(
+        &self,
+        before: Levels,
+        change: Change<'_>,
+        commit: impl FnOnce(&Swap<'_>) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let fault = |error| self.fault(REWRITE, &error);
+        let after = rewrite(self.tree(), &before, change, self.full_table_bytes(&before)).map_err(fault)?;
+        let swap = Swap::prepare(self.tree(), &self.seqno, &before, &after).map_err(fault)?;
+        let flusher = self.flusher.lock();
+        commit(&swap)?;
+        drop((flusher, swap, after));
+        self.settle_versions(before)
     }
 
     fn reads_any(&self, change: Change<'_>, tables: &BTreeSet<u64>) -> bool {
@@ -196,6 +208,6 @@ impl Store {
     }
 
     pub(super) fn commit(&self, swap: &Swap<'_>) -> Result<(), Fault> {
-        swap.commit().map_err(|error| self.fault(OPERATION, &error))
+        swap.commit().map_err(|error| self.fault(REWRITE, &error))
     }
 }

@@ -11,7 +11,7 @@ use base::Fault;
 use bytes::Bytes;
 use lsm_tree::SequenceNumberCounter;
 
-use super::config::{Caches, Flushes, damaged, fault, is_damage, open_tree, verify_version};
+use super::config::{Caches, damaged, fault, is_damage, open_tree, verify_version};
 use super::early_writeback::{TABLES, numbers};
 use super::internals::{Rebuilt, listed_runs, merge_tables, open_table, rebuild_table};
 use super::key_ranges::{KeyRange, all, only};
@@ -106,7 +106,7 @@ fn merge_unlisted(tree: &Path, aside: &Path) -> Result<(), Fault> {
     rename(tree, aside)?;
     let options = EngineOptions::default();
     let caches = Caches::new(options.block_cache_bytes());
-    let merged = open_tree(tree, &caches, &SequenceNumberCounter::default(), Flushes::Rewritten)?;
+    let merged = open_tree(tree, &caches, &SequenceNumberCounter::default())?;
     merge_tables(&merged, finished, options.table_bytes).map_err(|error| fault("read", tree, &error))?;
     let large = aside.join(blobs::DIRECTORY);
     if large.exists() {

@@ -24,13 +24,13 @@ use super::arena::SpareChunks;
 use super::backpressure::{LEVEL0_RUNS_MAX, LEVEL0_RUNS_STORABLE};
 use super::blobs::{self, Blobs};
 use super::buffer::Buffer;
-use super::builder::Source;
-use super::compaction_strategy::{COMPACTED_TABLES_MAX, frugal_strategy, strategy, urgent_runs};
-use super::config::{Caches, Flushes, fault, open_tree, verify_version};
+use super::compaction::TableSizes;
+use super::compaction_strategy::urgent_runs;
+use super::config::{Caches, fault, open_tree, verify_version};
 use super::damage::Damage;
 use super::disk_full::{DiskFullState, Work};
 use super::foreign;
-use super::internals::{Levels, TableFile, add_tables, release_versions, version_number};
+use super::internals::{Format, Levels, TableFile, add_tables, move_level0, release_versions, version_number};
 use super::key_ranges::ROW_KEY_BYTES_MAX;
 use super::layers::{Layers, newest_first, newest_rows};
 use super::merge::copy;
@@ -49,6 +49,9 @@ const LARGE_TREE_BYTES: u64 = 256 << 20;
 /// How long it waits, and how often it checks. Most views are open for less than a millisecond.
 const OLDER_VIEWS_TIMEOUT: Duration = Duration::from_secs(1);
 const OLDER_VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A flush writes one table, unless it has more rows than this.
+const FLUSHED_TABLE_BYTES: u64 = 64 << 20;
 
 /// Rows are not loaded into memory from more full tables than this. They may be mostly garbage, and flushes would wait.
 const RESIDENT_SCAN_TABLES_MAX: u64 = 16;
@@ -112,7 +115,8 @@ pub(super) struct Store {
     pub(super) urgent_runs: AtomicUsize,
     /// Seeks in level 0 since its last compaction, beyond one for each scan. A scan seeks in every run, and a range at
     /// a past revision scans once or twice for each key that has changed since.
-    extra_seeks: AtomicU64,
+    pub(super) extra_seeks: AtomicU64,
+    pub(super) table_sizes: Mutex<TableSizes>,
     /// The tables before each compaction, until the views below the number are closed.
     replaced: Mutex<Vec<(SeqNo, Levels)>>,
     /// The first fatal error of a flush or compaction.
@@ -128,18 +132,12 @@ type Marks = BTreeMap<Space, Bytes>;
 
 impl Store {
     /// Creates an empty tree. A leftover of the same number is removed.
-    pub(super) fn create(
-        root: &Path,
-        number: u64,
-        options: EngineOptions,
-        caches: &Caches,
-        flushes: Flushes,
-    ) -> Result<Self, Fault> {
+    pub(super) fn create(root: &Path, number: u64, options: EngineOptions, caches: &Caches) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         if path.exists() {
             std::fs::remove_dir_all(&path).map_err(|error| io_fault("remove", &path, &error))?;
         }
-        Self::new(root, number, options, caches, flushes, Loading::Strict)
+        Self::new(root, number, options, caches, Loading::Strict)
     }
 
     /// Opens a tree that must exist.
@@ -153,20 +151,13 @@ impl Store {
         let path = tree_path(root, number);
         verify_version(&path)?;
         foreign::put_aside(root, &path)?;
-        Self::new(root, number, options, caches, Flushes::Rewritten, loading)
+        Self::new(root, number, options, caches, loading)
     }
 
-    fn new(
-        root: &Path,
-        number: u64,
-        options: EngineOptions,
-        caches: &Caches,
-        flushes: Flushes,
-        loading: Loading,
-    ) -> Result<Self, Fault> {
+    fn new(root: &Path, number: u64, options: EngineOptions, caches: &Caches, loading: Loading) -> Result<Self, Fault> {
         let path = tree_path(root, number);
         let seqno = SequenceNumberCounter::new(1);
-        let tree = open_tree(&path, caches, &seqno, flushes)?;
+        let tree = open_tree(&path, caches, &seqno)?;
         seqno.fetch_max(tree.get_highest_persisted_seqno().map_or(1, |highest| highest + 1));
         let damage = Damage::default();
         let blobs = Blobs::open(&path, &tree, &seqno, options.inline_bytes_max, damage.clone(), loading)?;
@@ -213,6 +204,7 @@ impl Store {
             undelayed_bytes: AtomicUsize::new(0),
             urgent_runs: AtomicUsize::new(urgent_runs(0, options.table_bytes)),
             extra_seeks: AtomicU64::new(0),
+            table_sizes: Mutex::default(),
             replaced: Mutex::default(),
             failed: OnceLock::new(),
             damage,
@@ -222,8 +214,7 @@ impl Store {
         })
     }
 
-    /// Opens the flushed tree of a builder again, so that later flushes write the tables of level 0. If that succeeds,
-    /// its files are kept.
+    /// Opens the flushed tree of a builder again, as a start would. If that succeeds, its files are kept.
     pub(super) fn reopen(self, caches: &Caches) -> Result<Self, Fault> {
         let reopened = Self::open(&self.root, self.number, self.options, caches, Loading::Strict)?;
         self.doomed.store(false, Ordering::Release);
@@ -258,17 +249,7 @@ impl Store {
 
     /// Writes a batch and publishes it. Small rows are copied: their bytes may be slices of much larger buffers.
     pub(super) fn write(&self, batch: Batch) -> Result<(), Fault> {
-        if let Some((key, _)) = batch.rows.iter().find(|(key, _)| key.is_empty() || key.len() > ROW_KEY_BYTES_MAX) {
-            return Err(Fault::Refused(format!(
-                "a row key of {} bytes cannot be stored: 1 to {ROW_KEY_BYTES_MAX} bytes are possible",
-                key.len()
-            )));
-        }
-        if let Some((key, _)) = batch.rows.iter().find(|(key, value)| blobs::is_reserved(key, value.as_deref())) {
-            return Err(Fault::Refused(format!(
-                "row {key:?} cannot be stored: its encoding is reserved by the engine"
-            )));
-        }
+        check_rows(&batch)?;
         let _writer = self.writer.lock();
         let snapshots = self.snapshots.lock();
         let (active, buffer) = (Arc::clone(&snapshots.layers.active), snapshots.sealed_buffers);
@@ -351,7 +332,13 @@ impl Store {
     /// Makes the rows of sealed buffers part of the tree, in one durable step.
     fn write_tables(&self, sealed: &[Arc<Buffer>]) -> Result<(), Fault> {
         let rows = newest_first(sealed);
-        let tables = NewTables::write(self, "flush", newest_rows(&rows, &(0..=u8::MAX)).map(Ok))?;
+        let tables = NewTables::write(
+            self,
+            "flush",
+            Format::Plain,
+            FLUSHED_TABLE_BYTES,
+            newest_rows(&rows, &(0..=u8::MAX)).map(Ok),
+        )?;
         self.register("flush", tables)
     }
 
@@ -373,28 +360,38 @@ impl Store {
         Ok(())
     }
 
+    /// Makes a run the last level of a builder's empty tree.
+    pub(super) fn fill(&self, tables: NewTables<'_>) -> Result<(), Fault> {
+        let _one = self.flusher.lock();
+        self.change_rows(&[], || {
+            self.register("install", tables)?;
+            move_level0(&self.tree, self.tree.config.level_count - 1).map_err(|error| self.fault("install", &error))
+        })
+    }
+
     /// Replaces all rows of a replicated group with those of `new`, or removes them, in one durable step. The group
     /// must have no other writer meanwhile.
-    pub(super) fn replace(self: &Arc<Self>, space: Space, new: Option<&Source>) -> Result<(), Fault> {
+    pub(super) fn replace(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<(), Fault> {
         // A row in a buffer would hide the new one in the tree.
         self.seal();
         self.flush()?;
         self.run_maintenance(Work::Replacement, || {
-            // The new tables are in level 0, which is not compressed.
-            self.disk_full.check("install", new.map_or(0, |new| new.row_bytes))?;
-            let written = self.tables_with_changes(space, new.map(|new| &new.store))?;
+            self.disk_full.check("install", new.map_or(0, |new| new.stats().disk_bytes.0))?;
+            let written = self.tables_with_changes(space, new)?;
             if written.tables.is_empty() { Ok(()) } else { self.activate_tables(space, written, new.is_none()) }
         })
     }
 
     /// Tables with what has to be written to get from the rows of a replicated group to those of `new`.
     fn tables_with_changes(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<NewTables<'_>, Fault> {
+        let source = new.unwrap_or(self);
+        let table_bytes = source.full_table_bytes(&Levels::of(&source.tree));
         let old = space.view(Box::new(Arc::clone(self).view()));
         let new = new.map(|new| Arc::clone(new).view());
         let seqno = self.seqno.next();
         let changes = Changes::new(all_rows(&*old), new.as_ref().map(|new| all_rows(new)));
         let rows = changes.map(|change| change.map(|(key, value)| (space.placed(&key), seqno, value)));
-        NewTables::write(self, "install", rows)
+        NewTables::write(self, "install", Format::Compressed, table_bytes, rows)
     }
 
     /// Makes tables with rows of a replicated group part of the tree, and of what views see.
@@ -576,29 +573,6 @@ impl Store {
         self.run_maintenance(Work::Compaction, || Ok(self.damaged_tables().is_empty() && self.compact_once()?))
     }
 
-    fn compact_once(&self) -> Result<bool, Fault> {
-        let (disk_bytes, table_bytes) = (self.tree.disk_space(), self.options.table_bytes);
-        self.urgent_runs.store(urgent_runs(disk_bytes, table_bytes), Ordering::Relaxed);
-        let strategy = if self.disk_full.has_space_for_a_copy(disk_bytes.min(COMPACTED_TABLES_MAX * table_bytes)) {
-            let extra_seeks = self.extra_seeks.load(Ordering::Relaxed);
-            strategy(self.layers().resident.all(), extra_seeks, disk_bytes, table_bytes)
-        } else {
-            frugal_strategy(table_bytes)
-        };
-        let (before, number) = (Levels::of(&self.tree), version_number(&self.tree));
-        self.tree.compact(strategy, self.watermark()).map_err(|error| self.fault("compact", &error))?;
-        let worked = version_number(&self.tree) != number;
-        if worked {
-            // Deeper levels may be compacted first, which saves scans nothing.
-            let oldest_in_level0 = |levels: &Levels| levels.level0().map(TableFile::number).min();
-            if oldest_in_level0(&Levels::of(&self.tree)) != oldest_in_level0(&before) {
-                self.extra_seeks.store(0, Ordering::Relaxed);
-            }
-            self.settle_versions(before)?;
-        }
-        Ok(worked)
-    }
-
     /// Row versions that no view at or above this number needs may be dropped.
     fn watermark(&self) -> SeqNo {
         let snapshots = self.snapshots.lock();
@@ -663,6 +637,20 @@ impl Store {
             views: self.snapshots.lock().open.values().sum::<usize>() as u64,
         }
     }
+}
+
+/// Fails if the tree cannot store one of the rows.
+pub(super) fn check_rows(batch: &Batch) -> Result<(), Fault> {
+    if let Some((key, _)) = batch.rows.iter().find(|(key, _)| key.is_empty() || key.len() > ROW_KEY_BYTES_MAX) {
+        return Err(Fault::Refused(format!(
+            "a row key of {} bytes cannot be stored: 1 to {ROW_KEY_BYTES_MAX} bytes are possible",
+            key.len()
+        )));
+    }
+    if let Some((key, _)) = batch.rows.iter().find(|(key, value)| blobs::is_reserved(key, value.as_deref())) {
+        return Err(Fault::Refused(format!("row {key:?} cannot be stored: its encoding is reserved by the engine")));
+    }
+    Ok(())
 }
 
 fn unregister(views: &mut BTreeMap<SeqNo, usize>, seqno: SeqNo) {

@@ -15,7 +15,7 @@ fn store(root: &Path) -> Arc<Store> {
 fn store_with(root: &Path, cache_bytes: u64) -> Arc<Store> {
     let options = EngineOptions { memtable_bytes: 1 << 20, cache_bytes, ..EngineOptions::default() };
     let caches = Caches::new(1 << 20);
-    Arc::new(Store::create(root, 1, options, &caches, Flushes::Rewritten).expect("create"))
+    Arc::new(Store::create(root, 1, options, &caches).expect("create"))
 }
 
 fn reclaim(store: &Arc<Store>) {
@@ -297,7 +297,7 @@ fn a_failed_flush_deletes_its_own_blobs_only() {
     store.flush().expect("flush");
     let (new, fault) = (Some(Bytes::from(vec![2; 1 << 20])), Fault::Refused("interrupted".into()));
     let rows = [Ok(("c".into(), 9, new)), Ok(("h".into(), 9, old.clone())), Err(fault.clone())];
-    assert_eq!(NewTables::write(&store, "flush", rows.into_iter()).err(), Some(fault));
+    assert_eq!(NewTables::write(&store, "flush", Format::Plain, u64::MAX, rows.into_iter()).err(), Some(fault));
     store.remove_blobs();
     assert_eq!(blob_count(&store), 1);
     assert!(Arc::clone(&store).view().get(b"c") == Ok(old));

@@ -100,7 +100,7 @@ impl Survey {
         let tables: Vec<&TableFile> = levels.tables().collect();
         let numbers: BTreeSet<u64> = tables.iter().map(|table| table.number()).collect();
         self.0.retain(|number, _| numbers.contains(number));
-        let total_bytes: u64 = tables.iter().map(|table| table.bytes()).sum();
+        let total_bytes: u64 = tables.iter().map(|table| table.row_bytes_min()).sum();
         let stretch_bytes = (total_bytes / ROWS_MIN).min(table_bytes / ROWS_PER_TABLE_MIN);
         let is_new = |position: &usize| !self.0.contains_key(&tables[*position].number());
         let new: Vec<usize> = (0..tables.len()).filter(is_new).take(TABLES_PER_STEP).collect();

@@ -140,6 +140,8 @@ impl Scaled {
         let (mut reclamation, mut has_more) = (self.engine.begin_reclamation(effort).expect("a flush"), true);
         let mut steps = Vec::new();
         while has_more {
+            // The survey is not counted. This cache cannot hold one block of a filter, so each lookup reads it again.
+            while !self.engine.survey() {}
             steps.push(bytes_moved(|| has_more = self.engine.reclaim(&mut reclamation).expect("a step")));
         }
         steps

@@ -7,6 +7,7 @@ mod engine_cost;
 mod engine_damage;
 mod engine_full;
 mod engine_groups;
+mod engine_growth;
 mod engine_model;
 mod engine_probes;
 mod engine_reclaim;

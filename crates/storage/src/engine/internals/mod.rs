@@ -5,7 +5,7 @@
 //!
 //! - `versions`: adds tables, and keeps or releases earlier lists of them.
 //! - `blocks`: reads a table block by block, even if it is damaged. `probes`: reads single rows that stand for a table.
-//! - `rewrite`: writes the tables that replace others. `swap`: activates them.
+//! - `writer`: writes tables. `rewrite`: writes those that replace others. `swap`: activates them.
 //! - `placeholder`: keeps the lost keys of a rewritten table unreadable. `rebuild`: serves `reconstruct`.
 
 mod blocks;
@@ -15,11 +15,14 @@ mod rebuild;
 mod rewrite;
 mod swap;
 mod versions;
+mod writer;
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::path::Path;
 
-use lsm_tree::{AbstractTree, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
+use lsm_tree::table::{Block as RawBlock, DataBlock};
+use lsm_tree::{AbstractTree, CompressionType, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
 
 use super::key_ranges::KeyRange;
 
@@ -29,8 +32,12 @@ pub(super) use rebuild::{Rebuilt, listed_runs, merge_tables, rebuild_table};
 pub(super) use rewrite::{Change, rewrite};
 pub(super) use swap::Swap;
 pub(super) use versions::{
-    PinnedVersion, add_tables, pin_version, release_versions, scan_with_deletions, version_number, write_tables,
+    PinnedVersion, add_tables, move_level0, pin_version, release_versions, scan_with_deletions, version_number,
 };
+pub(super) use writer::{Format, TableWriter};
+
+/// A data block ends with the row with which its keys and values reach this size.
+const BLOCK_BYTES: u32 = 4096;
 
 /// A version of a row, or its deletion, as a table stores it.
 pub(super) type Row = InternalValue;
@@ -60,6 +67,26 @@ impl TableFile {
 
     pub(super) fn bytes(&self) -> u64 {
         self.0.metadata.file_size
+    }
+
+    fn is_compressed(&self) -> bool {
+        self.0.metadata.data_block_compression != CompressionType::None
+    }
+
+    /// The size without compression, as far as it is known without a read. It is too low for large values that compress
+    /// well.
+    pub(super) fn row_bytes_min(&self) -> u64 {
+        let full_blocks = if self.is_compressed() { self.0.metadata.data_block_count.saturating_sub(1) } else { 0 };
+        self.bytes().max(full_blocks * u64::from(BLOCK_BYTES))
+    }
+
+    /// The exact size of the data blocks without compression.
+    pub(super) fn read_data_bytes(&self) -> lsm_tree::Result<u64> {
+        let file = File::open(self.path())?;
+        let metadata = DataBlock::new(RawBlock::from_file(&file, self.0.regions.metadata, CompressionType::None)?);
+        let field = metadata.point_read(b"user_data_size", SeqNo::MAX);
+        let bytes = field.and_then(|field| field.value.first_chunk::<8>().copied());
+        bytes.map(u64::from_le_bytes).ok_or(lsm_tree::Error::Unrecoverable)
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -120,6 +147,11 @@ impl Levels {
     /// The tables of level 0, with which [`Self::tables`] begins.
     pub(super) fn level0(&self) -> impl Iterator<Item = &TableFile> {
         self.runs[0].iter().flatten()
+    }
+
+    /// The runs below level 0, newest first.
+    pub(super) fn lower_runs(&self) -> impl Iterator<Item = &Run> {
+        self.runs[1..].iter().flatten()
     }
 
     /// The runs of level 0, newest first, without the tables that are `avoided` or that one of those hides.

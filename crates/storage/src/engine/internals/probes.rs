@@ -2,6 +2,9 @@
 //!
 //! A stretch ends where the kind of row or the group changes. Its block, and the row in that, are chosen at random and
 //! in proportion to their size, so that no pattern of deletions can bias a sum. The table's number is the seed.
+//!
+//! The index has only the compressed size of each block, which says little about its rows. So a block weighs at least
+//! as much as a full one, and the estimates are scaled until they add up to the exact sizes of the table.
 
 use std::fs::File;
 
@@ -12,7 +15,7 @@ use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock, KeyedBlockHandl
 use lsm_tree::{SeqNo, Slice, Table};
 use mvcc::Space;
 
-use super::TableFile;
+use super::{BLOCK_BYTES, TableFile};
 
 /// A row, and the size of the stretch that it stands for.
 pub(in crate::engine) struct Probe {
@@ -42,29 +45,47 @@ pub(in crate::engine) fn find_value(table: &TableFile, key: &[u8]) -> lsm_tree::
     Ok(row.map(|row| (row.key.seqno, row.value)))
 }
 
-/// One row for about every `stretch_bytes` of a table, in key order. It reads the file itself, so that it displaces
-/// nothing in the block cache.
-pub(in crate::engine) fn probes(TableFile(table): &TableFile, stretch_bytes: u64) -> lsm_tree::Result<Vec<Probe>> {
-    let file = File::open(&*table.path)?;
-    let blocks = read_index(table, &file)?;
+/// One row for about every `stretch_bytes` of [`TableFile::row_bytes_min`], in key order. It reads the file itself, so
+/// that it displaces nothing in the block cache.
+pub(in crate::engine) fn probes(table: &TableFile, stretch_bytes: u64) -> lsm_tree::Result<Vec<Probe>> {
+    let file = File::open(table.path())?;
+    let blocks = read_index(&table.0, &file)?;
     let origin = |block: &KeyedBlockHandle| (block.end_key().first().copied(), Space::with(block.end_key()));
-    let (mut prng, mut probes) = (Prng::new(table.id()), Vec::new());
-    let (mut first, mut disk_bytes) = (0, 0);
+    let weight_min = if table.is_compressed() { BLOCK_BYTES } else { 0 };
+    let weight = |block: &KeyedBlockHandle| u64::from(block.size().max(weight_min));
+    let mut prng = Prng::new(table.number());
+    let mut probes = Vec::new();
+    let mut estimated_data_bytes = 0;
+    let mut first = 0;
+    let mut stretch_weight = 0;
     for (last, block) in blocks.iter().enumerate() {
-        disk_bytes += u64::from(block.size());
-        if disk_bytes < stretch_bytes && blocks.get(last + 1).is_some_and(|next| origin(next) == origin(block)) {
+        stretch_weight += weight(block);
+        if stretch_weight < stretch_bytes && blocks.get(last + 1).is_some_and(|next| origin(next) == origin(block)) {
             continue;
         }
-        let chosen = first + choose(&mut prng, blocks[first..=last].iter().map(|block| u64::from(block.size())));
+        let chosen = first + choose(&mut prng, blocks[first..=last].iter().map(weight));
         let previous = chosen.checked_sub(1).map_or(&[][..], |previous| blocks[previous].end_key());
-        let data = Block::from_file(&file, *blocks[chosen].as_ref(), table.metadata.data_block_compression)?;
-        if let Some((key, row, block_bytes)) = choose_row(&mut prng, &DataBlock::new(data), previous) {
-            let quota_bytes = block_bytes * disk_bytes / u64::from(blocks[chosen].size());
-            probes.push(Probe { key, row, disk_bytes, quota_bytes });
+        let data = Block::from_file(&file, *blocks[chosen].as_ref(), table.0.metadata.data_block_compression)?;
+        let for_stretch = |bytes: u64| scaled(bytes, stretch_weight, weight(&blocks[chosen]));
+        estimated_data_bytes += for_stretch(u64::from(data.header.uncompressed_length));
+        if let Some((key, row, quota_bytes)) = choose_row(&mut prng, &DataBlock::new(data), previous) {
+            let disk_bytes = for_stretch(u64::from(blocks[chosen].size()));
+            probes.push(Probe { key, row, disk_bytes, quota_bytes: for_stretch(quota_bytes) });
         }
-        (first, disk_bytes) = (last + 1, 0);
+        first = last + 1;
+        stretch_weight = 0;
+    }
+    let data_bytes = table.read_data_bytes()?;
+    let estimated_disk_bytes = probes.iter().map(|probe| probe.disk_bytes).sum();
+    for probe in &mut probes {
+        probe.disk_bytes = scaled(probe.disk_bytes, table.bytes(), estimated_disk_bytes);
+        probe.quota_bytes = scaled(probe.quota_bytes, data_bytes, estimated_data_bytes);
     }
     Ok(probes)
+}
+
+fn scaled(bytes: u64, numerator: u64, denominator: u64) -> u64 {
+    (u128::from(bytes) * u128::from(numerator) / u128::from(denominator.max(1))) as u64
 }
 
 /// The data blocks of a table.

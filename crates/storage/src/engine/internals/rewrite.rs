@@ -1,4 +1,4 @@
-//! Writes the tables with which a tree has only the live rows of a key range, or no rows in some ranges.
+//! Writes the tables with which a tree is compacted, has only the live rows of a key range, or no rows in some ranges.
 //!
 //! ```text
 //!            before                        after merging ▒
@@ -7,22 +7,18 @@
 //! level 6    [────][──▒▒▒▒][▒▒▒▒─]         [────][─][▒▒▒▒▒▒▒][─]
 //! ```
 //! Invariant: every level loses all its rows in the ranges, so no deletion is removed without the rows that it hides.
-//! All other rows stay in their runs, unless whole runs are combined. The tree itself is not changed.
+//! All other rows stay in their runs, unless whole tables are merged. The tree itself is not changed.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::ops::Bound;
-use std::path::PathBuf;
 
 use base::planted::{Defect, planted};
-use lsm_tree::config::BloomConstructionPolicy;
 use lsm_tree::merge::Merger;
-use lsm_tree::table::Writer;
-use lsm_tree::{Checksum, CompressionType, Slice, Table, Tree};
+use lsm_tree::{Slice, Tree};
 
-use super::{Block, Levels, Row, Run, TableFile, blocks, placeholder, row_bytes};
-use crate::engine::config::FILTER_BITS_PER_ROW;
-use crate::engine::early_writeback::{EarlyWriteback, TABLES};
+use super::{Block, Format, Levels, Row, Run, TableFile, TableWriter, blocks};
+use crate::engine::compaction_strategy::{Destination, Method, Step};
 use crate::engine::key_ranges::{KeyRange, difference, joined};
 
 type Bounds = (Bound<Slice>, Bound<Slice>);
@@ -41,6 +37,8 @@ pub(in crate::engine) enum Change<'a> {
     DropLost(&'a BTreeSet<u64>),
     /// These runs, which [`Levels::runs_above`] has chosen, become one. It keeps their deletions.
     Combine(&'a [Run]),
+    /// A compaction. Deletions are dropped when they are merged into the last level.
+    Compact(&'a [Step]),
 }
 
 impl Change<'_> {
@@ -53,36 +51,61 @@ impl Change<'_> {
             Self::RemoveDamaged(ranges, damaged) => overlaps(ranges) && !damaged.contains(&table.number()),
             Self::DropLost(_) => false,
             Self::Combine(runs) => runs.iter().flatten().any(|it| it.number() == table.number()),
+            Self::Compact(steps) => steps.iter().any(|step| step.tables.contains(&table.number())),
         }
     }
 }
 
-/// The levels after a change. The new tables are durable, and have about `table_bytes` before compression.
+/// The levels after a change. The new tables are durable, and have about `table_bytes` before compression, unless
+/// the change names their size.
 pub(in crate::engine) fn rewrite(
     tree: &Tree,
     before: &Levels,
     change: Change<'_>,
     table_bytes: u64,
 ) -> lsm_tree::Result<Levels> {
-    let writeback = EarlyWriteback::new(&tree.config.path);
-    let mut output = Output { tree, table_bytes, writeback, change };
+    let mut output = Output { writer: TableWriter::new(tree, Format::Compressed), table_bytes, change };
     let (ranges, merged) = match change {
         Change::Merge(range) => (std::slice::from_ref(range), Some(output.write(live_rows(before, range))?)),
         Change::Remove(ranges) | Change::RemoveDamaged(ranges, _) => (ranges, None),
         Change::DropLost(_) => (&[][..], None),
         Change::Combine(runs) => return output.combine(before, runs),
+        Change::Compact(steps) => return output.compact(before, steps),
     };
     let mut runs = Vec::new();
     for (number, level) in before.runs.iter().enumerate() {
         let merged = merged.as_ref().filter(|_| number + 1 == before.runs.len());
-        let mut kept = Vec::from_iter(merged.cloned());
+        let mut kept = Vec::new();
         for run in level {
             kept.push(output.without(run, ranges, merged.is_some())?);
+        }
+        // The library would join two runs by comparing all pairs of their tables.
+        match (merged, kept.first_mut()) {
+            (Some(merged), Some(run)) => insert(run, merged.clone()),
+            (Some(merged), None) => kept.push(merged.clone()),
+            (None, _) => {}
         }
         kept.retain(|run| !run.is_empty());
         runs.push(kept);
     }
     Ok(Levels { runs })
+}
+
+/// Puts tables into the gap that a run has for them.
+fn insert(run: &mut Run, tables: Run) {
+    run.extend(tables);
+    run.sort_by(|one, other| one.first_key().cmp(other.first_key()));
+}
+
+/// The newest version of each row of some runs. It reads their files, and displaces nothing in the block cache.
+fn merged_rows(runs: &[Run]) -> impl Iterator<Item = lsm_tree::Result<Row>> {
+    fn scan(table: &TableFile) -> Box<dyn Iterator<Item = lsm_tree::Result<Row>>> {
+        match table.0.scan() {
+            Ok(rows) => Box::new(rows),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+    newest(Merger::new(runs.iter().map(|run| run.iter().flat_map(scan)).collect()))
 }
 
 /// The newest version of each row in a range, without deletions. A view that needs an older one has older tables.
@@ -138,17 +161,50 @@ fn gaps(table: &TableFile, ranges: &[KeyRange]) -> Vec<Bounds> {
 }
 
 struct Output<'a> {
-    tree: &'a Tree,
+    writer: TableWriter,
     table_bytes: u64,
-    writeback: EarlyWriteback,
     change: Change<'a>,
 }
 
 impl Output<'_> {
+    fn compact(&mut self, before: &Levels, steps: &[Step]) -> lsm_tree::Result<Levels> {
+        let mut level0 = before.runs[0].clone();
+        // The first of these is the new level, which may stay empty.
+        let mut lower: Vec<Run> = std::iter::once(Run::new()).chain(before.lower_runs().cloned()).collect();
+        for step in steps {
+            let mut taken: Vec<Run> = Vec::new();
+            for run in level0.iter_mut().chain(&mut lower) {
+                taken.push(run.extract_if(.., |table| step.tables.contains(&table.number())).collect());
+            }
+            let position = match step.destination {
+                Destination::NewLevel => 0,
+                Destination::Level(level) => level + 1,
+            };
+            let is_last = position + 1 == lower.len();
+            let is_obsolete = |row: &Row| is_last && row.is_tombstone();
+            let tables = match step.method {
+                Method::Move => taken.concat(),
+                Method::Merge { table_bytes } => {
+                    self.table_bytes = table_bytes;
+                    self.write(merged_rows(&taken).filter(|row| !row.as_ref().is_ok_and(is_obsolete)))?
+                }
+            };
+            insert(&mut lower[position], tables);
+        }
+        level0.retain(|run| !run.is_empty());
+        lower.retain(|run| !run.is_empty());
+        let mut runs = vec![Vec::new(); before.runs.len()];
+        for level in runs[2..].iter_mut().rev() {
+            *level = Vec::from_iter(lower.pop());
+        }
+        runs[1] = lower;
+        runs[0] = level0;
+        Ok(Levels { runs })
+    }
+
     /// The levels with one new run instead of these.
     fn combine(&mut self, before: &Levels, runs: &[Run]) -> lsm_tree::Result<Levels> {
-        let rows = runs.iter().map(|run| run.iter().flat_map(|table| table.0.iter()));
-        let combined = self.write(newest(Merger::new(rows.collect())))?;
+        let combined = self.write(merged_rows(runs))?;
         let replaced: BTreeSet<u64> = runs.iter().flatten().map(TableFile::number).collect();
         let mut runs = before.runs.clone();
         for run in &mut runs[0] {
@@ -206,9 +262,7 @@ impl Output<'_> {
             }
             for range in joined(next_lost) {
                 if matches!(self.change, Change::RemoveDamaged(..)) {
-                    let (number, path) = self.next_file();
-                    let checksum = placeholder::write(&path, number, &range, table.highest_seqno())?;
-                    run.push(self.open(path, checksum)?);
+                    run.push(self.writer.write_placeholder(&range, table.highest_seqno())?);
                 }
                 lost.push(range);
             }
@@ -216,45 +270,12 @@ impl Output<'_> {
         Ok(run)
     }
 
-    fn next_file(&self) -> (u64, PathBuf) {
-        let number = self.tree.table_id_counter.next();
-        (number, self.tree.config.path.join(TABLES).join(number.to_string()))
-    }
-
-    fn open(&self, path: PathBuf, checksum: Checksum) -> lsm_tree::Result<TableFile> {
-        let blocks = self.tree.config.cache.clone();
-        let files = self.tree.config.descriptor_table.clone();
-        Table::recover(path, checksum, 0, self.tree.id, blocks, files, false, false).map(TableFile)
-    }
-
-    /// Writes rows, which come in order, in the format of the tables below level 0.
+    /// Writes rows, which come in order.
     fn write(&mut self, rows: impl Iterator<Item = lsm_tree::Result<Row>>) -> lsm_tree::Result<Run> {
-        let mut rows = rows.peekable();
-        let mut run = Run::new();
-        while rows.peek().is_some() {
-            let (number, path) = self.next_file();
-            let mut writer = Writer::new(path.clone(), number, self.tree.config.level_count - 1)?
-                .use_partitioned_index()
-                .use_partitioned_filter()
-                .use_data_block_compression(CompressionType::Lz4)
-                .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_ROW));
-            let mut written = 0;
-            while let Some(row) = rows.next().transpose()? {
-                let bytes = row_bytes(&row);
-                written += bytes as u64;
-                // All versions of a row belong in one table.
-                let is_other = |next: &Row| next.key.user_key != row.key.user_key;
-                let is_last = written >= self.table_bytes && matches!(rows.peek(), Some(Ok(next)) if is_other(next));
-                writer.write(row)?;
-                self.writeback.compacted(bytes)?;
-                if is_last {
-                    break;
-                }
-            }
-            if let Some((_, checksum)) = writer.finish()? {
-                run.push(self.open(path, checksum)?);
-            }
+        for row in rows {
+            let bytes = self.writer.write(row?, self.table_bytes)?;
+            self.writer.writeback.compacted(bytes)?;
         }
-        Ok(run)
+        self.writer.finish()
     }
 }

@@ -9,13 +9,11 @@
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use lsm_tree::compaction::MoveDown;
 use lsm_tree::{AbstractTree, AnyTree, Config, SequenceNumberCounter, Table, Tree};
 
-use super::{Levels, TableFile, add_tables, version_number};
+use super::{Levels, TableFile, add_tables, move_level0, version_number};
 
 /// The directory of the scratch tree, in that of the real one. The next swap removes what a crash has left.
 const SCRATCH: &str = "scratch";
@@ -45,12 +43,12 @@ impl<'a> Swap<'a> {
         scratch.get_version_history_lock().append_version(latest);
         scratch.clear()?;
         let swap = Self { tree, scratch, before };
-        // The library's strategy expects no empty level below one with tables.
+        // The library's strategy, which release 0.5 uses, expects no empty level below one with tables.
         let levels = after.runs[1..].iter().rev().filter(|level| !level.is_empty());
         for (number, level) in (1..tree.config.level_count).rev().zip(levels) {
             for run in level.iter().rev() {
                 add_tables(&swap.scratch, run, 0)?;
-                swap.scratch.compact(Arc::new(MoveDown(0, number)), 0)?;
+                move_level0(&swap.scratch, number)?;
             }
         }
         if after.level0().next().is_some() {

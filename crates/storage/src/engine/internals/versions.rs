@@ -4,6 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lsm_tree::compaction::MoveDown;
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{AbstractTree, KvPair, SeqNo, Slice, Tree};
@@ -57,13 +58,9 @@ pub(in crate::engine) fn release_versions(tree: &Tree, watermark: SeqNo) -> lsm_
     tree.get_version_history_lock().maintenance(&tree.config.path, watermark)
 }
 
-/// Writes durable tables in the format of level 0. The rows come in order.
-pub(in crate::engine) fn write_tables(
-    tree: &Tree,
-    rows: impl Iterator<Item = Row>,
-) -> lsm_tree::Result<Vec<TableFile>> {
-    let written = tree.flush_to_tables(rows.map(Ok))?;
-    Ok(written.into_iter().flat_map(|(tables, _)| tables).map(TableFile).collect())
+/// Moves level 0, which must be one run, to the top of another level. Reads would wait for it.
+pub(in crate::engine) fn move_level0(tree: &impl AbstractTree, level: u8) -> lsm_tree::Result<()> {
+    tree.compact(Arc::new(MoveDown(0, level)), 0)
 }
 
 /// Adds tables above those of level 0, in one durable step, and releases versions as [`release_versions`] does.
