@@ -211,9 +211,13 @@ mod soak {
 
     /// Runs 640 clients on the hot key. Also returns the most open records in the partitions that one node leads.
     fn overload(testbed: &Testbed<'_>, round_trips: u32) -> (Figures, usize) {
+        /// The round trips that are left out. All clients start at once, so many older transactions arrive while
+        /// younger ones are only named, and may exceed the bound.
+        const FIRST_WAVE: u32 = 7;
         let mut open_max = 0;
         let [figures] = measure_beside(testbed, round_trips, [(640, Workload::Hot)], async {
-            for _ in 0..4 * round_trips {
+            testbed.sleep(FIRST_WAVE * ROUND_TRIP).await;
+            for _ in 0..4 * (round_trips - FIRST_WAVE) {
                 testbed.sleep(ROUND_TRIP / 4).await;
                 open_max = nodes(testbed).map(|node| testbed.transaction_counts(node).open).fold(open_max, usize::max);
             }
@@ -225,9 +229,8 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn ten_times_the_clients_keep_the_rate_and_x47_an_unbounded_queue_is_found() {
-        /// 256 for the hot key, and the older transactions that arrive while younger ones are only named. About an
-        /// eleventh of them also use the other range of its leader.
-        const OPEN_MAX: usize = 400;
+        /// 256 for the hot key. About an eleventh of them also use the other range of its leader.
+        const OPEN_MAX: usize = 300;
         SIX_NODES.run(&|testbed| {
             let rates = [64, 160, 320].map(|clients| measure(testbed, SHORT, [(clients, Workload::Hot)])[0].rate);
             let (overloaded, open) = overload(testbed, LONG);
