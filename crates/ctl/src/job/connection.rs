@@ -14,7 +14,7 @@ use bytes::Bytes;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings};
 use jobs::{StoreResponse, txn};
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult, Txn, TxnResult};
 use parking_lot::Mutex;
 use sinew_client::raw::lease::KeptLease;
 use sinew_client::raw::{self, Call, Kind, RECEIVE_BYTES_DEFAULT, RETRY_BACKOFF, WatchStream};
@@ -88,11 +88,26 @@ impl Connection {
     }
 
     /// Reads a range, and returns it with the revision of the response.
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<(Revision, mvcc::RangeResult), Failure> {
+    pub(super) async fn range(&self, request: RangeRequest) -> Result<(Revision, RangeResult), Failure> {
         let (revision, result) = self.send_with_retry(&txn::always(vec![Op::Range(request)])).await?;
-        match result.responses.into_iter().next().map(|response| response.result) {
-            Some(OpResult::Range(range)) => Ok((revision, range)),
-            _ => Err(Failure::Request("the response to a range request has the wrong type".to_owned())),
+        Ok((revision, only_range(result)?))
+    }
+
+    /// Like [`Self::range`], but lowers the limit until the response fits the server's memory budget.
+    async fn page(&self, request: &mut RangeRequest) -> Result<(Revision, RangeResult), Failure> {
+        let call = Call { is_persistent: true, ..self.options(Kind::Read) };
+        loop {
+            let read = txn::always(vec![Op::Range(request.clone())]);
+            match self.shared.call(&call, convert::request(&read)).await {
+                Ok(response) => {
+                    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+                    return Ok((Revision(revision), only_range(convert::result(response))?));
+                }
+                Err(error) if request.limit > 1 && error.cause.has_code(ErrorCode::ResponseTooLarge) => {
+                    request.limit /= 2;
+                }
+                Err(error) => return Err(Failure::Request(error.cause.to_string())),
+            }
         }
     }
 
@@ -109,7 +124,7 @@ impl Connection {
         mut visit: impl FnMut(KeyValue) -> Result<(), Failure>,
     ) -> Result<Revision, Failure> {
         loop {
-            let (revision, page) = self.range(request.clone()).await?;
+            let (revision, page) = self.page(&mut request).await?;
             if request.revision.0 == 0 {
                 request.revision = revision;
             }
@@ -142,6 +157,13 @@ impl Connection {
     pub(super) async fn watch_all(&self, creates: &[WatchCreateRequest]) -> Result<WatchStream, Failure> {
         let call = self.options(Kind::Read);
         Ok(self.shared.run(&call, &|session| session.watch(creates.to_vec(), 1, RECEIVE_BYTES_DEFAULT)).await?)
+    }
+}
+
+fn only_range(result: TxnResult) -> Result<RangeResult, Failure> {
+    match result.responses.into_iter().next().map(|response| response.result) {
+        Some(OpResult::Range(range)) => Ok(range),
+        _ => Err(Failure::Request("the response to a range request has the wrong type".to_owned())),
     }
 }
 
