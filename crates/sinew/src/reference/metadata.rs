@@ -105,8 +105,8 @@ const INTERNAL: &[Key] = &[
     ["sinew-history", "a history ID", "In the response of an edge to such a request: the history of its own copy"],
 ];
 
-/// Literals that only resemble keys: the names of a thread and of a role.
-const NOT_KEYS: &[&str] = &["sinew-audit", "sinew-schedules"];
+/// Literals that only resemble keys: the names of threads and of a role.
+const NOT_KEYS: &[&str] = &["sinew-audit", "sinew-memory", "sinew-schedules"];
 
 pub(super) fn page(literals: &[Literal]) -> Result<String, String> {
     let (mut page, mut listed) = (INTRODUCTION.to_owned(), NOT_KEYS.to_vec());
