@@ -165,7 +165,9 @@ impl World<'_> {
                 let ordered = row.order().unwrap_or(row.members()).iter().filter(|replica| replica.is_voter);
                 is_majority(row.target.clone()) && is_majority(ordered.map(|replica| replica.node).collect())
             });
-        if !is_safe {
+        // A node under repair may have given up its state because a voter in this zone has it.
+        let is_needed = self.machines.iter().any(|machine| survives(&machine.id) && machine.is_repairing());
+        if !is_safe || is_needed && down_us.is_none() {
             return false;
         }
         self.counters.count(Counter::ZonesLost);
