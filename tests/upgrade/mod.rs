@@ -2,6 +2,7 @@
 
 mod batches;
 mod distant;
+mod jobs;
 mod older_releases;
 mod repairs;
 mod rolling;

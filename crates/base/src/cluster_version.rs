@@ -102,6 +102,8 @@ impl ClusterVersion {
     pub const LEADER_ZONES: Self = Self(6);
     /// A cross-partition transaction gets its revision first, and conflicts queue in the state machine.
     pub const ORDERED_TRANSACTIONS: Self = Self(6);
+    /// Leaders pass on the ages of revisions and of ended jobs, and schedules store the periods that they have missed.
+    pub const RUNNING_TIME: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::{LeaseId, NodeId, Revision};
+use base::{ClusterVersion, LeaseId, NodeId, Revision};
 use jobs::JobRecord;
 use member::errors::Error;
 use member::request::{Authorizer, Context, Kv, Leases, RequestPath, Writer};
@@ -87,6 +87,10 @@ impl Client {
     /// Whether a [`Wait`] may be woken late.
     pub(super) fn has_unavailable_partition(&self) -> bool {
         self.backend.state.locator.has_unavailable_partition()
+    }
+
+    pub(super) fn cluster_version(&self) -> ClusterVersion {
+        self.backend.state.member_list.cluster_version()
     }
 
     pub(super) fn next_lease_id(&self) -> LeaseId {

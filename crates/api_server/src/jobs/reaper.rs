@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use base::Prng;
+use base::{ClusterVersion, Prng};
 use jobs::reaper::{self, Jobs};
 use jobs::retention::{Now, Retention, Uptime};
 use jobs::{Clock, JobRecord, JobState, count, job, keys};
@@ -190,7 +190,9 @@ impl Known {
         self.refresh(client, time).await?;
         let removed = self.remove_expired(client, time).await;
         self.schedules.round(client, time).await;
-        if let Some(step) = self.retention.maybe_save(now(time)) {
+        if client.cluster_version() >= ClusterVersion::RUNNING_TIME
+            && let Some(step) = self.retention.maybe_save(now(time))
+        {
             client.txn(step).await?;
         }
         removed

@@ -25,8 +25,6 @@ pub(super) const PERIOD_MAX: Duration = Duration::from_secs(3600);
 const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
 /// A new leader compacts within this time, and a failed compaction is retried after it.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// The first cluster version whose members serve [`AGES`].
-const AGES_SINCE: ClusterVersion = ClusterVersion(6);
 
 /// When to compact, and up to where.
 #[derive(Debug)]
@@ -114,7 +112,7 @@ impl CompactionTask {
     /// Fetches the ages of revisions once from each voter. They cover the time before this member joined, and that in
     /// which it was down. A voter that does not respond is tried again in the next call.
     async fn adopt_ages(&self, adopted: &mut BTreeSet<NodeId>) {
-        if self.state.member_list.cluster_version() < AGES_SINCE {
+        if self.state.member_list.cluster_version() < ClusterVersion::RUNNING_TIME {
             return;
         }
         let voters = self.state.other_voters(GroupId::META);
