@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 46] = [
+const LAXER: [(&str, &str); 49] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -132,6 +132,9 @@ const LAXER: [(&str, &str); 46] = [
     ("etcdserverpb.Maintenance/Downgrade", "yyyyyy"),
     ("etcdserverpb.Auth/AuthStatus", "nbdddy"),
     ("etcdserverpb.KV/RangeStream", "uuuuuu"),
+    ("sinew.v1.Commits/Commit", "uuuuuu"),
+    ("sinew.v1.Commits/Settle", "uuuuuu"),
+    ("sinew.v1.Commits/Ticket", "uuuuuu"),
     ("sinew.v1.Events/List", "uuuuuu"),
     ("sinew.v1.Import/Changes", "uuuuuu"),
     ("sinew.v1.Import/ExportUsers", "uuuuuu"),
@@ -186,6 +189,7 @@ fn of_keys() -> Vec<Row> {
         success: vec![op(pb::request_op::Request::RequestPut(put()))],
         ..Default::default()
     };
+    let record = || Some(sinew::CommitRecord { key: "k".into(), id: vec![0; 16].into(), ..Default::default() });
     let watch = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     let watch = pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(watch)) };
     vec![
@@ -193,6 +197,9 @@ fn of_keys() -> Vec<Row> {
         row("etcdserverpb.KV/RangeStream", range(), READ),
         row("etcdserverpb.KV/Put", put(), WRITE),
         row("etcdserverpb.KV/Txn", txn, BOTH),
+        row("sinew.v1.Commits/Ticket", sinew::TicketRequest {}, USER),
+        row("sinew.v1.Commits/Commit", sinew::CommitRequest { record: record(), txn: None }, WRITE),
+        row("sinew.v1.Commits/Settle", sinew::SettleRequest { record: record() }, WRITE),
         row("etcdserverpb.KV/Compact", pb::CompactionRequest::default(), ROOT),
         row("etcdserverpb.Watch/Watch", watch, READ),
         row("etcdserverpb.Lease/LeaseGrant", pb::LeaseGrantRequest { id: 0, ttl: 60 }, USER),

@@ -22,7 +22,7 @@ const READ: (Code, &str) = (Code::Unavailable, "sinew: the edge has lost the con
 const WRITE: (Code, &str) = (Code::Internal, "etcdserver: request timed out, possibly due to connection lost");
 
 /// The methods that are safe to repeat with the request of [`plain_request`], by service.
-const READS: [(&str, &[&str]); 15] = [
+const READS: [(&str, &[&str]); 16] = [
     ("KV", &["Range", "RangeStream", "Txn"]),
     ("Watch", &["Watch"]),
     ("Lease", &["LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"]),
@@ -30,6 +30,7 @@ const READS: [(&str, &[&str]); 15] = [
     ("Maintenance", &["Alarm", "Status", "Hash", "HashKV", "Snapshot", "Downgrade"]),
     ("Auth", &["Authenticate", "AuthStatus", "UserGet", "UserList", "RoleGet", "RoleList"]),
     ("Election", &["Leader", "Observe"]),
+    ("Commits", &["Ticket", "Settle"]),
     ("Events", &["List"]),
     ("Import", &["Status", "ExportUsers"]),
     ("Insight", &["Top", "Scrub"]),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::support::archive::TestArchive;
 use crate::support::background::Ended;
 use crate::support::cli::Cli;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, set_flag};
 use crate::support::name_server::{CLIENTS, NameServer, SILENT};
 use crate::support::scenario::{eventually, run};
 
@@ -124,6 +124,40 @@ fn a_crashed_leader_is_replaced_early_despite_a_silent_address_and_no_name_serve
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_edge_and_a_watch_leave_a_frozen_member_behind_one_name() {
+        run(async {
+            let mut cluster = Cluster::prepare(3, &["--partitions=1"]);
+            let Some(names) = NameServer::around(&mut cluster) else { return };
+            let port = cluster.nodes[0].client_port;
+            for node in &mut cluster.nodes {
+                node.client_port = port;
+                let url = format!("http://{}", node.endpoint());
+                set_flag(&mut node.flags, "--listen-client-urls", &url);
+            }
+            for at in 0..3 {
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            names.set("store.test", &[0]);
+            let folder = tempfile::tempdir().expect("a temporary folder");
+            let line = format!("edge --upstream=store.test:{port} --listen-client-urls=http://127.0.0.1:2379");
+            let edge = names.command(&line).arg("--data-dir").arg(folder.path().join("data")).spawn();
+            let watch = names.command(&format!("watch k --rev=1 --endpoints=store.test:{port}")).spawn();
+            succeeds_eventually(&names, "put k first --endpoints=127.0.0.1:2379").await;
+            edge.prints("following").await;
+            watch.prints("first").await;
+
+            let offset = edge.output().len();
+            names.set("store.test", &[0, 1, 2]);
+            cluster.pause(0);
+            succeeds_eventually(&names, "put k second --endpoints=127.0.0.1:2379").await;
+            edge.prints_after(offset, "following").await;
+            watch.prints("second").await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

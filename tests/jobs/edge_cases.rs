@@ -18,8 +18,9 @@ use crate::support::cluster::Cluster;
 use crate::support::commands;
 use crate::support::environment::has_partitions;
 use crate::support::files::{file, path};
-use crate::support::jobs::{MODES, done, job, refused, start};
+use crate::support::jobs::{MODES, done, job, refused, start, wait_for_key};
 use crate::support::json_client::Http;
+use crate::support::partitions::SIXTEEN;
 use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
 
 fn words(line: &str) -> Vec<&str> {
@@ -180,6 +181,50 @@ fn a_worker_without_a_permission_says_which_and_ends() {
                 &format!("work a {mode} --user=ann:pw -- cat"),
                 "read permission on its target m/1",
             );
+        }
+    });
+}
+
+/// Expects a job with one task to succeed in its first attempt.
+fn check_first_attempt(cluster: &Cluster, name: &str) {
+    done(cluster, &["work", name, "--user=root:pw", "--", "printenv", "SINEW_TRY"]);
+    assert_eq!(done(cluster, &["result", name, "--user=root:pw"]), "1\n");
+}
+
+#[test]
+fn a_worker_that_loses_its_lock_ends_and_uses_up_no_attempt() {
+    run(async {
+        let cluster = Cluster::start_with(1, &SIXTEEN).await;
+        let client = cluster.client(0);
+        for (name, mode) in ["a", "b"].into_iter().zip(MODES) {
+            done(&cluster, &["submit", name, "-f", path(&file("1"))]);
+            client.put("leader", "").await.expect("a put");
+            let token = client.get("leader").await.expect("a read").kvs[0].create_revision;
+            let work = job(&cluster, &["work", name, mode, "--", "sleep", "60"]);
+            let worker = start(work.env("SINEW_FENCE", format!("leader={token}")));
+            wait_for_key(&client, "sinew-jobs/", "\"session\"").await;
+            sinew(&cluster, "del leader");
+            let ended = worker.ended().await;
+            assert!(
+                !ended.status.success() && ended.output.contains("fence does not hold"),
+                "{mode}: {}",
+                ended.output
+            );
+            check_first_attempt(&cluster, name);
+        }
+    });
+}
+
+#[test]
+fn a_forbidden_change_fails_only_its_task() {
+    run_also_on_etcd(async {
+        let cluster = Cluster::start_with(1, &["--bcrypt-cost", "4"]).await;
+        enable_users(&cluster);
+        for (name, mode) in ["a", "b"].into_iter().zip(MODES) {
+            done(&cluster, &["submit", name, "--tries=1", "--user=ann:pw", "-f", path(&file("1\n2"))]);
+            let script = "grep -q 2 || echo put secret 1 > $SINEW_CHANGES";
+            let output = done(&cluster, &["work", name, mode, "--user=ann:pw", "--", "sh", "-c", script]);
+            assert!(output.contains("1 task committed"), "{mode}: {output}");
         }
     });
 }

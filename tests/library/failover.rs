@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use sinew_client::{Error, ErrorKind};
+use sinew_client::{Client, Error, ErrorKind, Outcome};
 use tokio::sync::watch;
 
 use crate::support::client::{compact, put};
 use crate::support::cluster::{Cluster, set_flag};
 use crate::support::library::{connect, has_keys, kind, write};
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run, say};
+use crate::support::scenario::{TIMEOUT, eventually, run, say};
 
 /// Applies a fault to the member that a client uses for everything.
 async fn check(
@@ -66,6 +66,20 @@ fn everything_continues_at_another_member_before_a_lease_expires() {
         for key in ["frozen", "killed"] {
             assert_eq!(db.entry(key).await.expect("a read").map(|pair| pair.version), Some(2), "{key}");
         }
+    });
+}
+
+#[test]
+fn a_write_to_a_silent_member_names_the_setting() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let builder = Client::builder(cluster.endpoints()).failover(Duration::from_secs(1)).connect_timeout(TIMEOUT);
+        let db = builder.connect().await.expect("a connection");
+        db.get("key").await.expect("a read");
+        cluster.pause(0);
+        let error = db.put("key", "").await.expect_err("no response");
+        // On a busy machine, a ping can time out before the write is sent.
+        assert!(error.outcome() == Outcome::NotApplied || error.to_string().contains("Builder::failover"), "{error}");
     });
 }
 

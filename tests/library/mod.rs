@@ -1,10 +1,15 @@
 //! The Rust client library, and the commands that share its locks and transactions.
 
 mod commands;
+mod commits;
 mod examples;
 mod failover;
 mod features;
+mod history;
 mod release_0_4;
 mod release_0_5;
 mod security;
+mod serializability;
+mod services;
 mod transactions;
+mod workers;

@@ -55,7 +55,9 @@ fn a_restricted_user_works_over_tls_and_wrong_credentials_are_named() {
 
         let db = builder(&own, &own).user("ann", "ann").connect_timeout(TIMEOUT).connect().await.expect("a connection");
         use_own_prefix(&db).await.expect("permitted");
-        assert!(write(&db, "app/key", "1").await.is_err_and(|error| error.to_string().contains("under sinew-txn/")));
+        write(&db, "app/key", "1").await.expect("a record beside the key");
+        let central = write(&db.with_records("sinew-txn/"), "app/key", "1").await;
+        assert!(central.is_err_and(|error| error.to_string().contains("under sinew-txn/")));
         for denied in [kind(db.put("other", "").await), kind(db.watch("other").await), kind(db.lock("other").await)] {
             assert_eq!(denied, Some(ErrorKind::PermissionDenied));
         }

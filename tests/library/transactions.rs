@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use sinew_client::{BoxError, Client, CommitProtocol, Counter, Error, ErrorKind, Isolation, Outcome};
+use sinew_client::{BoxError, Client, CommitProtocol, Counter, Error, ErrorKind, Isolation, Outcome, Scan};
 use tokio::task::JoinSet;
 
 use crate::support::client::compact;
@@ -52,7 +52,9 @@ fn a_body_runs_again_after_conflicts_and_compaction_but_not_after_its_own_error(
         assert_eq!(attempts(&db.with_isolation(Isolation::Snapshot), insert).await, 1);
         assert_eq!(attempts(&db, async || assert!(db.delete("read/new").await.expect("a delete"))).await, 2);
         let compaction = async || compact(&cluster.client(0), db.put("unrelated", "1").await.expect("a put")).await;
-        assert_eq!(attempts(&db, compaction).await, 2);
+        assert_eq!(attempts(&db, compaction).await, 1);
+        let change = async || compact(&cluster.client(0), db.put("read/new", "2").await.expect("a put")).await;
+        assert_eq!(attempts(&db.with_isolation(Isolation::Snapshot), change).await, 2);
         let aborted = db.transact(async |tx| {
             tx.put("aborted", "1");
             Err::<(), BoxError>("sold out".into())
@@ -99,6 +101,42 @@ fn a_lost_commit_is_settled_and_applied_once() {
         committed.await.expect("settled");
         let orders = db.list("orders/").await.expect("a list");
         assert_eq!(orders.iter().map(|pair| pair.version).collect::<Vec<_>>(), [1; 7]);
+    });
+}
+
+#[test]
+fn a_queue_beyond_the_limit_of_a_request_is_read_taken_from_and_replaced() {
+    run(async {
+        let cluster = Cluster::start_with(1, &["--max-txn-ops=128"]).await;
+        let db = connect(&cluster.endpoints()).await;
+        let keys: Vec<_> = (0..1200).map(|number| format!("q/{number:04}")).collect();
+        let replace = async |db: &Client, prefix: &str, keys: &[String]| {
+            let committed = db.transact(async |tx| {
+                tx.delete_prefix(prefix);
+                for key in keys {
+                    tx.put(key, key);
+                }
+                Ok::<_, Error>(())
+            });
+            committed.await.expect("a commit");
+        };
+        for part in keys.chunks(100) {
+            replace(&db, &part[0][..4], part).await;
+        }
+        let values = db.transact(async |tx| tx.get_many(&keys).await).await.expect("a read");
+        assert_eq!(values.into_iter().flatten().collect::<Vec<_>>(), keys);
+        let last = db.scan(Scan::prefix("q/").reverse().limit(1100)).await.expect("a scan");
+        assert_eq!(last.into_iter().rev().map(|pair| pair.key).collect::<Vec<_>>(), keys[100..]);
+        let taken = db.transact(async |tx| {
+            for (key, _) in tx.scan(Scan::prefix("q/").limit(1)).await? {
+                tx.delete(key);
+            }
+            Ok::<_, Error>(())
+        });
+        taken.await.expect("a commit");
+        assert_eq!(db.range("q/", "q/0003").await.expect("a range").len(), 2);
+        replace(&db.with_records("q/txn/"), "q/", &keys[500..600]).await;
+        assert_eq!(db.count("q/").await.expect("a count"), 101, "the new keys and the record");
     });
 }
 

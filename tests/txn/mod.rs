@@ -1,5 +1,6 @@
 //! Cross-partition and interactive transactions.
 
+mod commit_records;
 mod cross_partition;
 mod input;
 mod interactive;

@@ -14,7 +14,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 20] = [
+const PROTOS: [&str; 21] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -24,6 +24,7 @@ const PROTOS: [&str; 20] = [
     "etcdserverpb/maintenance.proto",
     "etcdserverpb/watch.proto",
     "mvccpb/kv.proto",
+    "sinew/commits.proto",
     "sinew/events.proto",
     "sinew/import.proto",
     "sinew/insight.proto",
@@ -42,12 +43,14 @@ const DESCRIPTOR_FILE: &str = "descriptor.bin";
 
 /// The descriptor set that the Python package loads, and the files that it has, besides their imports.
 const PYTHON_DESCRIPTORS: &str = "python/src/sinew/descriptor.bin";
-const PYTHON_PROTOS: [&str; 5] = [
+const PYTHON_PROTOS: [&str; 7] = [
     "etcdserverpb/auth.proto",
     "etcdserverpb/kv.proto",
     "etcdserverpb/lease.proto",
     "etcdserverpb/watch.proto",
+    "sinew/commits.proto",
     "sinew/jobs.proto",
+    "sinew/replication.proto",
 ];
 
 /// Field names that would come out garbled in Rust (`peer_ur_ls`). Only the generator sees the new name: the wire knows

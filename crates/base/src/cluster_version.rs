@@ -104,6 +104,8 @@ impl ClusterVersion {
     pub const ORDERED_TRANSACTIONS: Self = Self(6);
     /// Leaders pass on the ages of revisions and of ended jobs, and schedules store the periods that they have missed.
     pub const RUNNING_TIME: Self = Self(6);
+    /// A partition keeps the records of commits beside its keys.
+    pub const COMMIT_RECORDS: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -296,6 +296,8 @@ defects! {
     DeletedTooSoon = "K19",
     /// A replica that has yet to receive the copy of a lease counts as having applied its end.
     MissingCopyEnded = "K20",
+    /// A worker pool adopts the runs that it remembers, although their workers have moved to another pool.
+    StaleAdoption = "K30",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
@@ -514,6 +516,12 @@ defects! {
     BatchTimesOut = "X48",
     /// A leader prepares a transaction for which its node has no disk space.
     PrepareIgnoresQuota = "X49",
+    /// A settlement reports that a commit has not happened, without preventing it.
+    SettlementNotStored = "X50",
+    /// A commit record expires without raising the floor of its store.
+    RecordFloorNotRaised = "X51",
+    /// A settlement does not wait for its own queued transaction.
+    SettlePassesQueue = "X52",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.
@@ -556,6 +564,8 @@ defects! {
     MergedFromHigherCursor = "G15",
     /// A retired group is removed although it has the record of a transaction.
     RemovedWithRecords = "G16",
+    /// The target of a split or merge does not inherit the commit records.
+    RecordsNotInherited = "G17",
     /// A new revision oracle assumes that the entries of its predecessors have changed no permissions.
     OracleForgetsAuthIndex = "A1",
     /// A batch of transactions is not checked against the auth index.

@@ -83,7 +83,7 @@ impl<S: Store> Client<S> {
 pub(crate) fn error_of(error: CommitError, id: Option<&TxnId>) -> Error {
     let named = || id.cloned().expect("only a transaction with an id has a record");
     match error {
-        CommitError::NotDone => Error::Conflicts(1),
+        CommitError::NotDone | CommitError::Lost(_) => Error::Conflicts(1),
         CommitError::Unknown(_) => Error::Unknown(id.cloned()),
         CommitError::Refused(cause) => refused(cause),
         CommitError::Denied => Error::Denied(named()),

@@ -86,7 +86,7 @@ impl<S: Store> Transaction<S> {
         let record = self.id.as_ref().map(|id| Bytes::from(id.record()));
         match self.txn.commit(&self.client.records, record.as_slice()).await {
             Ok(revision) => Ok(Outcome::Done(revision)),
-            Err(CommitError::NotDone) => Ok(Outcome::NotDone),
+            Err(CommitError::NotDone | CommitError::Lost(_)) => Ok(Outcome::NotDone),
             Err(CommitError::Unknown(_)) => Ok(Outcome::Unknown),
             Err(error) => Err(error_of(error, self.id.as_ref())),
         }

@@ -65,7 +65,7 @@ impl Client {
             identity: settings.identity.clone(),
             metadata: metadata(settings),
             receive_bytes_max: settings.receive_bytes_max,
-            is_monitored: false,
+            failover: None,
         });
         Self { connector, long_command_timeout: settings.long_command_timeout, commit_protocol: None }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::methods::{Effect, Method};
+use api::sinew::v1::CommitRequest;
 use api_server::client_port::body::{RequestBody, ResponseBody};
 use api_server::client_port::call_options::{API_VERSION, CallOptions};
 use api_server::client_port::counted::{self, Received};
@@ -189,6 +190,12 @@ impl EdgeService {
             Some(Method::KvDeleteRange) => {
                 let call = self.receive(request).await?;
                 let needs = Command::DeleteRange(convert::delete_request(call.decode()?)).needs();
+                self.write(call, &needs).await
+            }
+            Some(Method::CommitsCommit) => {
+                let call = self.receive(request).await?;
+                let txn = call.decode::<CommitRequest>()?.txn.unwrap_or_default();
+                let needs = convert::txn_request(txn).map_err(Error::from)?.needs();
                 self.write(call, &needs).await
             }
             Some(Method::Watch) => self.watch(connection, request).await,

@@ -66,7 +66,7 @@ impl Footprint {
                 }
                 Op::Range(range) => self.bytes += range.key.len() + range.range_end.len(),
                 Op::Txn(inner) => self.add(inner),
-                Op::Empty => {}
+                Op::Record(_) | Op::Empty => {}
             }
         }
     }

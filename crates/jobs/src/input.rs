@@ -15,6 +15,8 @@ use crate::job::TASKS_MAX;
 use crate::keys::SHARED_KEY_BYTES_MAX;
 use crate::record::Task;
 
+/// The largest payload. Only the command line has a lower limit.
+pub const PAYLOAD_BYTES_MAX: usize = 1_000_000;
 /// Parsing stops after this many invalid lines.
 const ERRORS_MAX: usize = 10;
 /// The lowest priority.
@@ -121,9 +123,9 @@ pub fn check(task: &Task, payload_max: usize) -> Result<(), String> {
     check_target(task)?;
     if task.payload.len() > payload_max {
         let bytes = task.payload.len();
+        let flag = if payload_max < PAYLOAD_BYTES_MAX { ", or raise --task-bytes" } else { "" };
         return Err(format!(
-            "its payload has {bytes} bytes, but the limit is {payload_max}: store it elsewhere and refer to it, or raise \
-             --task-bytes"
+            "its payload has {bytes} bytes, but the limit is {payload_max}: store it elsewhere and refer to it{flag}"
         ));
     }
     if task.key.as_ref().is_some_and(|key| key.is_empty() || key.len() > SHARED_KEY_BYTES_MAX) {

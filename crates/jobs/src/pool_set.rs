@@ -124,6 +124,14 @@ impl PoolSet {
         self.pools.iter_mut().for_each(WorkerPool::close);
     }
 
+    /// See [`WorkerPool::dismiss`].
+    pub fn dismiss(&mut self) {
+        self.idle = 0;
+        for pool in &mut self.pools {
+            pool.dismiss();
+        }
+    }
+
     /// Whether no task is held and no write is pending.
     #[must_use]
     pub fn is_done(&self) -> bool {

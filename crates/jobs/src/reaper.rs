@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use base::{Prng, Revision};
+use base::Prng;
 use bytes::Bytes;
 use mvcc::{DeleteRange, KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
 
@@ -119,8 +119,7 @@ fn scan_lane(record: &JobRecord, lane: &LaneKeys, tasks: &Range<u32>, prng: &mut
 struct LaneScan {
     lane: LaneKeys,
     counts: Counts,
-    /// Each with the revision at which its holder was written.
-    runs: Vec<(Run, Revision)>,
+    runs: Vec<Run>,
     sessions: BTreeSet<String>,
     /// Tasks to move, or keys to delete.
     rest: Vec<KeyValue>,
@@ -136,7 +135,7 @@ fn read(lane: LaneKeys, result: TxnResult) -> Result<LaneScan, Damaged> {
     let mut runs = Vec::new();
     for kv in ranges.next().unwrap_or_default() {
         if let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) {
-            runs.push((Run::read(index, &kv)?, kv.mod_revision));
+            runs.push(Run::read(index, &kv)?);
         }
     }
     let sessions = ranges.next().unwrap_or_default();
@@ -221,7 +220,7 @@ fn begin(record: &JobRecord, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
 fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prng) -> Vec<Txn> {
     let (lane, rules) = (&scanned.lane, &record.job.rules);
     let mut parts = Vec::new();
-    for (run, changed) in &scanned.runs {
+    for run in &scanned.runs {
         let is_lost = !scanned.sessions.contains(&run.holder.session);
         let is_late = run.holder.since_ms + rules.timeout_ms + TIMEOUT_GRACE_MS <= now_ms;
         if !is_lost && !is_late {
@@ -232,7 +231,7 @@ fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prn
         past.error = if is_lost { task::LOST } else { "no result in time" }.to_owned();
         let to = task::after_failure(&past, rules.tries, rules.pause_ms, now_ms, prng.next_u64());
         parts.push(match is_lost {
-            true => task::take_back(lane, run, *changed, &to, &past),
+            true => task::take_back(lane, run, &to, &past),
             false => task::put_back(lane, run, &to, &past),
         });
     }
@@ -248,7 +247,7 @@ fn cancelled_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mu
         return lost_runs(record, scanned, now_ms, prng);
     }
     let lane = &scanned.lane;
-    let part = |(run, _): &(Run, Revision)| {
+    let part = |run: &Run| {
         let mut part = task::put_back(lane, run, &State::Cancelled, &run.holder.past);
         part.compares.push(txn::is_absent(lane.open()));
         part

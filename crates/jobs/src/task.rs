@@ -6,6 +6,7 @@
 //! counts once.
 
 use base::Revision;
+use base::planted::{Defect, planted};
 use bytes::Bytes;
 use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 
@@ -56,6 +57,8 @@ pub struct Run {
     pub index: u32,
     /// The fencing token, which increases with every run of this task.
     pub token: Revision,
+    /// When the holder was written. Each adoption changes this, and keeps the token.
+    pub changed: Revision,
     /// As stored.
     pub holder: Holder,
     /// The task. Empty if the run was read only to be reclaimed.
@@ -68,7 +71,13 @@ impl Run {
     /// # Errors
     /// The value is malformed.
     pub fn read(index: u32, kv: &KeyValue) -> Result<Self, Damaged> {
-        Ok(Self { index, token: kv.create_revision, holder: decode(kv)?, task: Task::default() })
+        Ok(Self {
+            index,
+            token: kv.create_revision,
+            changed: kv.mod_revision,
+            holder: decode(kv)?,
+            task: Task::default(),
+        })
     }
 
     /// The key that exists as long as the task is held.
@@ -79,6 +88,10 @@ impl Run {
 
     fn is_held(&self, lane: &LaneKeys) -> Compare {
         txn::is_created_at(self.key(lane), self.token)
+    }
+
+    fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
+        txn::is_changed_at(self.key(lane), self.changed)
     }
 
     /// Deletes the running state and releases its slots.
@@ -145,7 +158,7 @@ pub fn claimed(
     if result.succeeded {
         let Some(stored) = found.next().flatten() else { return Err(missing(idle.index)) };
         let task = Task::decode(stored, &idle.past)?;
-        return Ok(Some(Run { index: idle.index, token: revision, holder: holder.clone(), task }));
+        return Ok(Some(Run { index: idle.index, token: revision, changed: revision, holder: holder.clone(), task }));
     }
     let (running, stored) = (found.next().flatten(), found.next().flatten());
     let Some(running) = running else { return Ok(None) };
@@ -194,7 +207,7 @@ impl Changes {
             let (key, end) = match op {
                 Op::Put(put) => (&put.key, Bytes::new()),
                 Op::DeleteRange(delete) => (&delete.key, delete.range_end.clone()),
-                Op::Range(_) | Op::Txn(_) | Op::Empty => {
+                Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => {
                     return Err("the changes of a task are puts and deletes, nothing else".to_owned());
                 }
             };
@@ -289,44 +302,53 @@ pub fn was_put_back(lane: &LaneKeys, result: &TxnResult) -> Result<Outcome, Dama
     if result.succeeded { next_in_line(lane, result).map(Outcome::Done) } else { Ok(Outcome::Lost) }
 }
 
-/// Reclaims a run whose session has expired, unless `r/I` was modified after revision `changed`.
+/// Reclaims a run whose session has expired, unless it has been adopted since it was read.
 #[must_use]
-pub fn take_back(lane: &LaneKeys, run: &Run, changed: Revision, to: &State, past: &TaskHistory) -> Txn {
+pub fn take_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
     let mut txn = put_back(lane, run, to, past);
-    txn.compares.push(txn::is_changed_at(run.key(lane), changed));
+    txn.compares.push(run.is_unchanged(lane));
     txn.compares.push(txn::is_absent(lane.session(&run.holder.session)));
     txn
 }
 
-/// Puts back a run whose worker has left its pool, unless another pool has adopted it. Adoption keeps the token, so
-/// this compares the holder.
+/// Puts back a run, unless it has been adopted since it was read. On failure, see [`stored_run`].
 #[must_use]
 pub fn abandon(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
     let mut txn = put_back(lane, run, to, past);
-    txn.compares.push(txn::has_value(run.key(lane), encode(&run.holder)));
+    txn.compares.push(run.is_unchanged(lane));
+    txn.failure.push(txn::get(run.key(lane)));
     txn
 }
 
-/// Moves a run to another session, keeping its token.
+/// Moves a run to a session, unless it has been adopted since it was read. On failure, see [`stored_run`] and
+/// [`has_session`].
 #[must_use]
 pub fn adopt(lane: &LaneKeys, run: &Run, session: &str) -> Txn {
     let holder = Holder { session: session.to_owned(), ..run.holder.clone() };
+    let mut compares = vec![run.is_held(lane), txn::exists(lane.session(session))];
+    if !planted(Defect::StaleAdoption) {
+        compares.push(run.is_unchanged(lane));
+    }
     Txn {
-        compares: vec![run.is_held(lane), txn::exists(lane.session(session))],
+        compares,
         success: vec![txn::put(run.key(lane), encode(&holder))],
-        failure: vec![txn::get(run.key(lane))],
+        failure: vec![txn::get(lane.session(session)), txn::get(run.key(lane))],
     }
 }
 
-/// Parses the response to [`adopt`]: `Some(true)` if the run is under the new session, `Some(false)` if it is still
-/// under the old one, and `None` if it is lost.
+/// Whether the session of a failed [`adopt`] still exists.
 #[must_use]
-pub fn adopted(run: &Run, result: &TxnResult) -> Option<bool> {
-    if result.succeeded {
-        return Some(true);
-    }
-    let held = ranges(result).next().flatten().is_some_and(|kv| kv.create_revision == run.token);
-    held.then_some(false)
+pub fn has_session(result: &TxnResult) -> bool {
+    ranges(result).next().flatten().is_some()
+}
+
+/// The run as a failed [`adopt`] or [`abandon`] has read it, or `None` if it has ended.
+///
+/// # Errors
+/// The value is malformed.
+pub fn stored_run(run: &Run, result: &TxnResult) -> Result<Option<Run>, Damaged> {
+    let stored = ranges(result).last().flatten().filter(|kv| kv.create_revision == run.token);
+    stored.map(|kv| Run::read(run.index, kv)).transpose()
 }
 
 /// Changes the state of an idle task.

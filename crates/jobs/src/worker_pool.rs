@@ -5,6 +5,9 @@
 //! outcome. A lost response is harmless: every request can be resent, and then returns what the first attempt did. If a
 //! pool disappears, others reclaim its tasks when its session expires.
 //!
+//! A worker can take its runs to another pool without this one noticing. So a pool adopts or puts back a run only while
+//! it is the stored holder, or if the run is unchanged since a worker named it. Only a result needs just the token.
+//!
 //! ```text
 //! add_workers, finished, wake, on_scan, on_response, session_* ──► WorkerPool ── poll(now) ──► Effect
 //! ```
@@ -25,6 +28,9 @@ use crate::queue::{QueueScan, SlotUsage, WINDOW};
 use crate::record::{Holder, JobRecord};
 use crate::task::{IdleTask, Run};
 
+/// The advice for a worker whose request was denied.
+pub const PERMISSIONS: &str = "a worker needs read and write permission on sinew-jobs/";
+
 /// Maximum requests in flight. Steps that arrive meanwhile are batched into the next request.
 const BATCHES_MAX: usize = 2;
 /// The pause between queue scans. It grows with each consecutive empty scan.
@@ -41,7 +47,7 @@ enum Step {
     Claim(IdleTask, Holder),
     SetAside(IdleTask),
     Report(u32),
-    Adopt(u32, String),
+    Adopt(u32, Revision, String),
 }
 
 #[derive(Debug, Clone)]
@@ -56,6 +62,8 @@ struct PendingStep {
 #[derive(Debug)]
 struct Held {
     run: Run,
+    /// The sessions of this pool that may be stored with it, since an adoption can have an unknown outcome.
+    sessions: BTreeSet<String>,
     end: Option<End>,
     is_stopping: bool,
     /// Its result was refused. That is reported once the run has ended, because an earlier attempt may still commit it.
@@ -66,7 +74,7 @@ struct Held {
 
 impl Held {
     fn new(run: Run) -> Self {
-        Self { run, end: None, is_stopping: false, is_refused: false, noticed_ms: None }
+        Self { run, sessions: BTreeSet::new(), end: None, is_stopping: false, is_refused: false, noticed_ms: None }
     }
 }
 
@@ -118,6 +126,8 @@ pub struct WorkerPool {
     resume_ms: u64,
     retry_ms: u64,
     is_closing: bool,
+    /// See [`Self::dismiss`].
+    is_dismissed: bool,
     /// The reason why no work remains.
     over: Option<String>,
     effects: Vec<Effect>,
@@ -158,6 +168,7 @@ impl WorkerPool {
             resume_ms: 0,
             retry_ms: *RETRY_MS.start(),
             is_closing: false,
+            is_dismissed: false,
             over: None,
             effects: Vec::new(),
         }
@@ -226,25 +237,31 @@ impl WorkerPool {
         self.held.get(&index).is_some_and(|held| held.run.token == token)
     }
 
+    /// Whether this write contains a result. If it is denied, the cause may be a task's own keys, so the response is
+    /// [`StoreResponse::Refused`]. If the cause is the worker, the report of that failure is denied too.
+    #[must_use]
+    pub fn writes_result(&self, number: u64) -> bool {
+        let is_done = |index: u32| self.held.get(&index).is_some_and(|held| matches!(held.end, Some(End::Done(..))));
+        let mut steps = self.sent.get(&number).into_iter().flatten();
+        steps.any(|pending| matches!(pending.step, Step::Report(index) if is_done(index)))
+    }
+
     /// Takes over the stored run of a reconnecting worker. Returns false if the run is already lost or being stopped.
     pub fn adopt(&mut self, run: Run) -> bool {
-        let (index, session) = (run.index, run.holder.session.clone());
+        let index = run.index;
         match self.held.get_mut(&index) {
             Some(held) if held.run.token != run.token || held.is_stopping || held.end == Some(End::Lost) => {
                 return false;
             }
             // Another pool may have held it in the meantime.
-            Some(held) => held.run.holder = run.holder,
+            Some(held) => held.run = run,
             None => {
                 self.taken.add(run.holder.past.key.as_ref(), run.holder.slots);
                 self.held.insert(index, Held::new(run));
             }
         }
-        if let Session::Open(id) = &self.session
-            && *id != session
-        {
-            self.push(Step::Adopt(index, id.clone()));
-        }
+        // Even if this pool is the holder, the write invalidates the delayed adoptions of other pools.
+        self.push_adoption(index);
         true
     }
 
@@ -260,9 +277,9 @@ impl WorkerPool {
     /// Notifies the pool that its session is open.
     pub fn session_opened(&mut self, id: &str) {
         self.session = Session::Open(id.to_owned());
-        let foreign = self.held.values().filter(|held| held.end.is_none() && held.run.holder.session != id);
-        let foreign: Vec<_> = foreign.map(|held| held.run.index).collect();
-        foreign.into_iter().for_each(|index| self.push(Step::Adopt(index, id.to_owned())));
+        for index in self.held.keys().copied().collect::<Vec<_>>() {
+            self.push_adoption(index);
+        }
     }
 
     /// Whether this is its session.
@@ -293,6 +310,18 @@ impl WorkerPool {
         self.idle_workers = 0;
         self.queue.clear();
         self.stop_all(StopReason::Closing);
+    }
+
+    /// Closes a pool whose workers have lost their fence or a permission. From now on, it writes only the keys of the
+    /// job. Its runs do not count as attempts, except in a job with one attempt, whose tasks must never run twice.
+    pub fn dismiss(&mut self) {
+        self.is_dismissed = true;
+        self.close();
+    }
+
+    /// Forgets the runs that a worker has named, but that this pool has not adopted.
+    pub fn forget_unadopted(&mut self) {
+        self.held.retain(|_, held| held.sessions.contains(&held.run.holder.session));
     }
 
     /// Whether no task is held and no write is pending.
@@ -354,6 +383,15 @@ impl WorkerPool {
 
     fn push(&mut self, step: Step) {
         self.steps.push_back(PendingStep { step, alone: false, shared: false });
+    }
+
+    /// Moves a run to the current session. Without one, the next session adopts it.
+    fn push_adoption(&mut self, index: u32) {
+        let Session::Open(id) = &self.session else { return };
+        let Some(held) = self.held.get_mut(&index) else { return };
+        held.sessions.insert(id.clone());
+        let step = Step::Adopt(index, held.run.token, id.clone());
+        self.push(step);
     }
 
     fn wait(&mut self, now_ms: u64) {

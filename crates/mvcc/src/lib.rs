@@ -40,6 +40,7 @@ pub use apply::offline_import::OfflineImport;
 pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;
 pub use metadata::auth::{Auth, ROOT, User, is_secret};
+pub use metadata::commit_records::{RECORD_PERIOD_S, inherited_records};
 pub use metadata::import::{ImportState, import_state, imported_revision, recorded_changes, without_import};
 pub use metadata::journal::Journal;
 pub use metadata::lease::{
@@ -62,6 +63,7 @@ pub use model::command::{
 pub use model::command_codec::{
     changes_permissions, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of,
 };
+pub use model::commit_record::{CommitRecord, InheritedRecords, RecordId};
 pub use model::import::{
     Import, ImportBatcher, ImportChanges, ImportCursor, ImportEvent, ImportLeases, ImportUser, ImportUsers,
 };

@@ -272,6 +272,7 @@ fn op(op: &mvcc::Op) -> record::Op {
         mvcc::Op::Put(one) => record::Op::Put(put(one)),
         mvcc::Op::DeleteRange(one) => record::Op::DeleteRange(delete(one)),
         mvcc::Op::Txn(one) => record::Op::Txn(txn(one)),
+        mvcc::Op::Record(_) => unreachable!("no simulated client sends a commit record"),
         mvcc::Op::Empty => unreachable!("no client sends an operation without content"),
     }
 }

@@ -205,6 +205,10 @@ methods! {
     AuthRoleDelete => { access: Root, effect: Write, json: "auth/role/delete" },
     AuthRoleGrantPermission => { access: Root, effect: Write, json: "auth/role/grant" },
     AuthRoleRevokePermission => { access: Root, effect: Write, json: "auth/role/revoke" },
+    CommitsTicket => { access: User, effect: Read },
+    CommitsCommit => { access: Request, effect: Write },
+    // Repeating it is harmless.
+    CommitsSettle => { access: Request, effect: Read },
     // The service omits the events about limits for other users than root.
     EventsList => { access: User, effect: Read },
     // `sinew status` shows every user whether the cluster is a standby.

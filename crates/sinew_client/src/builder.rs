@@ -26,6 +26,7 @@ pub struct Builder {
     fence: Option<(String, i64)>,
     connect_timeout: Duration,
     timeout: Duration,
+    failover: Duration,
 }
 
 /// The PEM files for TLS, which are reloaded when they change. The default trusts the system's authorities.
@@ -59,6 +60,7 @@ impl Client {
             fence: None,
             connect_timeout: Duration::from_secs(2),
             timeout: Duration::from_secs(30),
+            failover: Duration::from_secs(3),
         }
     }
 
@@ -127,6 +129,12 @@ impl Builder {
         Self { timeout, ..self }
     }
 
+    /// Sets for how long a member may be silent before the client leaves it: 3 s by default. Raise it if a slow link
+    /// delays pings, and keep it below half the TTL of leases and locks.
+    pub fn failover(self, failover: Duration) -> Self {
+        Self { failover, ..self }
+    }
+
     /// Connects to the first endpoint that responds, and authenticates.
     pub async fn connect(self) -> Result<Client, Error> {
         let connection = Connection::new(&Connector::new(self.config()?));
@@ -156,7 +164,8 @@ impl Builder {
         if self.endpoints.is_empty() {
             return Err(invalid("specify at least one endpoint"));
         }
-        if [self.timeout, self.connect_timeout].iter().any(|timeout| timeout.is_zero() || *timeout > TIMEOUT_MAX) {
+        let timeouts = [self.timeout, self.connect_timeout, self.failover];
+        if timeouts.iter().any(|timeout| timeout.is_zero() || *timeout > TIMEOUT_MAX) {
             return Err(invalid("a timeout must be more than zero, and at most a day"));
         }
         let Tls { ca, own } = self.tls.clone().unwrap_or_default();
@@ -175,7 +184,7 @@ impl Builder {
             identity: self.identity.clone(),
             metadata,
             receive_bytes_max: usize::MAX,
-            is_monitored: true,
+            failover: Some(self.failover),
         })
     }
 }

@@ -1,37 +1,47 @@
 //! A local copy of a prefix, which a watch keeps current.
 //!
 //! Invariants: the copy is always the state at one revision. Its age is reset only when it has reached the revision of
-//! a linearizable read, so a silent or lagging member cannot make it look fresh.
+//! a linearizable read, so a silent or lagging member cannot make it look fresh. It is loaded again after a lost
+//! connection, because nothing less would reveal reverted disks whose revision has caught up.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use api::mvccpb::KeyValue;
+use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
+use crate::feed::{Feed, Interruption};
 use crate::options::Consistency;
-use crate::raw::Feature;
+use crate::raw::history::{Dependency, Epoch, History};
 use crate::raw::requests::{owned, prefix_range};
-use crate::watch::{Changes, Event};
+use crate::raw::{AttemptError, Feature};
 
-/// The delay between the reads that confirm the copy, and before it is loaded again.
+/// The delay between the reads that confirm the copy, and between loads.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) type Pairs = BTreeMap<Bytes, KeyValue>;
 
 /// The keys with a prefix, in memory. During an outage it keeps its contents, and its [age](Cache::age) grows. Clones
 /// share the copy.
 #[derive(Debug, Clone)]
 pub struct Cache {
     state: watch::Receiver<State>,
+    history: History,
     timeout: Duration,
 }
 
 #[derive(Debug)]
 struct State {
-    pairs: BTreeMap<Bytes, Bytes>,
+    pairs: Pairs,
+    /// Rises whenever the pairs change.
+    version: u64,
+    epoch: Epoch,
     revision: i64,
     /// The copy has every write that was acknowledged before this.
     confirmed: Instant,
@@ -51,19 +61,19 @@ impl Client {
                 () = maintain(&client, &prefix, &sender) => {}
             }
         });
-        Ok(Cache { state, timeout: self.timeout() })
+        Ok(Cache { state, history: self.history().clone(), timeout: self.timeout() })
     }
 }
 
 impl Cache {
     /// The value of a key, which includes the prefix.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Bytes> {
-        self.state.borrow().pairs.get(key.as_ref()).cloned()
+        self.state.borrow().pairs.get(key.as_ref()).map(|pair| pair.value.clone())
     }
 
     /// All keys and values, at one revision.
     pub fn snapshot(&self) -> BTreeMap<Bytes, Bytes> {
-        self.state.borrow().pairs.clone()
+        values(&self.state.borrow().pairs)
     }
 
     /// The revision of the copy.
@@ -83,41 +93,72 @@ impl Cache {
 
     /// Waits until the copy has reached a revision, such as that of a put, for at most the client's timeout.
     pub async fn wait_for(&self, revision: i64) -> Result<(), Error> {
-        if timeout(self.timeout, reaches(self.state.clone(), revision)).await == Ok(true) {
+        if timeout(self.timeout, self.reaches(revision)).await == Ok(true) {
             return Ok(());
         }
         let message =
             format!("the cache is at revision {} instead of {revision}, and {:.1?} old", self.revision(), self.age());
         Err(self.error().unwrap_or_else(|| Error::new(ErrorKind::Unavailable, message)))
     }
+
+    /// Waits for another version than `seen`, and reads it. Cancel-safe.
+    pub(crate) async fn read_changed<T>(&mut self, seen: &mut Option<u64>, read: fn(&Pairs) -> T) -> Result<T, Error> {
+        let last = *seen;
+        let changed = self.state.wait_for(|state| Some(state.version) != last).await;
+        let state = changed.map_err(|_| Error::new(ErrorKind::Invalid, "the runtime of the cache has shut down"))?;
+        *seen = Some(state.version);
+        Ok(read(&state.pairs))
+    }
+
+    /// The revision of a copy that must be loaded again may belong to another history.
+    async fn reaches(&self, revision: i64) -> bool {
+        let mut state = self.state.clone();
+        let is_valid = |state: &State| state.error.is_none() && state.epoch == self.history.epoch();
+        state.wait_for(|state| is_valid(state) && state.revision >= revision).await.is_ok()
+    }
 }
 
-async fn reaches(mut state: watch::Receiver<State>, revision: i64) -> bool {
-    state.wait_for(|state| state.revision >= revision).await.is_ok()
+pub(crate) fn values(pairs: &Pairs) -> BTreeMap<Bytes, Bytes> {
+    pairs.iter().map(|(key, pair)| (key.clone(), pair.value.clone())).collect()
+}
+
+/// Copies the bytes, because a slice would keep the whole response in memory.
+fn insert(pairs: &mut Pairs, pair: &KeyValue) {
+    let key = owned(&pair.key);
+    pairs.insert(key.clone(), KeyValue { key, value: owned(&pair.value), ..*pair });
 }
 
 async fn load(client: &Client, prefix: &Bytes) -> Result<State, Error> {
+    client.read_history().await?;
+    let epoch = client.history().epoch();
     let confirmed = Instant::now();
-    let (pairs, revision) = client.list_with_revision(prefix.clone()).await?;
-    // Copies, because a slice would keep the whole response in memory.
-    let pairs = pairs.into_iter().map(|pair| (owned(pair.key), owned(pair.value))).collect();
-    Ok(State { pairs, revision, confirmed, error: None })
+    let (listed, revision) = client.list_with_revision(prefix.clone()).await?;
+    let mut pairs = Pairs::new();
+    for pair in listed {
+        insert(&mut pairs, &pair);
+    }
+    Ok(State { pairs, version: 0, epoch, revision, confirmed, error: None })
 }
 
 /// Follows the prefix, and loads it again after any error, such as a compaction.
 async fn maintain(client: &Client, prefix: &Bytes, state: &watch::Sender<State>) {
+    let mut loadable = Instant::now();
     loop {
         let (complete, reached) = watch::channel(state.borrow().revision);
         let Err(mut error) =
             tokio::try_join!(follow(client, prefix, state, complete), confirm(client, prefix, state, reached));
-        let loaded = loop {
+        let mut loaded = loop {
             state.send_modify(|state| state.error = Some(error));
-            sleep(POLL_INTERVAL).await;
-            match load(client, prefix).await {
+            sleep_until(loadable).await;
+            let result = load(client, prefix).await;
+            loadable = Instant::now() + POLL_INTERVAL;
+            match result {
                 Ok(loaded) => break loaded,
                 Err(next) => error = next,
             }
         };
+        let has_changed = state.borrow().pairs != loaded.pairs;
+        loaded.version = state.borrow().version + u64::from(has_changed);
         state.send_replace(loaded);
     }
 }
@@ -129,19 +170,25 @@ async fn follow(
     state: &watch::Sender<State>,
     complete: watch::Sender<i64>,
 ) -> Result<Infallible, Error> {
-    let mut changes = Changes::new(client, prefix_range(prefix), *complete.borrow(), true);
+    let epoch = state.borrow().epoch;
+    let mut feed = Feed::new(client, prefix_range(prefix), epoch, *complete.borrow(), true);
     loop {
-        let (events, revision) = changes.next().await?;
+        let (events, revision) = match feed.next().await {
+            Ok(changes) => changes,
+            Err(Interruption::Disconnected(error) | Interruption::Ended(error)) => return Err(error),
+        };
         state.send_modify(|state| {
-            for Event { key, value, .. } in events {
-                match value {
-                    Some(value) => state.pairs.insert(owned(key), owned(value)),
-                    None => state.pairs.remove(&key),
-                };
+            state.version += u64::from(!events.is_empty());
+            for event in &events {
+                let Some(pair) = &event.kv else { continue };
+                match event.r#type() {
+                    EventType::Put => insert(&mut state.pairs, pair),
+                    EventType::Delete => drop(state.pairs.remove(&pair.key)),
+                }
             }
-            state.revision = state.revision.max(revision);
-            complete.send_replace(state.revision);
+            state.revision = revision;
         });
+        complete.send_replace(revision);
     }
 }
 
@@ -152,17 +199,12 @@ async fn confirm(
     state: &watch::Sender<State>,
     mut reached: watch::Receiver<i64>,
 ) -> Result<Infallible, Error> {
-    let mut previous = *reached.borrow();
+    let epoch = state.borrow().epoch;
     loop {
         sleep(POLL_INTERVAL).await;
         let sent = Instant::now();
         let revision = client.current_revision(prefix_range(prefix).0).await?;
-        if revision < std::mem::replace(&mut previous, revision) {
-            return Err(Error::new(
-                ErrorKind::Compacted,
-                "the revision of the cluster has decreased, as after a restore",
-            ));
-        }
+        client.history().check(Dependency::Revisions(epoch)).map_err(AttemptError::Refused)?;
         let waiting = timeout(client.timeout(), reached.wait_for(|&reached| reached >= revision));
         if !matches!(waiting.await, Ok(Ok(_))) {
             return Err(Error::new(ErrorKind::Unavailable, format!("the watch has not reached revision {revision}")));

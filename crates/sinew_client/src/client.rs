@@ -3,17 +3,19 @@
 //! Invariant: a call that has an option also requires the server's support for it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use parking_lot::Mutex;
 use tonic::metadata::MetadataValue;
 
+use crate::commits::Commits;
 use crate::error::Error;
 use crate::options::{Ack, CommitProtocol, Consistency, Options};
+use crate::raw::history::{Dependency, Epoch, History};
 use crate::raw::records::{ID_TTL, Records};
-use crate::raw::requests::{joined, owned, revision};
+use crate::raw::requests::{joined, owned, read_key, revision};
+use crate::raw::server_error::ServerError;
 use crate::raw::txn::Isolation;
 use crate::raw::{Call, CallError, Connection, Feature, Kind};
 
@@ -27,13 +29,13 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) connection: Connection,
+    pub(crate) commits: Commits,
     /// For records that only settle a lost response.
     pub(crate) records: Records,
     /// For transactions with an application's ID.
     pub(crate) id_records: Records,
     /// The writer IDs that no open transaction has.
     pub(crate) idle_writers: Mutex<Vec<u64>>,
-    revision: AtomicI64,
 }
 
 impl Client {
@@ -41,9 +43,8 @@ impl Client {
         // A record lives for at least half of this, which must cover a commit and the query for its outcome.
         let ttl = 4 * (connection.connector.config.request_timeout + Duration::from_secs(1));
         let (records, id_records) = (Records::new(ttl), Records::new(ttl.max(ID_TTL)));
-        // The revision of an empty store.
-        let revision = AtomicI64::new(1);
-        let shared = Shared { connection, records, id_records, idle_writers: Mutex::default(), revision };
+        let commits = Commits::new(connection.clone());
+        let shared = Shared { connection, commits, records, id_records, idle_writers: Mutex::default() };
         Self { shared: Arc::new(shared), options: Arc::default() }
     }
 
@@ -78,11 +79,14 @@ impl Client {
         self.with(|options| options.fences.push((owned(key), token)))
     }
 
-    /// A handle whose transactions store their records under this prefix instead of `sinew-txn/`. The user must be
-    /// allowed to read and write it.
+    /// A handle whose transactions store their records and IDs as keys under this prefix. The user must be allowed to
+    /// read and write it. By default, the server keeps the records, and IDs are stored under `sinew-txn/`.
     #[must_use]
     pub fn with_records(&self, prefix: impl AsRef<[u8]>) -> Self {
-        self.with(|options| options.records_prefix = owned(prefix))
+        self.with(|options| {
+            options.records_prefix = owned(prefix);
+            options.has_explicit_records = true;
+        })
     }
 
     /// A handle whose transactions leave no record unless they have an ID. They are cheaper, but a lost response is
@@ -92,14 +96,25 @@ impl Client {
         self.with(|options| options.settles = false)
     }
 
-    /// The highest revision that this client has read or written.
+    /// The highest revision that this client has read or written. It starts again in a new history.
     pub fn session_revision(&self) -> i64 {
-        self.shared.revision.load(Ordering::Relaxed)
+        self.history().session_revision()
     }
 
     /// Makes reads at [`Consistency::Session`] reflect this revision too, such as that of another process.
     pub fn advance_session(&self, revision: i64) {
-        self.shared.revision.fetch_max(revision, Ordering::Relaxed);
+        self.history().require(revision);
+    }
+
+    /// A handle whose calls fail as compacted, without being sent, once the cluster has a new history.
+    pub(crate) fn pinned(&self) -> Self {
+        let epoch = self.options.pinned_epoch.unwrap_or_else(|| self.history().epoch());
+        self.with(|options| options.pinned_epoch = Some(epoch))
+    }
+
+    /// A handle whose writes fail for a lost lock after this epoch.
+    pub(crate) fn locked_in(&self, epoch: Epoch) -> Self {
+        self.with(|options| options.lock_epoch = options.lock_epoch.or(Some(epoch)))
     }
 
     fn with(&self, change: impl FnOnce(&mut Options)) -> Self {
@@ -112,24 +127,38 @@ impl Client {
         &self.shared.connection
     }
 
+    pub(crate) fn history(&self) -> &History {
+        &self.connection().connector.history
+    }
+
+    /// Reads the history ID again. It can change while a connection stays open, for example one to an edge.
+    pub(crate) async fn read_history(&self) -> Result<(), Error> {
+        let call = self.plain_call(Kind::Read);
+        let read = self.connection().run(&call, &|session| Box::pin(async move { session.read_history().await })).await;
+        read.map_err(Error::of_read)
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.connection().connector.config.request_timeout
     }
 
     /// Adds a response to the session, and returns its revision.
-    pub(crate) fn observe(&self, header: Option<ResponseHeader>) -> i64 {
-        self.advance_session(revision(header));
+    pub(crate) fn on_response(&self, header: Option<ResponseHeader>) -> i64 {
+        self.history().on_received(revision(header));
         revision(header)
     }
 
     /// A call without this handle's options.
     pub(crate) fn plain_call(&self, kind: Kind) -> Call {
-        Call::persistent(kind, Some(self.timeout()))
+        let dependency = self.options.pinned_epoch.map(Dependency::Revisions);
+        Call { dependency, ..Call::persistent(kind, Some(self.timeout())) }
     }
 
     /// A call with this handle's options for writes.
     pub(crate) fn write_call(&self) -> Call {
         let mut call = self.plain_call(Kind::Write);
+        // A lock is older than the transactions of its holder.
+        call.dependency = self.options.lock_epoch.map(Dependency::Lock).or(call.dependency);
         for (key, token) in &self.options.fences {
             call.metadata
                 .append_bin(Feature::Fences.key(), MetadataValue::from_bytes(&joined(key, format!("={token}"))));
@@ -146,19 +175,40 @@ impl Client {
         call
     }
 
-    pub(crate) async fn read(&self, level: Consistency, mut request: RangeRequest) -> Result<RangeResponse, CallError> {
+    pub(crate) async fn read(&self, level: Consistency, request: RangeRequest) -> Result<RangeResponse, CallError> {
+        if level == Consistency::Session {
+            match self.send_read(level, request.clone()).await {
+                Err(error) if error.cause.server_error() == Some(ServerError::FutureRevision) => {}
+                response => return response,
+            }
+            // If this finds a new history, the session starts again.
+            let probe = RangeRequest { count_only: true, ..read_key(request.key.clone()) };
+            self.send_read(Consistency::Strong, probe).await?;
+        }
+        self.send_read(level, request).await
+    }
+
+    async fn send_read(&self, level: Consistency, mut request: RangeRequest) -> Result<RangeResponse, CallError> {
         let mut call = self.plain_call(Kind::Read);
+        call.first_attempt_timeout = self.connection().connector.config.failover;
         if let Some(value) = level.value(self.session_revision()) {
             // A weak read does not require a leader.
             call.metadata.clear();
+            call.reads_history = false;
             call.metadata.insert(Feature::Consistency.key(), value.parse().expect("a level is printable text"));
             call.features.push(Feature::Consistency);
         }
         if let Consistency::Snapshot(revision) = level {
             request.revision = revision;
         }
+        let is_current = level == Consistency::Strong && request.revision == 0;
+        let before = self.history().known();
         let response = self.connection().call(&call, request).await?;
-        self.observe(response.header);
+        if is_current {
+            self.history().on_current(before, revision(response.header));
+        } else {
+            self.on_response(response.header);
+        }
         Ok(response)
     }
 

@@ -52,7 +52,7 @@ pub enum ErrorKind {
     Unsupported,
     /// The lock is not held.
     FenceLost,
-    /// The revision is compacted.
+    /// The revision is compacted, or belongs to the history before a restore.
     Compacted,
     /// The transaction has conflicted with other writes until the timeout.
     Conflict,
@@ -109,6 +109,10 @@ impl Error {
         Self { outcome, ..Self::new(ErrorKind::JobFailed, message) }
     }
 
+    pub(crate) fn with_advice(self, advice: &str) -> Self {
+        Self { message: format!("{}; {advice}", self.message), ..self }
+    }
+
     pub(crate) fn of_read(error: CallError) -> Self {
         error.cause.into()
     }
@@ -131,7 +135,11 @@ impl From<AttemptError> for Error {
             AttemptError::Tls(_) => ErrorKind::Tls,
             AttemptError::Refused(status) => kind_of(status),
         };
-        Self { code: error.status().and_then(ErrorCode::of), ..Self::new(kind, error.to_string()) }
+        let mut message = error.to_string();
+        if error.is_ping_timeout() {
+            message.push_str(" (the member did not acknowledge a ping; on a slow link, raise `Builder::failover`)");
+        }
+        Self { code: error.status().and_then(ErrorCode::of), ..Self::new(kind, message) }
     }
 }
 

@@ -11,7 +11,7 @@ use prost::Message as _;
 use tonic::Status;
 
 use crate::client::Client;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::raw::requests::owned;
 use crate::raw::{Boxed, Call, Kind, Session};
 
@@ -29,12 +29,14 @@ const TASK_OVERHEAD_BYTES: usize = 8;
 pub struct Job {
     pub(crate) client: Client,
     pub(crate) name: String,
+    pub(crate) drains: bool,
+    pub(crate) follows: bool,
 }
 
 impl Client {
     /// A handle to the job with this name, without checking that it exists.
     pub fn job(&self, name: impl Into<String>) -> Job {
-        Job { client: self.clone(), name: name.into() }
+        Job { client: self.clone(), name: name.into(), drains: false, follows: false }
     }
 
     /// Creates a job with a task for each payload, and the default settings. Submitting the same job again resumes an
@@ -68,15 +70,20 @@ impl Job {
     /// Waits until the job has ended, however long that takes. Some of its tasks may have failed.
     pub async fn wait(&self) -> Result<Progress, Error> {
         loop {
-            match self.request_progress(true).await {
-                // The timeout has passed. That is an error only if the cluster is unavailable.
-                Err(error) if error.kind() == ErrorKind::Unavailable => self.progress().await?,
-                ended => return ended,
-            };
+            // The call is dropped before its own timeout, which would make the whole client leave a healthy member.
+            if let Ok(ended) = tokio::time::timeout(self.client.timeout() / 2, self.request_progress(true)).await {
+                return ended;
+            }
+            // This fails if the cluster is unavailable.
+            let progress = self.progress().await?;
+            if progress.state == "ended" {
+                return Ok(progress);
+            }
         }
     }
 
-    /// Waits for the results of all tasks, in task order. Fails with [`ErrorKind::JobFailed`] unless all are committed.
+    /// Waits for the results of all tasks, in task order. Fails with
+    /// [`ErrorKind::JobFailed`](crate::ErrorKind::JobFailed) unless all are committed.
     pub async fn results(&self) -> Result<Vec<TaskResult>, Error> {
         let end = self.wait().await?;
         if end.failed + end.cancelled == 0 && end.reason.is_empty() {

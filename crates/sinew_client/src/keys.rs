@@ -2,7 +2,6 @@
 //!
 //! Invariants: all pages of a list show one revision. A write whose outcome is unknown is not repeated.
 
-use api::ErrorCode;
 use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -12,17 +11,15 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::lease::Lease;
 use crate::options::Consistency;
-use crate::raw::requests::{joined, owned, prefix_range, read_key, read_prefix, revision};
-
-/// The keys of one page. A page whose response is too large is requested again with fewer.
-const PAGE_KEYS_MAX: i64 = 1000;
+use crate::raw::requests::{owned, prefix_range, read_key, read_prefix, revision};
+use crate::raw::scan::{Cursor, Scan};
 
 /// The keys with a prefix, page by page.
 #[derive(Debug)]
 pub struct Pages {
     client: Client,
-    request: RangeRequest,
-    has_more: bool,
+    cursor: Cursor,
+    revision: i64,
 }
 
 impl Client {
@@ -43,9 +40,23 @@ impl Client {
 
     /// Like [`Client::list`], without holding all keys in memory.
     pub fn pages(&self, prefix: impl AsRef<[u8]>) -> Pages {
-        let revision = if let Consistency::Snapshot(revision) = self.options.consistency { revision } else { 0 };
-        let request = RangeRequest { limit: PAGE_KEYS_MAX, revision, ..read_prefix(prefix.as_ref()) };
-        Pages { client: self.clone(), request, has_more: true }
+        Pages::new(self, Scan::prefix(prefix))
+    }
+
+    /// Like [`Client::list`], from one key up to, but excluding, another. The end `b"\0"` means no upper bound.
+    pub async fn range(&self, from: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, Error> {
+        self.scan(Scan::range(from, end)).await
+    }
+
+    /// Like [`Client::list`], with a limit or in reverse.
+    pub async fn scan(&self, scan: Scan) -> Result<Vec<KeyValue>, Error> {
+        Ok(self.scan_with_revision(scan).await?.0)
+    }
+
+    /// The number of keys with this prefix. They are not transferred.
+    pub async fn count(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
+        let request = RangeRequest { count_only: true, ..read_prefix(prefix.as_ref()) };
+        Ok(self.read(self.options.consistency, request).await.map_err(Error::of_read)?.count.unsigned_abs())
     }
 
     /// Writes a key, and returns the revision.
@@ -85,8 +96,13 @@ impl Client {
     }
 
     pub(crate) async fn list_with_revision(&self, prefix: Bytes) -> Result<(Vec<KeyValue>, i64), Error> {
+        self.scan_with_revision(Scan::prefix(prefix)).await
+    }
+
+    async fn scan_with_revision(&self, scan: Scan) -> Result<(Vec<KeyValue>, i64), Error> {
         let deadline = Instant::now() + self.timeout();
-        let (mut pages, mut pairs) = (self.pages(&prefix), Vec::new());
+        let mut pages = Pages::new(self, scan.clone());
+        let mut pairs = Vec::new();
         loop {
             match pages.next().await {
                 Ok(Some(page)) => pairs.extend(page),
@@ -94,7 +110,8 @@ impl Client {
                 Err(error)
                     if error.kind() == ErrorKind::Compacted && !pairs.is_empty() && Instant::now() < deadline =>
                 {
-                    (pages, pairs) = (self.pages(&prefix), Vec::new());
+                    pages = Pages::new(self, scan.clone());
+                    pairs.clear();
                 }
                 Err(error) => return Err(error),
             }
@@ -104,47 +121,48 @@ impl Client {
     async fn send_put(&self, key: Bytes, value: Bytes, lease: i64) -> Result<i64, Error> {
         let response =
             self.connection().call(&self.write_call(), PutRequest { key, value, lease, ..Default::default() }).await;
-        Ok(self.observe(response.map_err(Error::of_write)?.header))
+        Ok(self.on_response(response.map_err(Error::of_write)?.header))
     }
 
     async fn send_delete(&self, (key, range_end): (Bytes, Bytes)) -> Result<u64, Error> {
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let response = self.connection().call(&self.write_call(), request).await.map_err(Error::of_write)?;
-        self.observe(response.header);
+        self.on_response(response.header);
         Ok(response.deleted.unsigned_abs())
     }
 }
 
 impl Pages {
+    fn new(client: &Client, scan: Scan) -> Self {
+        let revision = if let Consistency::Snapshot(revision) = client.options.consistency { revision } else { 0 };
+        Self { client: client.clone(), cursor: Cursor::new(scan), revision }
+    }
+
     /// The next page, or `None` after the last. It fails with [`ErrorKind::Compacted`] if the revision is compacted.
     pub async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, Error> {
-        if !self.has_more {
-            return Ok(None);
-        }
         let level = match self.client.options.consistency {
             level if level == Consistency::Strong || self.revision() == 0 => level,
             // After a failover, the member may have to wait for the revision.
             _ => Consistency::Snapshot(self.revision()),
         };
         let page = loop {
-            match self.client.read(level, self.request.clone()).await {
-                Err(error) if self.request.limit > 1 && error.cause.has_code(ErrorCode::ResponseTooLarge) => {
-                    self.request.limit /= 10;
-                }
-                page => break page.map_err(Error::of_read)?,
+            let Some(request) = self.cursor.request() else { return Ok(None) };
+            match self.client.read(level, RangeRequest { revision: self.revision, ..request }).await {
+                Ok(page) => break page,
+                Err(error) => self.cursor.on_error(error).map_err(Error::of_read)?,
             }
         };
-        if self.revision() == 0 {
-            self.request.revision = revision(page.header);
+        // In another history, the revision would name another state.
+        self.client = self.client.pinned();
+        if self.revision == 0 {
+            self.revision = revision(page.header);
         }
-        self.has_more = page.more;
-        let Some(last) = page.kvs.last() else { return Ok(None) };
-        self.request.key = joined(&last.key, [0]);
-        Ok(Some(page.kvs))
+        self.cursor.on_page(&page);
+        Ok(Some(page.kvs).filter(|pairs| !pairs.is_empty()))
     }
 
     /// The revision that the pages show, once the first has been read.
     pub const fn revision(&self) -> i64 {
-        self.request.revision
+        self.revision
     }
 }

@@ -31,7 +31,7 @@ impl Lease {
         self.kept.id
     }
 
-    /// Whether the lease has ended, or has not been renewed for a whole TTL.
+    /// Whether the lease has ended, has not been renewed for a whole TTL, or was granted before a restore.
     pub fn is_lost(&self) -> bool {
         self.kept.is_lost()
     }

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A [`Client`] reads and writes keys, and creates everything else: a [`Transaction`], [`Watch`], [`Lease`], [`Lock`],
-//! [`Cache`] or [`Job`].
+//! [`Cache`], [`Registration`] or [`Job`].
 //!
 //! Invariants: a write is applied at most once, and its [`Error`] says whether it was. A server that would ignore a
 //! fence, a consistency level or a commit protocol never receives a request that depends on one.
@@ -23,15 +23,19 @@
 mod builder;
 mod cache;
 mod client;
+mod commits;
 mod counter;
 mod error;
+mod feed;
 mod job;
 mod keys;
 mod lease;
 mod lock;
+mod notification;
 mod options;
 #[doc(hidden)]
 pub mod raw;
+mod registration;
 mod transaction;
 mod watch;
 mod worker;
@@ -48,9 +52,12 @@ pub use job::{Job, JobDefinition, NewTask, Progress, TaskResult};
 pub use keys::Pages;
 pub use lease::Lease;
 pub use lock::Lock;
+pub use notification::{Changes, Observer};
 pub use options::{Ack, CommitProtocol, Consistency};
+pub use raw::scan::Scan;
 pub use raw::txn::Isolation;
 pub use raw::work_stream::Tally;
-pub use transaction::Transaction;
+pub use registration::Registration;
+pub use transaction::{SnapshotReader, Transaction};
 pub use watch::{Event, Watch};
 pub use worker::{Finished, Task};

@@ -56,9 +56,10 @@ impl Client {
             let message = format!("the lease or the key was lost while waiting for the lock {}", name.escape_ascii());
             return Err(Error::new(ErrorKind::FenceLost, message));
         };
-        self.advance_session(revision);
+        self.history().on_received(revision);
         lease.kept.depend_on(pair.key.clone(), pair.create_revision);
-        Ok(Lock { fenced: self.with_fence(&pair.key, pair.create_revision), lease, pair })
+        let fenced = self.with_fence(&pair.key, pair.create_revision).locked_in(lease.kept.epoch);
+        Ok(Lock { fenced, lease, pair })
     }
 
     /// The value of the current holder of a lock or an election, if there is one.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::raw::history::Epoch;
 use crate::raw::records::RECORDS;
 use crate::raw::txn::Isolation;
 
@@ -55,7 +56,13 @@ pub(crate) struct Options {
     pub(crate) isolation: Isolation,
     /// The key and the token of each lock.
     pub(crate) fences: Vec<(Bytes, i64)>,
+    /// The epoch of the oldest lock that this process holds, after which writes fail.
+    pub(crate) lock_epoch: Option<Epoch>,
+    /// The epoch after which all calls fail.
+    pub(crate) pinned_epoch: Option<Epoch>,
     pub(crate) records_prefix: Bytes,
+    /// Whether the records of all commits are keys, even if the server could keep them.
+    pub(crate) has_explicit_records: bool,
     pub(crate) settles: bool,
 }
 
@@ -90,7 +97,10 @@ impl Default for Options {
             commit_protocol: None,
             isolation: Isolation::Serializable,
             fences: Vec::new(),
+            lock_epoch: None,
+            pinned_epoch: None,
             records_prefix: RECORDS.into(),
+            has_explicit_records: false,
             settles: true,
         }
     }

@@ -1,4 +1,4 @@
-//! Retried transactions. `raw::txn` holds one attempt, and `raw::records` settles its commit.
+//! Retried transactions. `raw::txn` holds one attempt, and `commits` or `raw::records` settles its commit.
 //!
 //! Invariant: the body runs again only if it is certain that the previous attempt will never be applied.
 
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
@@ -13,16 +14,23 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 
 use crate::client::Client;
+use crate::commits::Committed;
 use crate::error::{Error, ErrorKind, Outcome};
 use crate::lease::Lease;
 use crate::options::{Ack, Consistency};
 use crate::raw::records::{CommitError, Purpose, Store};
 use crate::raw::requests::{is_created_at, joined, owned, prefix_range, random, random_id, read_key};
-use crate::raw::txn::{Txn, back_off};
-use crate::raw::{Boxed, CallError, Kind};
+use crate::raw::scan::Scan;
+use crate::raw::txn::{Read, Txn, back_off};
+use crate::raw::{Boxed, Call, CallError, Kind};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+tokio::task_local! {
+    /// Set while the body of a transaction is polled.
+    static IN_BODY: ();
+}
 
 /// One attempt of a transaction. Its reads show the revision of the first one, with its own writes on top. Others see
 /// those writes only after the commit.
@@ -36,6 +44,10 @@ pub struct Transaction {
     /// Whether it commits with the result of a task.
     pub(crate) is_of_task: bool,
 }
+
+/// Reads the same state as its [`Transaction`], but a concurrent change of what it returns is not a conflict.
+#[derive(Debug)]
+pub struct SnapshotReader<'a>(&'a mut Transaction);
 
 /// An ID that no concurrent transaction has. It names the keys of counters, and is reused to keep them few.
 #[derive(Debug)]
@@ -55,16 +67,28 @@ impl Client {
         &self,
         body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
     ) -> Result<T, E> {
+        Ok(self.transact_with_revision(body).await?.0)
+    }
+
+    /// Like [`Client::transact`], and also returns the revision of the commit. Without writes, that is the revision
+    /// that was read, or 0 if nothing was.
+    pub async fn transact_with_revision<T, E: From<Error>>(
+        &self,
+        body: impl AsyncFnOnce(&mut Transaction) -> Result<T, E> + Clone,
+    ) -> Result<(T, i64), E> {
+        if IN_BODY.try_with(|()| ()).is_ok() {
+            tracing::warn!("a nested transaction commits alone, even if the outer one aborts: pass `tx` instead");
+        }
         let (deadline, mut backoff) = (Instant::now() + self.timeout(), BACKOFF_MIN);
         loop {
             let mut tx = Transaction::new(self);
-            let result = body.clone()(&mut tx).await;
+            let result = IN_BODY.scope((), body.clone()(&mut tx)).await;
             let error = match tx.interruption.take() {
                 Some(error) => error,
                 None => {
                     let value = result?;
                     match tx.commit().await {
-                        Ok(()) => return Ok(value),
+                        Ok(revision) => return Ok((value, revision)),
                         Err(error) => error,
                     }
                 }
@@ -99,6 +123,9 @@ impl Client {
                 );
                 return Error::new(ErrorKind::PermissionDenied, message);
             }
+            CommitError::Lost(cause) => {
+                return Error::new(ErrorKind::Unavailable, format!("not committed, and it never will be: {cause}"));
+            }
             CommitError::NotDone => ErrorKind::Conflict,
             CommitError::IdUsed(revision) => return Error::already_committed(id, revision),
             CommitError::IdClosed => ErrorKind::Rejected,
@@ -112,29 +139,42 @@ impl Transaction {
     pub(crate) fn new(client: &Client) -> Self {
         // Taken before the snapshot, which therefore includes the last commit with this ID.
         let id = client.shared.idle_writers.lock().pop().unwrap_or_else(random);
-        let (txn, writer) =
-            (Txn::new(Calls::new(client), client.options.isolation), Writer { id, client: client.clone() });
+        let writer = Writer { id, client: client.clone() };
+        // In another history, equal revisions would not prove that a key is unchanged.
+        let txn = Txn::new(Calls::new(&client.pinned()), client.options.isolation);
         Self { txn, id: None, interruption: None, writer: Arc::new(writer), is_of_task: false }
     }
 
     /// The value of a key, if it exists.
     pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        self.txn.get(owned(key)).await.map_err(|error| self.on_read_error(error))
+        Ok(self.read_keys(vec![owned(key)], Read::Guarded).await?.pop().flatten())
+    }
+
+    /// The value of each key, if it exists, in the same order. One request reads up to 1,000 keys.
+    pub async fn get_many(&mut self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Bytes>>, Error> {
+        let keys = keys.iter().map(owned).collect();
+        self.read_keys(keys, Read::Guarded).await
     }
 
     /// All keys with this prefix and their values, in key order. A key that is added to it meanwhile is a conflict too.
     pub async fn list(&mut self, prefix: impl AsRef<[u8]>) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let (from, end) = prefix_range(prefix.as_ref());
-        self.range(from, end).await
+        self.scan(Scan::prefix(prefix)).await
     }
 
     /// Like [`Transaction::list`], from one key up to, but excluding, another. The end `b"\0"` means no upper bound.
     pub async fn range(&mut self, from: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        // To the server, an empty end would mean the single key.
-        if end.as_ref().is_empty() {
-            return Ok(Vec::new());
-        }
-        self.txn.range(owned(from), owned(end)).await.map_err(|error| self.on_read_error(error))
+        self.scan(Scan::range(from, end)).await
+    }
+
+    /// Like [`Transaction::list`], with a limit or in reverse. If the limit is reached, a change beyond the last
+    /// returned key is not a conflict.
+    pub async fn scan(&mut self, scan: Scan) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.read_range(scan, Read::Guarded).await
+    }
+
+    /// Reads without causing conflicts, as in `tx.snapshot().get("config")`.
+    pub const fn snapshot(&mut self) -> SnapshotReader<'_> {
+        SnapshotReader(self)
     }
 
     /// Writes a key, without a lease.
@@ -155,6 +195,12 @@ impl Transaction {
     /// Deletes a key.
     pub fn delete(&mut self, key: impl AsRef<[u8]>) {
         self.txn.delete(owned(key));
+    }
+
+    /// Deletes all keys that have this prefix at the commit. Later puts of this transaction remain.
+    pub fn delete_prefix(&mut self, prefix: impl AsRef<[u8]>) {
+        let (from, end) = prefix_range(prefix.as_ref());
+        self.txn.delete_range(from, end);
     }
 
     /// Sets an ID of the application, such as an order number. If a transaction with that ID was committed in the last
@@ -186,19 +232,64 @@ impl Transaction {
         Ok(request)
     }
 
-    fn commit(mut self) -> Boxed<'static, Result<(), Error>> {
+    fn commit(mut self) -> Boxed<'static, Result<i64, Error>> {
         Box::pin(async move {
-            let client = self.client().clone();
-            // An attempt has its own record, because settling it as "not done" must not close the application's ID.
-            let attempt = (self.id.is_some() || client.options.settles && self.txn.has_writes()).then(random_id);
-            let keys: Vec<_> = attempt.iter().chain(&self.id).map(|id| client.record(id)).collect();
-            let records = if self.id.is_some() { &client.shared.id_records } else { &client.shared.records };
-            let committed = self.txn.commit(records, &keys).await;
-            let revision =
-                committed.map_err(|error| client.commit_error(error, &self.id.or(attempt).unwrap_or_default()))?;
-            let is_unconfirmed = client.options.ack == Ack::All && self.txn.store.has_settled.into_inner();
-            if is_unconfirmed { Err(Error::unconfirmed(revision)) } else { Ok(()) }
+            let Committed { revision, was_settled } = match self.maybe_commit_with_ticket().await? {
+                Some(committed) => committed,
+                None => self.commit_with_keys().await?,
+            };
+            let is_unconfirmed = self.client().options.ack == Ack::All && was_settled;
+            if is_unconfirmed { Err(Error::unconfirmed(revision)) } else { Ok(revision) }
         })
+    }
+
+    /// Commits with a record that the server keeps. Returns `None` if the options or the server rule that out.
+    async fn maybe_commit_with_ticket(&mut self) -> Result<Option<Committed>, Error> {
+        let client = self.client().clone();
+        let needs_record = client.options.settles && self.txn.has_writes();
+        if !needs_record || self.id.is_some() || client.options.has_explicit_records {
+            return Ok(None);
+        }
+        let read = client.plain_call(Kind::Read);
+        let Some(ticket) = client.shared.commits.ticket(&read).await.map_err(Error::of_read)? else { return Ok(None) };
+        let request = self.txn.request().await.map_err(Error::of_read)?;
+        let guards = request.compare.len();
+        let writes = request.success.len();
+        let call = self.txn.store.call(Purpose::Commit);
+        let committed = client.shared.commits.commit(&call, &read, ticket, request).await;
+        let committed = committed.map_err(|error| client.commit_error(error.with_size(guards, writes), ""))?;
+        if let Some(committed) = &committed {
+            client.history().on_received(committed.revision);
+        }
+        Ok(committed)
+    }
+
+    /// Commits with records that are ordinary keys, if it needs any.
+    async fn commit_with_keys(&mut self) -> Result<Committed, Error> {
+        let client = self.client().clone();
+        // An attempt has its own record, because settling it as "not done" must not close the application's ID.
+        let attempt = (self.id.is_some() || client.options.settles && self.txn.has_writes()).then(random_id);
+        let keys: Vec<_> = attempt.iter().chain(&self.id).map(|id| client.record(id)).collect();
+        let records = if self.id.is_some() { &client.shared.id_records } else { &client.shared.records };
+        match self.txn.commit(records, &keys).await {
+            Ok(revision) => Ok(Committed { revision, was_settled: *self.txn.store.has_settled.get_mut() }),
+            Err(CommitError::Refused(cause)) if !keys.is_empty() && cause.has_code(ErrorCode::QuotaExceeded) => {
+                Err(Error::from(cause).with_advice(&format!(
+                    "each commit also creates a record under {}: if the limit covers that prefix, set another with \
+                     `Client::with_records`, or omit that call from Sinew 0.6 on",
+                    client.options.records_prefix.escape_ascii()
+                )))
+            }
+            Err(error) => Err(client.commit_error(error, &self.id.take().or(attempt).unwrap_or_default())),
+        }
+    }
+
+    fn read_keys(&mut self, keys: Vec<Bytes>, read: Read) -> Boxed<'_, Result<Vec<Option<Bytes>>, Error>> {
+        Box::pin(async move { self.txn.get_many(&keys, read).await.map_err(|error| self.on_read_error(error)) })
+    }
+
+    fn read_range(&mut self, scan: Scan, read: Read) -> Boxed<'_, Result<Vec<(Bytes, Bytes)>, Error>> {
+        Box::pin(async move { self.txn.scan(scan, read).await.map_err(|error| self.on_read_error(error)) })
     }
 
     fn client(&self) -> &Client {
@@ -211,6 +302,24 @@ impl Transaction {
             self.interruption = Some(error.clone());
         }
         error
+    }
+}
+
+impl SnapshotReader<'_> {
+    /// See [`Transaction::get`].
+    pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        Ok(self.0.read_keys(vec![owned(key)], Read::Unguarded).await?.pop().flatten())
+    }
+
+    /// See [`Transaction::get_many`].
+    pub async fn get_many(&mut self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Bytes>>, Error> {
+        let keys = keys.iter().map(owned).collect();
+        self.0.read_keys(keys, Read::Unguarded).await
+    }
+
+    /// See [`Transaction::scan`].
+    pub async fn scan(&mut self, scan: Scan) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.0.read_range(scan, Read::Unguarded).await
     }
 }
 
@@ -236,6 +345,16 @@ impl Calls {
     fn new(client: &Client) -> Self {
         Self { client: client.clone(), has_settled: AtomicBool::new(false) }
     }
+
+    fn call(&self, purpose: Purpose) -> Call {
+        let mut call = match purpose {
+            Purpose::Commit => self.client.write_call(),
+            Purpose::Read | Purpose::Settle => self.client.plain_call(Kind::Read),
+        };
+        // It needs no probe: a server that ignores it rejects a large transaction.
+        call.metadata.insert(api::LARGE_TXN_METADATA, MetadataValue::from_static("true"));
+        call
+    }
 }
 
 impl Store for Calls {
@@ -245,14 +364,9 @@ impl Store for Calls {
 
     async fn txn(&self, purpose: Purpose, request: TxnRequest) -> Result<TxnResponse, CallError> {
         self.has_settled.fetch_or(matches!(purpose, Purpose::Settle), Ordering::Relaxed);
-        let mut call = match purpose {
-            Purpose::Commit => self.client.write_call(),
-            Purpose::Read | Purpose::Settle => self.client.plain_call(Kind::Read),
-        };
-        // It needs no probe: a server that ignores it rejects a large transaction.
-        call.metadata.insert(api::LARGE_TXN_METADATA, MetadataValue::from_static("true"));
+        let call = self.call(purpose);
         let response = self.client.connection().call(&call, request).await?;
-        self.client.observe(response.header);
+        self.client.on_response(response.header);
         Ok(response)
     }
 

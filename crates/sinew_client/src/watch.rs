@@ -1,26 +1,23 @@
-//! Watches for applications. `raw::watcher` resumes them.
+//! Watches for applications, each of which queues the events of a `feed`.
 //!
-//! Invariant: a watch delivers every event once and in order, or ends with an error. Each has its own connection, so
-//! that one whose events are not taken cannot use up the flow-control window of other calls.
+//! Invariant: a watch delivers every event once and in order, or ends with an error.
 
 use std::time::Duration;
 
-use api::etcdserverpb::WatchCreateRequest;
-use api::mvccpb::KeyValue;
 use api::mvccpb::event::EventType;
+use api::mvccpb::{self, KeyValue};
 use bytes::Bytes;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
-use crate::raw::follow::complete_revision;
+use crate::feed::{Feed, Interruption};
+use crate::raw::Feature;
 use crate::raw::requests::{owned, prefix_range};
-use crate::raw::server_error::watch_cancellation;
-use crate::raw::watcher::Watcher;
-use crate::raw::{AttemptError, Feature};
 
-/// How often an idle watch advances its revision, so that it can resume after a compaction.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// A watch that keeps losing its stream resumes at most this often.
+const RESUME_INTERVAL: Duration = Duration::from_secs(1);
 /// The events that are queued for the application. Beyond them, the server waits.
 const QUEUED_EVENTS_MAX: usize = 256;
 
@@ -42,12 +39,6 @@ pub struct Watch {
     events: mpsc::Receiver<Result<Event, Error>>,
 }
 
-/// One resumed watch, with the revision up to which it is complete.
-pub(crate) struct Changes {
-    client: Client,
-    watcher: Watcher,
-}
-
 impl Client {
     /// Watches the keys with this prefix, from now on.
     pub async fn watch(&self, prefix: impl AsRef<[u8]>) -> Result<Watch, Error> {
@@ -64,20 +55,24 @@ impl Client {
         self.watch_range(prefix_range(&owned(prefix)), Some(revision.max(0))).await
     }
 
-    async fn watch_range(&self, range: (Bytes, Bytes), after: Option<i64>) -> Result<Watch, Error> {
+    pub(crate) async fn watch_range(&self, range: (Bytes, Bytes), after: Option<i64>) -> Result<Watch, Error> {
+        let earlier_epoch = self.history().epoch();
+        self.read_history().await?;
         let current = self.current_revision(range.0.clone()).await?;
+        // The caller's revision is older than a new history that these calls have found.
+        let epoch = if after.is_some() { earlier_epoch } else { self.history().epoch() };
         // In some releases of etcd, a progress notification may overtake events.
         let has_progress = match self.require(Feature::Consistency).await {
             Ok(()) => true,
             Err(error) if error.kind() == ErrorKind::Unsupported => false,
             Err(error) => return Err(error),
         };
-        let changes = Changes::new(self, range, after.unwrap_or(current), has_progress);
+        let feed = Feed::new(self, range, epoch, after.unwrap_or(current), has_progress);
         let (sender, events) = mpsc::channel(QUEUED_EVENTS_MAX);
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = changes.forward(&sender) => {}
+                () = forward(feed, &sender) => {}
             }
         });
         Ok(Watch { events })
@@ -91,57 +86,31 @@ impl Watch {
     }
 }
 
-impl Changes {
-    pub(crate) fn new(client: &Client, (key, range_end): (Bytes, Bytes), after: i64, has_progress: bool) -> Self {
-        let mut watcher =
-            Watcher::persistent(&client.connection().connector, has_progress.then_some(PROGRESS_INTERVAL));
-        watcher.watch(WatchCreateRequest {
-            key,
-            range_end,
-            start_revision: after.saturating_add(1),
-            ..Default::default()
-        });
-        Self { client: client.clone(), watcher }
-    }
-
-    /// The events of zero or more whole revisions, and the revision up to which all have been returned.
-    pub(crate) async fn next(&mut self) -> Result<(Vec<Event>, i64), Error> {
-        let log = |message: String| -> Result<(), Error> {
-            tracing::debug!("watch: {message}");
-            Ok(())
+/// Sends events until the watch fails or is dropped.
+async fn forward(mut feed: Feed, sender: &mpsc::Sender<Result<Event, Error>>) {
+    let mut resumable = Instant::now();
+    loop {
+        let items = match feed.next().await {
+            Ok((events, _)) => events.into_iter().map(|event| Ok(convert(event))).collect(),
+            Err(Interruption::Ended(error)) => vec![Err(error)],
+            Err(Interruption::Disconnected(error)) => {
+                tracing::debug!(%error, "resuming a watch");
+                sleep_until(resumable).await;
+                resumable = Instant::now() + RESUME_INTERVAL;
+                continue;
+            }
         };
-        let response = self.watcher.next(log).await?.response;
-        if response.compact_revision > 0 {
-            let floor = response.compact_revision;
-            let message = format!("the changes before revision {floor} are compacted: list the keys and watch again");
-            return Err(Error::new(ErrorKind::Compacted, message));
-        }
-        if response.canceled {
-            return Err(AttemptError::Refused(watch_cancellation(&response.cancel_reason)).into());
-        }
-        let complete = complete_revision(&response);
-        self.client.advance_session(complete);
-        let events = response.events.into_iter().map(|event| {
-            let is_put = event.r#type() == EventType::Put;
-            let KeyValue { key, value, mod_revision, .. } = event.kv.unwrap_or_default();
-            Event { key, value: is_put.then_some(value), revision: mod_revision }
-        });
-        Ok((events.collect(), complete))
-    }
-
-    /// Sends events until the watch fails or is dropped.
-    async fn forward(mut self, sender: &mpsc::Sender<Result<Event, Error>>) {
-        loop {
-            let items = match self.next().await {
-                Ok((events, _)) => events.into_iter().map(Ok).collect(),
-                Err(error) => vec![Err(error)],
-            };
-            for item in items {
-                let is_last = item.is_err();
-                if sender.send(item).await.is_err() || is_last {
-                    return;
-                }
+        for item in items {
+            let is_last = item.is_err();
+            if sender.send(item).await.is_err() || is_last {
+                return;
             }
         }
     }
+}
+
+fn convert(event: mvccpb::Event) -> Event {
+    let is_put = event.r#type() == EventType::Put;
+    let KeyValue { key, value, mod_revision, .. } = event.kv.unwrap_or_default();
+    Event { key, value: is_put.then_some(value), revision: mod_revision }
 }

@@ -1,21 +1,26 @@
 //! Runs the tasks of a job in tokio tasks. `raw::work_stream` receives and reports them.
 //!
-//! Invariant: every run produces one report, even if its handler panics or is stopped.
+//! Invariant: every run produces one report, even if its handler panics or is stopped. A lost fence or a missing
+//! permission for the job ends the worker, and is not charged to its tasks.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use api::ErrorCode;
+use api::etcdserverpb::RangeRequest;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is as Report;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
+use tonic::Status;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error, ErrorKind};
 use crate::job::Job;
-use crate::raw::requests::owned;
+use crate::options::Consistency;
+use crate::raw::requests::{owned, read_key};
 use crate::raw::server_error::ServerError;
-use crate::raw::work_stream::{self, Exit, Runner, StopReason, Tally};
-use crate::raw::{AttemptError, Boxed};
+use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Stopper, Tally};
+use crate::raw::{AttemptError, Boxed, CallError};
 use crate::transaction::{Transaction, Writer};
 
 /// Just below the default limit of a request. A larger report would end the stream, with all its other runs.
@@ -59,8 +64,21 @@ impl Task {
 }
 
 impl Job {
+    /// A handle whose [`Job::work_until`] lets its running tasks finish, and reports them before it returns.
+    #[must_use]
+    pub fn draining(&self) -> Self {
+        Self { drains: true, ..self.clone() }
+    }
+
+    /// A handle whose workers wait for further jobs of the schedule with this name, until that is removed.
+    #[must_use]
+    pub fn following(&self) -> Self {
+        Self { follows: true, ..self.clone() }
+    }
+
     /// Runs `handler` for up to `parallel` tasks at a time, until the job ends. It reconnects after any outage. The
-    /// future of a run is dropped if the run times out, or its task is cancelled or reassigned.
+    /// future of a run is dropped if the run times out, or its task is cancelled or reassigned. It fails if the client
+    /// loses its lock or lacks a permission for the job, and leaves the tasks to other workers.
     pub async fn work<F>(
         &self,
         parallel: u32,
@@ -72,7 +90,8 @@ impl Job {
         self.work_until(std::future::pending(), parallel, handler).await
     }
 
-    /// Like [`Job::work`], but also returns when `stop` completes. A run that this interrupts counts as an attempt.
+    /// Like [`Job::work`], but also returns when `stop` completes. A run that this interrupts counts as an attempt;
+    /// see [`Job::draining`].
     pub async fn work_until<F>(
         &self,
         stop: impl Future<Output = ()>,
@@ -86,8 +105,13 @@ impl Job {
             return Err(Error::new(ErrorKind::Invalid, "a worker must run at least one task at a time"));
         }
         let (reports, received) = mpsc::unbounded_channel();
-        let runner =
-            Handlers { client: self.client.clone(), handler: Arc::new(move |task| Box::pin(handler(task))), reports };
+        let executor = Arc::new(Executor {
+            client: self.client.clone(),
+            handler: Arc::new(move |task| Box::pin(handler(task))),
+            stopper: Stopper::default(),
+            fault: OnceLock::new(),
+        });
+        let runner = Handlers { executor: Arc::clone(&executor), reports };
         let mut worker = work_stream::Worker::new(
             &self.client.connection().connector,
             self.name.clone(),
@@ -95,19 +119,43 @@ impl Job {
             runner,
             received,
         );
-        match worker.run(stop).await? {
-            Exit::Ended(_) | Exit::Disconnected => Ok(worker.tally),
+        worker.call = Some(self.client.write_call());
+        worker.stopper = executor.stopper.clone();
+        worker.follows = self.follows && self.is_schedule().await?;
+        let exit = worker.run(stop, if self.drains { Phase::Draining } else { Phase::Aborting }).await?;
+        match exit {
             Exit::Refused(status) => Err(AttemptError::Refused(status).into()),
+            Exit::Unacknowledged if self.drains => {
+                let cause = AttemptError::Unreachable("some reports of the worker got no response".to_owned());
+                Err(Error::of_write(CallError { cause, may_be_applied: true }))
+            }
+            Exit::Ended(_) | Exit::Disconnected | Exit::Unacknowledged => {
+                executor.fault.get().cloned().map_or(Ok(worker.tally), Err)
+            }
         }
+    }
+
+    async fn is_schedule(&self) -> Result<bool, Error> {
+        let schedule = created(&self.client, format!("sinew-jobs/-/cron/{}", self.name).into()).await?;
+        let job = created(&self.client, format!("sinew-jobs/-/job/{}", self.name).into()).await?;
+        Ok(schedule.is_some() && job.is_none())
     }
 }
 
 type Handler = Arc<dyn Fn(Task) -> Boxed<'static, Result<Finished, BoxError>> + Send + Sync>;
 
 struct Handlers {
+    executor: Arc<Executor>,
+    reports: mpsc::UnboundedSender<(pb::Run, Report)>,
+}
+
+/// What the runs of a worker share.
+struct Executor {
     client: Client,
     handler: Handler,
-    reports: mpsc::UnboundedSender<(pb::Run, Report)>,
+    stopper: Stopper,
+    /// The error of the worker, once its other runs are reported.
+    fault: OnceLock<Error>,
 }
 
 struct Run {
@@ -121,7 +169,7 @@ impl Runner for Handlers {
     type Error = Error;
 
     fn start(&mut self, run: pb::Run, task: pb::Task) -> Option<Run> {
-        let mut tx = Transaction::new(&self.client);
+        let mut tx = Transaction::new(&self.executor.client);
         tx.is_of_task = true;
         let (writer, target) = (Arc::clone(&tx.writer), Some(task.target).filter(|target| !target.is_empty()));
         let task = Task {
@@ -132,13 +180,12 @@ impl Runner for Handlers {
             token: run.token,
             tx,
         };
-        let mut running = tokio::spawn(execute(Arc::clone(&self.handler), run, task));
+        let mut running = tokio::spawn(Arc::clone(&self.executor).run(run, task));
         let ((stop, stopped), reports) = (oneshot::channel(), self.reports.clone());
         tokio::spawn(async move {
             let report = tokio::select! {
                 biased;
                 ended = &mut running => {
-                    let ended = ended.map_err(BoxError::from).flatten();
                     ended.unwrap_or_else(|error| failed(run, &error.to_string(), false))
                 }
                 reason = stopped => match reason {
@@ -167,6 +214,48 @@ impl Runner for Handlers {
         tracing::warn!(%cause, "a worker cannot connect; retrying");
         Ok(())
     }
+}
+
+impl Executor {
+    async fn run(self: Arc<Self>, run: pb::Run, task: Task) -> Report {
+        if let Err(error) = self.check_fences().await {
+            if error.kind() == ErrorKind::Unavailable {
+                tracing::warn!(%error, "a task is released, because the fence cannot be checked");
+            } else {
+                self.fail(error);
+            }
+            return Report::Release(run);
+        }
+        let report = execute(Arc::clone(&self.handler), run, task).await;
+        report.unwrap_or_else(|error| failed(run, &error.to_string(), false))
+    }
+
+    /// A member of release 0.5 ignores the fences of a stream, and keeps assigning tasks.
+    async fn check_fences(&self) -> Result<(), Error> {
+        for (key, token) in &self.client.options.fences {
+            if created(&self.client, key.clone()).await? != Some(*token) {
+                let message = format!("the worker no longer holds the lock with the key {}", key.escape_ascii());
+                let mut status = Status::failed_precondition(message);
+                ErrorCode::FenceLost.attach(&mut status);
+                return Err(AttemptError::Refused(status).into());
+            }
+        }
+        Ok(())
+    }
+
+    fn fail(&self, error: Error) {
+        self.fault.get_or_init(|| error);
+        self.stopper.advance(Phase::Draining);
+    }
+}
+
+/// The create revision of a key.
+fn created(client: &Client, key: Bytes) -> Boxed<'_, Result<Option<i64>, Error>> {
+    Box::pin(async move {
+        let request = RangeRequest { keys_only: true, ..read_key(key) };
+        let response = client.read(Consistency::Strong, request).await.map_err(Error::of_read)?;
+        Ok(response.kvs.first().map(|kv| kv.create_revision))
+    })
 }
 
 async fn execute(handler: Handler, run: pb::Run, task: Task) -> Result<Report, BoxError> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{LeaseGrantResponse, RangeResponse, ResponseOp, TxnResponse};
+use api::sinew::v1::{CommitResponse, CommitStatus, SettleResponse, Settlement, TicketResponse};
 use fake_server::Reply;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -17,7 +18,7 @@ async fn scripted(replies: Vec<Reply>) -> (Client, Arc<Mutex<Vec<String>>>) {
     let methods = Arc::new(Mutex::new(Vec::new()));
     let called = Arc::clone(&methods);
     let server = fake_server::start(move |_, path| match path.rsplit('/').next().expect("a method") {
-        "Check" => EMPTY,
+        "Check" | "Status" => EMPTY,
         method => {
             let mut called = called.lock();
             called.push(method.to_owned());
@@ -89,6 +90,7 @@ async fn a_repeated_probe_recognizes_its_own_record_by_the_lease() {
         let kvs = vec![KeyValue { value: "not done".into(), lease, ..Default::default() }];
         let response = Some(Response::ResponseRange(RangeResponse { kvs, ..Default::default() }));
         let replies = vec![
+            Reply::HeadersOnly("12", "unknown service sinew.v1.Commits"),
             Reply::Message(LeaseGrantResponse { id: 7, ..Default::default() }.encode_to_vec()),
             Reply::HangUp,
             Reply::HangUp,
@@ -98,6 +100,33 @@ async fn a_repeated_probe_recognizes_its_own_record_by_the_lease() {
             Reply::Message(TxnResponse { succeeded: true, ..Default::default() }.encode_to_vec()),
         ];
         assert_eq!(write(&scripted(replies).await.0).await.err().map(|error| error.outcome()), outcome);
+    }
+}
+
+#[tokio::test]
+async fn a_commit_is_repeated_only_if_the_server_has_ruled_it_out() {
+    let ticket = || Reply::Message(TicketResponse { ticket: "t".into(), ..Default::default() }.encode_to_vec());
+    let txn = || TxnResponse { succeeded: true, ..Default::default() };
+    let commit = |status: CommitStatus| {
+        Reply::Message(CommitResponse { status: status.into(), txn: Some(txn()), ..Default::default() }.encode_to_vec())
+    };
+    let settled = |settlement: Settlement| {
+        Reply::Message(SettleResponse { settlement: settlement.into(), ..Default::default() }.encode_to_vec())
+    };
+    let done = || commit(CommitStatus::Executed);
+    let missing = || Reply::HeadersOnly("12", "unknown method");
+    for (replies, calls, outcome) in [
+        (vec![Reply::HangUp, Reply::HangUp, settled(Settlement::Committed)], "Settle Settle", None),
+        (vec![Reply::HangUp, settled(Settlement::NotCommitted), done()], "Settle Commit", None),
+        (vec![Reply::HangUp, settled(Settlement::Unknown)], "Settle", Some(Outcome::Unknown)),
+        (vec![Reply::HangUp, missing()], "Settle", Some(Outcome::Unknown)),
+        (vec![commit(CommitStatus::Unknown), settled(Settlement::Committed)], "Settle", None),
+        (vec![commit(CommitStatus::StaleTicket), ticket(), done()], "Ticket Commit", None),
+        (vec![missing(), EMPTY, Reply::Message(txn().encode_to_vec())], "LeaseGrant Txn", None),
+    ] {
+        let (db, methods) = scripted([vec![ticket()], replies].concat()).await;
+        assert_eq!(write(&db).await.err().map(|error| error.outcome()), outcome, "{calls}");
+        assert_eq!(methods.lock().join(" "), format!("Ticket Commit {calls}"));
     }
 }
 
@@ -131,6 +160,9 @@ fn every_operation_can_be_spawned() {
         .await?;
         db.cache("").await?.wait_for(db.watch("").await?.next().await?.revision).await?;
         db.outcome(&name).await?;
+        db.cache(&name).await?.changes().next().await?;
+        db.observe(&name).await?.next().await?;
+        db.register(&name, "value").await?.unregister().await?;
         db.delete_prefix(&name).await?;
         let job = db.submit(&name, [&name].iter().map(|name| name.trim())).await?;
         job.work(1, async |mut task| {

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::tools::{AETCD, ETCD3, PYTHON, Packages, Tool, etcd_program};
 use super::{run_command, scratch};
-use crate::{cargo, say, target};
+use crate::{cargo, release, say, target};
 
 /// Its name on the command line.
 pub(super) const NAME: &str = "python";
@@ -36,6 +36,7 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     pytest.env("SINEW_TEST_BINARY", binary).env("SINEW_TEST_ETCD", etcd_program(work, "etcd")?);
     pytest.env("SINEW_TEST_ETCD3_PYTHON", ETCD3.install(work)?.join("bin/python"));
     pytest.env("SINEW_TEST_AETCD_PYTHON", AETCD.install(work)?.join("bin/python"));
+    pytest.env("SINEW_TEST_PREVIOUS", root.join(release::build(root, release::PREVIOUS)?));
     pytest.env(PARTICIPANT, rust_participant(root)?);
     run_command(pytest.arg("--basetemp").arg(scratch(work).join("pytest")))
 }

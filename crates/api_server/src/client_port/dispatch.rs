@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use api::etcdserverpb::kv_server::Kv as _;
 use api::etcdserverpb::lease_server::Lease as _;
+use api::sinew::v1::commits_server::Commits as _;
 use api::sinew::v1::events_server::EventsServer;
 use api::sinew::v1::import_server::ImportServer;
 use api::sinew::v1::insight_server::InsightServer;
@@ -44,9 +45,9 @@ use crate::client_port::standard_services::StandardServices;
 use crate::client_port::{budgeted, gzip, streaming, unary, watch_call};
 use crate::console::Console;
 use crate::grpc::{
-    AuthService, ClusterService, ElectionService, EventsService, ImportService, InsightService, KvService,
-    LeaseService, LimitsService, LockService, MaintenanceService, NodesService, PartitionsService, ReplicationService,
-    WatchService, WatchStream,
+    AuthService, ClusterService, CommitsService, ElectionService, EventsService, ImportService, InsightService,
+    KvService, LeaseService, LimitsService, LockService, MaintenanceService, NodesService, PartitionsService,
+    ReplicationService, WatchService, WatchStream,
 };
 use crate::http::{Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::JobsService;
@@ -92,6 +93,7 @@ pub(crate) struct Services {
     /// The largest message of a request, in bytes.
     receive_max: usize,
     kv_calls: KvService,
+    commits: CommitsService,
     lease_calls: LeaseService,
     lease: pb::lease_server::LeaseServer<LeaseService>,
     maintenance: pb::maintenance_server::MaintenanceServer<MaintenanceService>,
@@ -150,6 +152,7 @@ impl Services {
             calls,
             receive_max,
             kv_calls,
+            commits: CommitsService::new(path),
             lease_calls,
             lease,
             maintenance,
@@ -244,6 +247,9 @@ impl Services {
             "/etcdserverpb.Lease/LeaseRevoke" => {
                 self.unary(request, call, |services, input| services.lease_calls.lease_revoke(input))
             }
+            "/sinew.v1.Commits/Ticket" => self.unary(request, call, |services, input| services.commits.ticket(input)),
+            "/sinew.v1.Commits/Commit" => self.unary(request, call, |services, input| services.commits.commit(input)),
+            "/sinew.v1.Commits/Settle" => self.unary(request, call, |services, input| services.commits.settle(input)),
             "/etcdserverpb.KV/RangeStream" => self.stream(request, call, Self::range_stream),
             "/etcdserverpb.Watch/Watch" => {
                 self.stream(request, call, move |services, request| services.watch(connection, request))

@@ -160,8 +160,12 @@ fn named_keys(method: &str, message: &Bytes) -> String {
             let delete = pb::DeleteRangeRequest::decode(message).unwrap_or_default();
             accesses_of(&Command::DeleteRange(convert::delete_request(delete)), &mut name);
         }
-        "Txn" => {
-            if let Ok(txn) = convert::txn_request(pb::TxnRequest::decode(message).unwrap_or_default()) {
+        "Txn" | "Commit" => {
+            let request = match method {
+                "Txn" => pb::TxnRequest::decode(message).ok(),
+                _ => api::sinew::v1::CommitRequest::decode(message).unwrap_or_default().txn,
+            };
+            if let Ok(txn) = convert::txn_request(request.unwrap_or_default()) {
                 accesses_of(&Command::Txn(txn), &mut name);
             }
         }

@@ -7,6 +7,7 @@
 pub(crate) mod advice;
 mod auth;
 mod cluster;
+mod commits;
 mod election;
 mod events;
 mod growth;
@@ -33,6 +34,7 @@ mod watch_stream;
 
 pub(crate) use auth::AuthService;
 pub(crate) use cluster::ClusterService;
+pub(crate) use commits::CommitsService;
 pub(crate) use election::ElectionService;
 pub(crate) use events::EventsService;
 pub(crate) use import::ImportService;

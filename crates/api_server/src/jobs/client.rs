@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base::{ClusterVersion, LeaseId, NodeId, Revision};
 use jobs::JobRecord;
 use member::errors::Error;
-use member::request::{Authorizer, Context, Kv, Leases, RequestPath, Writer};
+use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer};
 use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
 use member::store::StoreError;
@@ -52,6 +52,20 @@ impl Client {
 
     pub(super) async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         self.backend.kv.txn(&self.context, txn).await
+    }
+
+    /// Runs a transaction only if all `fences` hold.
+    pub(super) async fn fenced_txn(&self, txn: Txn, fences: &Fences) -> Result<(Revision, TxnResult), Error> {
+        if fences.is_empty() {
+            self.txn(txn).await
+        } else {
+            self.backend.kv.fenced_txn(&self.context, txn, fences).await
+        }
+    }
+
+    /// A client that needs no permission.
+    pub(super) fn privileged(&self) -> Self {
+        Self::new(Arc::clone(&self.backend), Context::MEMBER)
     }
 
     /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them, or

@@ -1,6 +1,5 @@
 //! The `sinew.v1.Jobs` service: submits, inspects and controls jobs, and connects workers to their pools.
 
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +13,7 @@ use jobs::task::RESULT_BYTES_MAX;
 use jobs::{Changes, Control, End, JobRecord};
 use member::convert;
 use member::errors::Error;
-use member::request::{Authorizer, Context, RequestPath};
+use member::request::{Authorizer, Context, Fences, RequestPath};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -33,8 +32,17 @@ const HELD_MAX: usize = 2 * CAPACITY_MAX;
 /// The maximum number of messages queued for one worker: for each task, its assignment, its outcome and a stop.
 const RESPONSES_MAX: usize = 3 * CAPACITY_MAX;
 
-/// The worker pools of one client thread, by user and the create revisions of their jobs.
-type Pools = Mutex<BTreeMap<(Option<String>, Vec<(String, Revision)>), mpsc::UnboundedSender<Event>>>;
+/// What the workers of one pool host have in common.
+#[derive(PartialEq, Eq)]
+struct PoolKey {
+    user: Option<String>,
+    fences: Fences,
+    /// The names and create revisions of their jobs.
+    jobs: Vec<(String, Revision)>,
+}
+
+/// The worker pools of one client thread.
+type Pools = Mutex<Vec<(PoolKey, mpsc::UnboundedSender<Event>)>>;
 
 /// Serves `sinew.v1.Jobs`.
 pub(crate) struct JobsService {
@@ -70,18 +78,24 @@ impl JobsService {
     }
 
     /// Returns the pool host for these jobs, and starts one if there is none.
-    fn pool(&self, client: &Arc<Client>, jobs: &[JobRecord]) -> Result<mpsc::UnboundedSender<Event>, Status> {
-        let user = client.user()?;
+    fn pool(
+        &self,
+        client: &Arc<Client>,
+        jobs: &[JobRecord],
+        fences: Fences,
+    ) -> Result<mpsc::UnboundedSender<Event>, Status> {
+        let names = jobs.iter().map(|record| (record.name.clone(), record.created)).collect();
+        let key = PoolKey { user: client.user()?, fences: fences.clone(), jobs: names };
         let mut pools = self.pools.lock();
-        pools.retain(|_, pool| !pool.is_closed());
-        let names: Vec<_> = jobs.iter().map(|record| (record.name.clone(), record.created)).collect();
-        let pool = pools.entry((user, names)).or_insert_with(|| {
-            let (events, inbox) = mpsc::unbounded_channel();
-            let host = WorkerPoolHost::new(Arc::clone(client), Arc::clone(&self.clocks), jobs, events.clone());
-            tokio::spawn(host.run(inbox));
-            events
-        });
-        Ok(pool.clone())
+        pools.retain(|(_, pool)| !pool.is_closed());
+        if let Some((_, pool)) = pools.iter().find(|(other, _)| *other == key) {
+            return Ok(pool.clone());
+        }
+        let (events, inbox) = mpsc::unbounded_channel();
+        let host = WorkerPoolHost::new(Arc::clone(client), fences, Arc::clone(&self.clocks), jobs, events.clone());
+        tokio::spawn(host.run(inbox));
+        pools.push((key, events.clone()));
+        Ok(events)
     }
 }
 
@@ -93,6 +107,7 @@ impl pb::jobs_server::Jobs for JobsService {
         // A pool serves the workers of several clients, and must not fail for the rate limit of one.
         let context = self.authorizer.context(&request).unthrottled();
         let client = Arc::new(Client::new(Arc::clone(&self.backend), context));
+        let fences = Fences::read(request.metadata())?;
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
         let Some(Is::Hello(hello)) = first else {
@@ -109,7 +124,7 @@ impl pb::jobs_server::Jobs for JobsService {
             return Err(Error::from(refusal).into());
         }
         let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
-        let pool = self.pool(&client, &jobs)?;
+        let pool = self.pool(&client, &jobs, fences)?;
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, stream) = mpsc::channel(RESPONSES_MAX);
         let joined = Event::Joined(id, sender.clone(), client, run_statuses);

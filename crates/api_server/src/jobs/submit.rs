@@ -20,9 +20,6 @@ use super::member_clocks::MemberClocks;
 use super::space::Usage;
 use super::{data_loss, find, get, is_permanent, send};
 
-/// The largest task in bytes. A client that wants a lower limit must enforce it.
-const TASK_BYTES_MAX: usize = 1_000_000;
-
 /// The state of one `Submit` call.
 struct Submission<'a> {
     client: &'a Client,
@@ -110,7 +107,7 @@ fn task(new: pb::NewTask) -> Result<Task, String> {
     let some = |text: String| (!text.is_empty()).then_some(text);
     let priority = u8::try_from(new.priority).unwrap_or(u8::MAX);
     let task = Task { payload: new.payload, target: some(new.target), key: some(new.key), priority };
-    input::check(&task, TASK_BYTES_MAX)?;
+    input::check(&task, input::PAYLOAD_BYTES_MAX)?;
     Ok(task)
 }
 

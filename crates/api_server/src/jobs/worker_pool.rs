@@ -2,7 +2,8 @@
 //!
 //! Invariant: a disconnected worker keeps its tasks for a grace period, because it may reconnect on another stream.
 //! After that its runs count as lost, unless another pool has adopted them. A host that cannot continue terminates its
-//! streams with the reason and lets its sessions expire, so that the workers can resume their runs elsewhere.
+//! streams with the reason and lets its sessions expire, so that the workers can resume their runs elsewhere. If the
+//! workers have lost their fence or a permission, they could not, so the host first releases their runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +14,11 @@ use api::sinew::v1::work_response::Is;
 use base::Revision;
 use bytes::Bytes;
 use jobs::run_status::{RunStatus, RunStatuses};
+use jobs::worker_pool::PERMISSIONS;
 use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Run, StopReason, StoreResponse, keys};
 use member::clock::unix_ms;
 use member::errors::{Denial, Error};
+use member::request::Fences;
 use member::shared::key_waits::On;
 use mvcc::{RangeRequest, Reject, Txn};
 use tokio::sync::{mpsc, watch};
@@ -50,6 +53,8 @@ pub(super) enum Event {
     TargetUnreadable(u64, Box<Run>, Error),
     /// The workers' token has expired or is stale.
     TokenExpired,
+    /// A request with this authority was refused for a fence or a permission. The inner event has its response.
+    Forbidden(Authority, Error, Box<Self>),
     /// A task of a pool can start, with the value of its target.
     Begin(u64, usize, Box<Run>, Option<(Bytes, Revision)>),
     /// This and the following variants are inputs for the pool with the given index.
@@ -58,6 +63,17 @@ pub(super) enum Event {
     Opened(usize, Result<String, Error>),
     SessionEnded(usize, String),
     Woken(usize),
+}
+
+/// On whose behalf a host sends the requests of its pools. Each refusal advances it by one step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Authority {
+    /// The workers' user, with their fences.
+    Workers,
+    /// The user, without the fences. The pools only release their runs.
+    User,
+    /// This member. The pools only release the runs that the user was permitted to claim or adopt.
+    Member,
 }
 
 struct Worker {
@@ -72,6 +88,10 @@ struct Worker {
 pub(super) struct WorkerPoolHost {
     /// The client of the newest worker, which has the newest token.
     client: watch::Sender<Arc<Client>>,
+    fences: Fences,
+    authority: Authority,
+    /// The error for the workers, once their runs are released.
+    dismissal: Option<Status>,
     /// Other members compare the times that a pool stores with theirs.
     clocks: Arc<MemberClocks>,
     jobs: Arc<[JobRecord]>,
@@ -82,6 +102,8 @@ pub(super) struct WorkerPoolHost {
     had_workers: bool,
     /// The worker that holds each run.
     runs: BTreeMap<(u32, Revision), u64>,
+    /// The runs that no worker has received yet, because their targets are being read.
+    unsent: BTreeSet<(u32, Revision)>,
     /// The reason why the host cannot continue.
     failure: Option<Status>,
     /// Runs whose worker has disconnected, each with the deadline for its reconnection.
@@ -105,6 +127,7 @@ impl Drop for WorkerPoolHost {
 impl WorkerPoolHost {
     pub(super) fn new(
         client: Arc<Client>,
+        fences: Fences,
         clocks: Arc<MemberClocks>,
         jobs: &[JobRecord],
         events: mpsc::UnboundedSender<Event>,
@@ -113,6 +136,9 @@ impl WorkerPoolHost {
         let pools = PoolSet::new(jobs, seed, IDLE_POLL_INTERVAL_MS);
         Self {
             client: watch::Sender::new(client),
+            fences,
+            authority: Authority::Workers,
+            dismissal: None,
             clocks,
             jobs: jobs.into(),
             pools,
@@ -120,6 +146,7 @@ impl WorkerPoolHost {
             workers: BTreeMap::new(),
             had_workers: false,
             runs: BTreeMap::new(),
+            unsent: BTreeSet::new(),
             failure: None,
             orphans: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -135,12 +162,14 @@ impl WorkerPoolHost {
             self.pools.set_wall_clock(self.clocks.cached_now_ms().wrapping_sub(now_ms()).cast_signed());
             let effects = self.pools.poll(now_ms());
             effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
+            if self.dismissal.is_some() && self.pools.is_done() {
+                self.failure = self.dismissal.take();
+            }
             if self.failure.is_some() || self.had_workers && self.workers.is_empty() && self.pools.is_done() {
-                // A worker that joins at this moment receives a retryable error, and then gets a new host.
                 inbox.close();
                 while let Ok(event) = inbox.try_recv() {
                     if let Event::Joined(_, responses, ..) = event {
-                        let _ = responses.try_send(Err(Status::unavailable("the worker pool has stopped: retry")));
+                        turn_away(&responses);
                     }
                 }
                 break;
@@ -195,6 +224,7 @@ impl WorkerPoolHost {
 
     fn take(&mut self, event: Event) {
         match event {
+            Event::Joined(_, responses, ..) if self.dismissal.is_some() => turn_away(&responses),
             Event::Joined(id, responses, client, held) => {
                 self.client.send_replace(client);
                 self.had_workers = true;
@@ -218,6 +248,10 @@ impl WorkerPoolHost {
             Event::TokenExpired => {
                 self.failure = Some(Status::unavailable("the token has expired: authenticate again"));
             }
+            Event::Forbidden(authority, error, response) => {
+                self.on_forbidden(authority, error);
+                self.take(*response);
+            }
             Event::Left(id) => {
                 if let Some(worker) = self.workers.remove(&id) {
                     self.pools.remove_workers(worker.capacity);
@@ -226,10 +260,21 @@ impl WorkerPoolHost {
                 let left: BTreeSet<_> = self.runs.iter().filter(|(_, of)| **of == id).map(|(run, _)| *run).collect();
                 for run in left {
                     self.runs.remove(&run);
-                    self.orphans.insert(run, until);
+                    if self.unsent.contains(&run) {
+                        self.pools.finished(run.0, run.1, End::Released);
+                    } else {
+                        self.orphans.insert(run, until);
+                    }
                 }
             }
-            Event::Begin(id, pool, run, target) => self.begin(id, pool, &run, target),
+            Event::Begin(id, pool, run, target) => {
+                self.unsent.remove(&(run.index, run.token));
+                if self.dismissal.is_some() {
+                    self.withdraw(id, (run.index, run.token), End::Released);
+                } else {
+                    self.begin(id, pool, &run, target);
+                }
+            }
             Event::Scanned(pool, response) => self.pools.at(pool).on_scan(response, now_ms()),
             Event::Written(pool, number, response) => self.pools.at(pool).on_response(number, response, now_ms()),
             Event::Opened(pool, Ok(id)) => {
@@ -289,17 +334,39 @@ impl WorkerPoolHost {
     /// Handles an unreadable target. The task has not started, so this does not count as an attempt.
     fn on_target_unreadable(&mut self, id: u64, run: &Run, error: &Error) {
         self.runs.remove(&(run.index, run.token));
-        self.orphans.remove(&(run.index, run.token));
+        self.unsent.remove(&(run.index, run.token));
         self.pools.finished(run.index, run.token, End::unread(&run.task));
         if !matches!(error, Error::Rejected(Reject::PermissionDenied)) {
             return self.take(Event::Ready(id, 1));
         }
-        if let Some(worker) = self.workers.get(&id) {
-            let target = run.task.target.as_deref().unwrap_or_default();
-            let reason = format!("{error}: a worker needs read permission on its target {target}");
-            let _ = worker.responses.try_send(Err(Status::permission_denied(reason)));
+        let target = run.task.target.as_deref().unwrap_or_default();
+        self.dismiss(Status::permission_denied(format!(
+            "{error}: a worker needs read permission on its target {target}"
+        )));
+    }
+
+    fn on_forbidden(&mut self, authority: Authority, error: Error) {
+        match authority {
+            Authority::Workers if matches!(error, Error::Denied(Denial::FenceLost(_))) => self.dismiss(error.into()),
+            Authority::Workers => self.dismiss(Status::permission_denied(format!("{error}: {PERMISSIONS}"))),
+            Authority::User => {
+                // Otherwise a user without write permission could end the runs of others, by naming them in a hello.
+                for pool in 0..self.pools.count() {
+                    self.pools.at(pool).forget_unadopted();
+                }
+                self.authority = Authority::Member;
+            }
+            Authority::Member => self.failure = Some(error.into()),
         }
-        self.take(Event::Left(id));
+    }
+
+    /// Releases all runs, and then ends all streams with this error.
+    fn dismiss(&mut self, status: Status) {
+        if self.dismissal.is_none() {
+            self.dismissal = Some(status);
+            self.authority = Authority::User;
+            self.pools.dismiss();
+        }
     }
 
     fn on_no_session(&mut self, pool: usize, error: Error) {
@@ -309,7 +376,7 @@ impl WorkerPoolHost {
             self.take(Event::TokenExpired);
         } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
             let reason = format!("{error}: a worker needs write permission on {}", keys::ROOT);
-            self.failure = Some(Status::permission_denied(reason));
+            self.dismiss(Status::permission_denied(reason));
         } else if self.client().leader().is_none() {
             self.failure = Some(Status::unavailable("this member has no leader: use another member"));
         }
@@ -350,8 +417,13 @@ impl WorkerPoolHost {
     fn execute(&mut self, pool: usize, effect: Effect) {
         let client = self.client();
         match effect {
-            Effect::Scan(txn) => self.send_txn(client.after_wait(txn), move |response| Event::Scanned(pool, response)),
-            Effect::Write(number, txn) => self.send_txn(txn, move |response| Event::Written(pool, number, response)),
+            Effect::Scan(txn) => {
+                self.send_txn(client.after_wait(txn), false, move |response| Event::Scanned(pool, response));
+            }
+            Effect::Write(number, txn) => {
+                let has_result = self.pools.at(pool).writes_result(number);
+                self.send_txn(txn, has_result, move |response| Event::Written(pool, number, response));
+            }
             Effect::OpenSession => {
                 let lane = self.pools.at(pool).lane().clone();
                 self.spawn(async move { Event::Opened(pool, session::open(&client, &lane).await) });
@@ -361,6 +433,7 @@ impl WorkerPoolHost {
                 tokio::spawn(async move { session::close(&client, &id).await });
             }
             Effect::Start(run) => self.start(pool, run),
+            Effect::Stop(index, token, StopReason::Moved) => self.on_moved((index, token)),
             Effect::Stop(index, token, stop_reason) => {
                 if let Some(id) = self.runs.remove(&(index, token)) {
                     self.workers
@@ -368,7 +441,8 @@ impl WorkerPoolHost {
                         .and_modify(|worker| worker.is_unresponsive |= stop_reason == StopReason::Late);
                     self.notify(id, Is::Stop(pb::Run { task: index, token: token.0 }));
                 }
-                self.pools.finished(index, token, End::Released);
+                let is_interrupted = stop_reason == StopReason::Closing && !self.unsent.contains(&(index, token));
+                self.pools.finished(index, token, if is_interrupted { End::interrupted() } else { End::Released });
             }
             Effect::Reported(index, token, result) => {
                 let counts = matches!(result, Outcome::Done(_));
@@ -378,6 +452,7 @@ impl WorkerPoolHost {
             }
             Effect::Warn(text) => tracing::warn!(job = self.pools.job(pool).name, text, "a job has a problem"),
             Effect::Abort(reason) => self.failure = Some(Status::failed_precondition(reason)),
+            Effect::Ended(_) if self.dismissal.is_some() => {}
             Effect::Ended(reason) => {
                 let workers = std::mem::take(&mut self.workers);
                 for worker in workers.into_values() {
@@ -390,16 +465,27 @@ impl WorkerPoolHost {
         }
     }
 
+    /// Only the worker knows which of two streams is its current one. If it is this one, it sends a new hello.
+    fn on_moved(&mut self, run: (u32, Revision)) {
+        let Some(&id) = self.runs.get(&run) else { return };
+        if let Some(worker) = self.workers.get(&id) {
+            // A worker whose queue is full already counts as disconnected.
+            let _ = worker.responses.try_send(Err(Status::unavailable("a run has moved to another stream: reconnect")));
+        }
+        self.take(Event::Left(id));
+    }
+
     /// Assigns a task to the worker with the most free capacity. An unresponsive worker is the last choice.
     fn start(&mut self, pool: usize, run: Box<Run>) {
         let free = self.workers.iter_mut().filter(|(_, worker)| worker.capacity > 0);
         let chosen = free.max_by_key(|(_, worker)| (!worker.is_unresponsive, worker.capacity));
-        let Some((&id, worker)) = chosen else {
+        let (Some((&id, worker)), None) = (chosen, &self.dismissal) else {
             return self.pools.finished(run.index, run.token, End::Released);
         };
         worker.capacity -= 1;
         self.runs.insert((run.index, run.token), id);
         let Some(target) = run.task.target.clone() else { return self.begin(id, pool, &run, None) };
+        self.unsent.insert((run.index, run.token));
         let client = self.client();
         self.spawn(async move {
             let read = range(&client, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
@@ -437,10 +523,22 @@ impl WorkerPoolHost {
         }
     }
 
-    fn send_txn(&self, txn: Txn, to_event: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
-        let client = self.client();
+    fn send_txn(&self, txn: Txn, has_result: bool, to_event: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
+        let authority = self.authority;
+        let (client, fences) = match authority {
+            Authority::Workers => (self.client(), self.fences.clone()),
+            Authority::User => (self.client(), Fences::default()),
+            Authority::Member => (Arc::new(self.client().privileged()), Fences::default()),
+        };
         self.spawn(async move {
-            match client.txn(txn).await {
+            match client.fenced_txn(txn, &fences).await {
+                Err(error @ Error::Rejected(Reject::PermissionDenied)) if has_result => {
+                    to_event(StoreResponse::Refused(error.to_string()))
+                }
+                // The pool repeats the steps, in the form that they have after its dismissal.
+                Err(error @ (Error::Denied(Denial::FenceLost(_)) | Error::Rejected(Reject::PermissionDenied))) => {
+                    Event::Forbidden(authority, error, Box::new(to_event(StoreResponse::Unknown)))
+                }
                 Err(status) if is_stale_token(&status) => Event::TokenExpired,
                 result => to_event(store_response(result)),
             }
@@ -453,6 +551,12 @@ impl WorkerPoolHost {
             let _ = events.send(work.await);
         });
     }
+}
+
+/// Refuses a worker, which then reconnects and gets a new host.
+fn turn_away(responses: &Responses) {
+    // This fails only if the worker has disconnected.
+    let _ = responses.try_send(Err(Status::unavailable("the worker pool has stopped: retry")));
 }
 
 /// Whether the request could succeed after authenticating again.

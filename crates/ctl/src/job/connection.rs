@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::ErrorCode;
-use api::etcdserverpb::{LeaseRevokeRequest, WatchCreateRequest};
+use api::etcdserverpb::{LeaseRevokeRequest, TxnResponse, WatchCreateRequest};
 use api::sinew::v1::TimeRequest;
 use base::Revision;
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use jobs::{StoreResponse, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult, Txn, TxnResult};
 use parking_lot::Mutex;
 use sinew_client::raw::lease::KeptLease;
-use sinew_client::raw::{self, Call, Kind, RECEIVE_BYTES_DEFAULT, RETRY_BACKOFF, WatchStream};
+use sinew_client::raw::{self, Call, CallError, Feature, Kind, RECEIVE_BYTES_DEFAULT, RETRY_BACKOFF, WatchStream};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -49,7 +49,30 @@ impl Connection {
 
     /// Sends a transaction once.
     pub(super) async fn send(&self, txn: &Txn) -> StoreResponse {
+        self.store_response(self.shared.call(&self.options(Kind::Write), convert::request(txn)).await)
+    }
+
+    /// Like [`Self::send`], but a lost fence or a missing permission is an error, with the message for a worker.
+    /// A denied result is only refused; see [`jobs::WorkerPool::writes_result`].
+    pub(super) async fn send_for_worker(&self, txn: &Txn, has_result: bool) -> Result<StoreResponse, String> {
         match self.shared.call(&self.options(Kind::Write), convert::request(txn)).await {
+            Err(error) if error.cause.has_code(ErrorCode::FenceLost) => Err(error.cause.to_string()),
+            Err(error) if !has_result && error.cause.server_error() == Some(ServerError::PermissionDenied) => {
+                Err(format!("{}: {}", error.cause, jobs::worker_pool::PERMISSIONS))
+            }
+            result => Ok(self.store_response(result)),
+        }
+    }
+
+    /// Like [`Self::send`], without the fences of the command.
+    pub(super) async fn send_unfenced(&self, txn: &Txn) -> StoreResponse {
+        let mut call = self.options(Kind::Write);
+        call.metadata.remove_bin(Feature::Fences.key());
+        self.store_response(self.shared.call(&call, convert::request(txn)).await)
+    }
+
+    fn store_response(&self, result: Result<TxnResponse, CallError>) -> StoreResponse {
+        match result {
             Ok(response) => {
                 let revision = response.header.as_ref().map_or(0, |header| header.revision);
                 StoreResponse::Done(Revision(revision), convert::result(response))

@@ -58,7 +58,7 @@ fn operation(op: &Op) -> pb::RequestOp {
             prev_kv: delete.prev_kv,
         }),
         Op::Txn(txn) => Request::RequestTxn(request(txn)),
-        Op::Empty => return pb::RequestOp { request: None },
+        Op::Record(_) | Op::Empty => return pb::RequestOp { request: None },
     };
     pb::RequestOp { request: Some(request) }
 }

@@ -54,6 +54,9 @@ impl<'a> Follower<'a> {
                 Ok(Some(jobs)) => return Ok(jobs),
                 Ok(None) => {}
                 Err(Failure::Request(reason)) if !is_denied(&reason) => {
+                    // A lost fence is no outage.
+                    let read = txn::always(vec![txn::get(keys::schedule(self.name))]);
+                    self.connection.send_for_worker(&read, false).await.map_err(Failure::Request)?;
                     writeln!(streams.err, "{reason}; trying again")?;
                     sleep(RETRY_BACKOFF).await;
                 }

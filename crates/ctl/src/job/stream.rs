@@ -13,7 +13,7 @@ use connect::Failure;
 use jobs::record::{Holder, Slots, TaskHistory};
 use jobs::{End, JobRecord, LaneKeys, Run, Task};
 use sinew_client::raw::AttemptError;
-use sinew_client::raw::work_stream::{Exit, Runner, StopReason, Tally, Worker};
+use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Tally, Worker};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Code;
@@ -47,12 +47,12 @@ pub(super) async fn run(
     let parallel = u32::try_from(parallel).unwrap_or(u32::MAX);
     let mut worker = Worker::new(&connection.client, names.clone(), parallel, commands, reports);
     worker.tally = *tally;
-    let exit = worker.run(stop()).await;
+    let exit = worker.run(stop(), Phase::Aborting).await;
     *tally = worker.tally;
     drop(worker);
     Some(match exit {
         Ok(Exit::Ended(reason)) => writeln!(streams.err, "{names}: {reason}").map_err(Failure::from),
-        Ok(Exit::Disconnected) => Ok(()),
+        Ok(Exit::Disconnected | Exit::Unacknowledged) => Ok(()),
         Ok(Exit::Refused(status)) if status.code() == Code::Unimplemented => return None,
         Ok(Exit::Refused(status)) => Err(AttemptError::Refused(status).into()),
         Err(failure) => Err(failure),
@@ -119,5 +119,5 @@ fn assignment(place: LaneKeys, (index, token): (u32, Revision), task: pb::Task, 
     let target = (!task.target.is_empty()).then_some(task.target);
     let value = target.is_some().then_some((task.value, Revision(task.value_revision)));
     let task = Task { payload: task.payload, target, ..Task::default() };
-    Assignment { place, run: Box::new(Run { index, token, holder, task }), target: value, stop }
+    Assignment { place, run: Box::new(Run { index, token, changed: token, holder, task }), target: value, stop }
 }

@@ -103,6 +103,8 @@ fn ttl_seconds(text: &str) -> Result<i64, String> {
 enum Event {
     Polled(usize, StoreResponse),
     Written(usize, u64, StoreResponse),
+    /// A request was refused for a fence or a permission. The inner event has its response.
+    Forbidden(String, Box<Self>),
     Opened(usize, Result<Box<KeptLease>, Failure>),
     SessionEnded(usize, String),
     /// A task is ready to start, with the value of its target.
@@ -138,6 +140,8 @@ struct Work {
     ended: Option<String>,
     /// The error that stops the worker.
     fatal_error: Option<String>,
+    /// Whether it only releases its runs, because it has lost its fence or a permission.
+    is_dismissed: bool,
     warnings: Vec<String>,
     /// Why requests have failed since the last response. Each reason is reported once.
     reported: BTreeSet<String>,
@@ -251,6 +255,7 @@ async fn by_transactions(
         tally: Tally::default(),
         ended: None,
         fatal_error: None,
+        is_dismissed: false,
         warnings: Vec::new(),
         reported: BTreeSet::new(),
     };
@@ -334,7 +339,7 @@ impl Work {
     }
 
     fn report_outage(&mut self, response: &StoreResponse) {
-        if !matches!(response, StoreResponse::Unknown) {
+        if self.is_dismissed || !matches!(response, StoreResponse::Unknown) {
             return self.reported.clear();
         }
         let reason = self.connection.last_error();
@@ -350,6 +355,10 @@ impl Work {
         match event {
             Event::Polled(pool, response) => self.crews.at(pool).on_scan(response, monotonic_ms()),
             Event::Written(pool, number, response) => self.crews.at(pool).on_response(number, response, monotonic_ms()),
+            Event::Forbidden(reason, response) => {
+                self.dismiss(reason);
+                self.take(*response);
+            }
             Event::Woken(pool) => self.crews.at(pool).wake(),
             Event::Opened(pool, Ok(session)) => {
                 let id = format!("{:x}", session.id);
@@ -362,7 +371,7 @@ impl Work {
                 });
             }
             Event::Opened(_, Err(Failure::Request(reason))) if is_denied(&reason) => {
-                self.fatal_error = Some(format!("{reason}: a worker needs write permission on {}", keys::ROOT));
+                self.dismiss(format!("{reason}: a worker needs write permission on {}", keys::ROOT));
             }
             Event::Opened(pool, Err(failure)) => {
                 if let Failure::Request(reason) | Failure::Usage(reason) = failure {
@@ -388,6 +397,26 @@ impl Work {
         }
     }
 
+    fn dismiss(&mut self, reason: String) {
+        self.fatal_error.get_or_insert(reason);
+        self.is_dismissed = true;
+        self.crews.dismiss();
+    }
+
+    fn send(&self, txn: mvcc::Txn, has_result: bool, to_event: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
+        let connection = self.connection.clone();
+        if self.is_dismissed {
+            return self.spawn(async move { to_event(connection.send_unfenced(&txn).await) });
+        }
+        self.spawn(async move {
+            match connection.send_for_worker(&txn, has_result).await {
+                Ok(response) => to_event(response),
+                // The pool repeats the steps, in the form that they have after its dismissal.
+                Err(reason) => Event::Forbidden(reason, Box::new(to_event(StoreResponse::Unknown))),
+            }
+        });
+    }
+
     fn begin(&mut self, run: Box<Run>, target: Result<Option<(bytes::Bytes, Revision)>, Failure>) {
         let key = (run.index, run.token);
         let Some(running) = self.running.get(&key) else { return };
@@ -397,7 +426,7 @@ impl Work {
                 if let (Failure::Request(reason), Some(target)) = (failure, &run.task.target)
                     && is_denied(&reason)
                 {
-                    self.fatal_error = Some(format!("{reason}: a worker needs read permission on its target {target}"));
+                    self.dismiss(format!("{reason}: a worker needs read permission on its target {target}"));
                 }
                 return self.take(Event::Finished(key.0, key.1, End::unread(&run.task)));
             }
@@ -410,9 +439,10 @@ impl Work {
     fn execute(&mut self, pool: usize, effect: Effect) {
         let connection = self.connection.clone();
         match effect {
-            Effect::Scan(txn) => self.spawn(async move { Event::Polled(pool, connection.send(&txn).await) }),
+            Effect::Scan(txn) => self.send(txn, false, move |response| Event::Polled(pool, response)),
             Effect::Write(number, txn) => {
-                self.spawn(async move { Event::Written(pool, number, connection.send(&txn).await) });
+                let has_result = self.crews.at(pool).writes_result(number);
+                self.send(txn, has_result, move |response| Event::Written(pool, number, response));
             }
             Effect::OpenSession => {
                 let (place, ttl) = (self.crews.at(pool).lane().clone(), self.ttl);
@@ -455,7 +485,9 @@ impl Work {
                 }
             },
             Effect::Warn(text) => self.warnings.push(text),
-            Effect::Abort(reason) => self.fatal_error = Some(reason),
+            Effect::Abort(reason) => {
+                self.fatal_error.get_or_insert(reason);
+            }
             Effect::Ended(reason) => self.ended = Some(reason),
         }
     }

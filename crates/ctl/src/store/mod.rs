@@ -308,7 +308,7 @@ impl Store {
 impl Link {
     /// Makes the next link to this endpoint prefer another of its addresses.
     fn skip_address(&self) {
-        self.session.connector.skip_address(&self.session.endpoint);
+        self.session.skip_address();
     }
 
     /// Sends a request once.

@@ -133,7 +133,9 @@ fn report(outcome: Result<i64, CommitError>, id: Option<&str>, streams: &mut Str
             Err(Failure::Request(format!("{}; nothing was written", reason(&error, id))))
         }
         (Err(error @ (CommitError::NotDone | CommitError::Denied | CommitError::IdClosed)), _)
-        | (Err(error @ CommitError::TooLarge { .. }), _) => Err(Failure::Request(reason(&error, id))),
+        | (Err(error @ (CommitError::Lost(_) | CommitError::TooLarge { .. })), _) => {
+            Err(Failure::Request(reason(&error, id)))
+        }
         (Err(CommitError::Unknown(_)), Some(id)) => exit(
             UNKNOWN_OUTCOME,
             &format!(
@@ -210,8 +212,10 @@ async fn step(txn: &mut Txn<ClusterStore>, line: &str) -> Result<Vec<(Bytes, Byt
             if delete.range_end.is_empty() {
                 txn.delete(delete.key);
             } else {
-                let found = txn.range(delete.key, delete.range_end).await?;
-                found.into_iter().for_each(|(key, _)| txn.delete(key));
+                // Deleting the range itself would need write permission for all of it.
+                for (key, _) in txn.range(delete.key, delete.range_end).await? {
+                    txn.delete(key);
+                }
             }
         }
         Some(Request::RequestRange(range)) => {

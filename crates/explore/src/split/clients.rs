@@ -15,6 +15,7 @@ use mvcc::{
 };
 use txn::{CommitProtocol, Entry, Prepare, Txn, TxnId};
 
+use super::commits::{CommitRequest, Commits};
 use super::store::{Store, fault};
 use super::{Budget, Config, Covered, Situation};
 use crate::shared::Shared;
@@ -43,18 +44,21 @@ pub(super) enum Request {
     Expire,
     End(GroupId, u64),
     RemoveLease,
+    Recorded(CommitRequest),
 }
 
 /// A transaction that has prepared in a source.
 #[derive(Clone, Hash)]
-struct Open {
-    txn: Txn,
-    key: usize,
-    revision: Revision,
+pub(super) struct Open {
+    pub(super) txn: Txn,
+    pub(super) key: usize,
+    pub(super) revision: Revision,
     /// What it writes; `None` if the vote refuses it.
-    branch: Option<Bytes>,
+    pub(super) branch: Option<Bytes>,
     /// Present once the other participant has finished it.
-    outcome: Option<txn::Outcome>,
+    pub(super) outcome: Option<txn::Outcome>,
+    /// Whether it has a commit record. It is then ordered, so its revision is final.
+    pub(super) has_record: bool,
 }
 
 /// The stores of all groups, and what their clients know.
@@ -71,7 +75,8 @@ pub(super) struct Cluster {
     /// The last revision that was issued.
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
-    open: Vec<Open>,
+    pub(super) open: Vec<Open>,
+    pub(super) commits: Commits,
     /// The groups that have applied the end of the lease since its notes last changed.
     ended: BTreeSet<GroupId>,
     /// The ends for the sources, by the notes from before the switch.
@@ -95,6 +100,7 @@ impl Cluster {
             revision: Revision(1),
             compacted: Revision(-1),
             open: Vec::new(),
+            commits: Commits::default(),
             ended: BTreeSet::new(),
             outdated_ends: Vec::new(),
             covered: Covered::default(),
@@ -110,6 +116,7 @@ impl Cluster {
             cluster.apply(source, Command::LeaseStep(LeaseStep::Copy(copy(&cluster).into_iter().collect())))?;
         }
         config.initial_keys.iter().try_for_each(|key| cluster.write(sources[key % 2], *key, true))?;
+        cluster.commits.since = cluster.revision;
         Ok(cluster)
     }
 
@@ -180,14 +187,19 @@ impl Cluster {
             requests.push(Request::Finish);
         } else if let Some(open) = self.open.first() {
             requests.push(Request::Abort);
-            requests
-                .extend(open.branch.iter().flat_map(|_| [false, true].map(|is_later| Request::Commit { is_later })));
+            if open.branch.is_some() {
+                requests.push(Request::Commit { is_later: false });
+                requests.extend((!open.has_record).then_some(Request::Commit { is_later: true }));
+            }
         } else if left.compactions > 0 && self.compacted < self.revision {
             requests.push(Request::Compact);
         }
         let can_sweep = |(_, store): &(&GroupId, &Shared<Store>)| self.compacted.0 > 0 && store.can_sweep();
         requests.extend(self.stores.iter().filter(can_sweep).map(|(group, _)| Request::Sweep(*group)));
         requests.extend(self.lease_requests(left));
+        if left.commits > 0 {
+            requests.extend(self.commit_requests().into_iter().map(Request::Recorded));
+        }
         requests
     }
 
@@ -228,6 +240,10 @@ impl Cluster {
             Request::Sweep(group) => self.store_mut(group).sweep(),
             Request::Expire => self.expire(),
             Request::End(group, number) => self.end(group, number),
+            Request::Recorded(request) => {
+                left.commits -= 1;
+                self.take_commit_request(request)
+            }
             Request::RemoveLease => {
                 let leases = self.lease_instances();
                 self.apply(GroupId::META, Command::LeaseStep(LeaseStep::Remove(leases))).map(drop)
@@ -235,8 +251,8 @@ impl Cluster {
         }
     }
 
-    /// Applies a command, at the next revision if it needs one. Returns `None` if it is rejected.
-    fn apply(&mut self, group: GroupId, command: Command) -> Result<Option<OutcomeResult>, String> {
+    /// Applies a command, at the next revision if it needs one.
+    pub(super) fn execute(&mut self, group: GroupId, command: Command) -> Result<OutcomeResult, String> {
         let is_stamped = group != GroupId::META && command.needs_revision();
         let revision = Revision(self.revision.0 + i64::from(is_stamped));
         let command =
@@ -244,15 +260,20 @@ impl Cluster {
         let outcome = self.store_mut(group).apply(&command)?;
         self.revision = if group == GroupId::META { revision.max(outcome.revision) } else { revision };
         self.covered.add_if(outcome.result == OutcomeResult::Rejected(Reject::Moved), Situation::RequestMoved);
-        match outcome.result {
+        Ok(outcome.result)
+    }
+
+    /// Like [`Self::execute`], but returns `None` for an expected reject, and fails for any other.
+    pub(super) fn apply(&mut self, group: GroupId, command: Command) -> Result<Option<OutcomeResult>, String> {
+        match self.execute(group, command)? {
             OutcomeResult::Rejected(Reject::Moved) if self.sources.contains(&group) => Ok(None),
             OutcomeResult::Rejected(Reject::LeaseNotFound) => Ok(None),
-            OutcomeResult::Rejected(reject) => Err(format!("P4: group {} rejects {command:?}: {reject}", group.0)),
+            OutcomeResult::Rejected(reject) => Err(format!("P4: group {} rejects a request: {reject}", group.0)),
             result => Ok(Some(result)),
         }
     }
 
-    fn put(&self, key: usize) -> Put {
+    pub(super) fn put(&self, key: usize) -> Put {
         Put { key: self.names[key].clone(), value: Bytes::from_static(b"v"), lease: lease_of(key), ..Put::default() }
     }
 
@@ -285,10 +306,7 @@ impl Cluster {
                 operations: part.encode(),
                 isolation: ::txn::Isolation::Locking,
             };
-            self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
-            let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
-            let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);
-            evaluations.push(Evaluation::decode(vote.ok_or("P4: a prepare gets no vote")?.evaluation).map_err(fault)?);
+            evaluations.push(self.vote(source, prepare)?);
         }
         let branch = cross_partition::choose_branches(&evaluations).ok().map(|chosen| chosen.encode());
         self.covered.add_if(branch.is_none(), Situation::PrepareRefused);
@@ -299,12 +317,21 @@ impl Cluster {
             revision,
             branch: branch.clone(),
             outcome: None,
+            has_record: false,
         }));
         Ok(())
     }
 
+    pub(super) fn vote(&mut self, source: GroupId, prepare: Prepare) -> Result<Evaluation, String> {
+        let id = prepare.txn.id;
+        self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
+        let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
+        let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);
+        Evaluation::decode(vote.ok_or("P4: a prepare gets no vote")?.evaluation).map_err(fault)
+    }
+
     fn finish(&mut self, commits_later: Option<bool>) -> Result<(), String> {
-        let Open { txn, key, revision, branch, outcome } = self.open.remove(0);
+        let Open { txn, key, revision, branch, outcome, has_record } = self.open.remove(0);
         let outcome = outcome.unwrap_or_else(|| {
             commits_later.zip(branch).map_or(txn::Outcome::Aborted, |(is_later, branch)| {
                 self.revision.0 += i64::from(is_later);
@@ -314,6 +341,9 @@ impl Cluster {
         let other = self.open.first_mut().filter(|other| other.txn == txn).map(|it| it.outcome = Some(outcome.clone()));
         if let txn::Outcome::Committed { revision, .. } = outcome {
             self.history[key].insert(revision, true);
+            if has_record {
+                self.commits.on_applied(key, revision)?;
+            }
             let is_sealed = matches!(self.store(self.sources[key]).state().split, SplitState::Sealed(..));
             self.covered.add_if(is_sealed, Situation::CommitAfterSeal);
             self.covered.add_if(other.is_some(), Situation::CommitInBothSources);

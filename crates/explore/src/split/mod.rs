@@ -3,12 +3,13 @@
 //!
 //! Invariant: the checked code is the code that a node runs: `node::split::Copier`, the machines of `mvcc` and the
 //! transitions of `placement::Topology`. `world` has the copiers and the topology, `clients` the requests,
-//! `invariants` what they must observe, and `store` one group.
+//! `commits` those with commit records, `invariants` what they must observe, and `store` one group.
 //!
 //! Each group is one log that applies an entry at once. A proposal is applied at any later time, or never. Not
 //! modelled: elections, disks, watches, added rules, and several splits in a row.
 
 mod clients;
+mod commits;
 mod invariants;
 mod sets;
 pub(crate) mod store;
@@ -17,8 +18,8 @@ mod world;
 
 use crate::breadth;
 pub use crate::breadth::Counterexample;
-pub use sets::{for_defect, small};
-pub use walk::walk;
+pub use sets::{for_defect, small, two_commit_requests};
+pub use walk::{walk, walk_with_commits};
 use world::State;
 
 /// What is split or merged.
@@ -55,6 +56,8 @@ struct Budget {
     /// Puts and deletions.
     writes: u8,
     transactions: u8,
+    /// Commits with a record, their settlements, and expiries of records.
+    commits: u8,
     /// Each may be followed by a sweep.
     compactions: u8,
     /// The lease expires.
@@ -98,6 +101,12 @@ breadth::situations! {
     CommitInBothSources,
     /// The sources of a merge have different compaction floors at the switch.
     MergedUnequalFloors,
+    /// A target has settled a commit as committed.
+    SettledInTarget,
+    /// A target has refused a commit that was settled as not committed.
+    PreventedInTarget,
+    /// A target cannot settle a commit, because its record may have expired.
+    ExpiredInTarget,
 }
 
 /// The result of a search.

@@ -18,10 +18,13 @@ pub fn small(source: Source) -> Vec<Config> {
         budget,
         goals,
     };
+    let commit =
+        search("commit", Budget { commits: 1, ..none }, &[Situation::SettledInTarget, Situation::PreventedInTarget]);
     if source == Source::Pair {
         let (write, transaction) = (Budget { writes: 1, ..none }, Budget { transactions: 1, ..none });
         let late = Budget { timeouts: 1, plans: 1, ..none };
         return vec![
+            commit,
             search("write", write, &[Situation::Completed, Situation::RequestMoved]),
             search("compaction", Budget { compactions: 1, ..none }, &[Situation::MergedUnequalFloors]),
             Config {
@@ -38,6 +41,7 @@ pub fn small(source: Source) -> Vec<Config> {
         ];
     }
     let mut searches = vec![
+        commit,
         Config {
             page_events_max: 2,
             ..search(
@@ -71,6 +75,13 @@ pub fn small(source: Source) -> Vec<Config> {
     searches
 }
 
+/// The search `commit` with a second request, such as an expiry or the next commit of the ID.
+#[must_use]
+pub fn two_commit_requests(source: Source) -> Config {
+    let budget = Budget { commits: 2, ..Budget::default() };
+    Config { name: "two-commit-requests", budget, goals: &[Situation::ExpiredInTarget], ..small(source).swap_remove(0) }
+}
+
 /// The search that finds a defect; `None` if only walks do.
 #[must_use]
 pub fn for_defect(defect: Defect) -> Option<Config> {
@@ -85,6 +96,10 @@ pub fn for_defect(defect: Defect) -> Option<Config> {
         Defect::MergedEventsCollide => (Source::Pair, "transaction"),
         Defect::MergedAtLowerFloor => (Source::Pair, "compaction"),
         Defect::UpperNotesNotInherited => (Source::Pair, "lease"),
+        Defect::SettlementNotStored | Defect::RecordsNotInherited => (Source::Partition, "commit"),
+        Defect::RecordFloorNotRaised | Defect::SettlePassesQueue => {
+            return Some(two_commit_requests(Source::Partition));
+        }
         _ => return None,
     };
     small(source).into_iter().find(|config| config.name == name)

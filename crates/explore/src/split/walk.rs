@@ -22,6 +22,23 @@ const HEALING_STEPS_MAX: usize = 3000;
 pub fn walk(source: Source, seed: u64) -> Result<Vec<Situation>, Counterexample> {
     let mut random = Prng::new(seed);
     let config = config(source, &mut random);
+    run(config, random, seed)
+}
+
+/// Like [`walk`], with commit records instead of transactions that take locks.
+///
+/// # Errors
+/// An invariant was violated.
+pub fn walk_with_commits(source: Source, seed: u64) -> Result<Vec<Situation>, Counterexample> {
+    let mut random = Prng::new(seed);
+    let mut config = config(source, &mut random);
+    config.budget.transactions = 0;
+    config.budget.commits = 2 + random.below(7) as u8;
+    run(config, random, seed)
+}
+
+fn run(config: Config, random: Prng, seed: u64) -> Result<Vec<Situation>, Counterexample> {
+    let source = config.source;
     let mut walk = Walk { state: State::initial(&config), config, random, taken: Vec::new(), situations: 0 };
     match walk.run() {
         Ok(()) => Ok(Situation::ALL.iter().copied().filter(|it| it.is_in(walk.situations)).collect()),
@@ -37,6 +54,7 @@ fn config(source: Source, random: &mut Prng) -> Config {
     let budget = Budget {
         writes: up_to(12),
         transactions: up_to(4),
+        commits: 0,
         compactions: up_to(2),
         expiries: up_to(1),
         elections: up_to(3),
@@ -104,7 +122,7 @@ const fn weight(step: &Step) -> u64 {
         Step::Decide(_) | Step::Apply(_) | Step::StartAttempt => 60,
         Step::Request(Request::Sweep(_) | Request::End(..) | Request::RemoveLease) | Step::CatchUp { .. } => 12,
         Step::TimeOut(_) | Step::Request(Request::Compact) => 8,
-        Step::Elect(_) | Step::Stall(_) | Step::Request(Request::Prepare(_)) => 4,
+        Step::Elect(_) | Step::Stall(_) | Step::Request(Request::Prepare(_) | Request::Recorded(_)) => 4,
         Step::Request(Request::Put(..) | Request::Commit { .. } | Request::Finish) | Step::Plan => 3,
         Step::Request(Request::Delete(..) | Request::Abort | Request::Expire) | Step::Cancel => 2,
     }

@@ -173,8 +173,12 @@ impl Model for State {
         let mut next = self.clone();
         next.take(config, step)?;
         let (before, after) = (&self.cluster, &next.cluster);
-        if before.stores != after.stores || before.history != after.history {
+        let has_changed = before.stores != after.stores || before.history != after.history;
+        if has_changed || before.commits != after.commits {
             invariants::check(after)?;
+            if config.budget.commits > 0 {
+                next.cluster.probe_commits()?;
+            }
         }
         let is_complete = next.is_complete();
         next.cluster.covered.add_if(is_complete, Situation::Completed);

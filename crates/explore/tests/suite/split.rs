@@ -1,7 +1,7 @@
 //! Model checks of splits and merges: the design holds for each kind of source, and each planted defect is found.
 
 use base::planted::{Defect, plant};
-use explore::split::{Situation, Source, for_defect, run, small, walk};
+use explore::split::{Config, Situation, Source, for_defect, run, small, two_commit_requests, walk, walk_with_commits};
 
 /// The walks of each source, unless `SINEW_SPLIT_WALKS` sets another number.
 const WALKS: u64 = 1000;
@@ -9,9 +9,13 @@ const WALKS: u64 = 1000;
 const DEFECT_WALKS_MAX: u64 = 20_000;
 const OF_MERGES: [Situation; 2] = [Situation::CommitInBothSources, Situation::MergedUnequalFloors];
 
-#[expect(clippy::print_stdout, reason = "test output")]
 fn exhaust(source: Source) {
-    for config in small(source) {
+    exhaust_each(source, small(source));
+}
+
+#[expect(clippy::print_stdout, reason = "test output")]
+fn exhaust_each(source: Source, searches: Vec<Config>) {
+    for config in searches {
         let start = std::time::Instant::now();
         let report = run(&config);
         if let Some(counterexample) = &report.counterexample {
@@ -26,8 +30,9 @@ fn exhaust(source: Source) {
 fn missed_by_walks(source: Source) -> Vec<Situation> {
     let count = std::env::var("SINEW_SPLIT_WALKS").map_or(WALKS, |count| count.parse().expect("a number"));
     let mut missed = Situation::ALL.to_vec();
-    for seed in 0..count {
-        let covered = walk(source, seed).unwrap_or_else(|counterexample| panic!("{counterexample}"));
+    let with_commits = (0..count / 10).map(|seed| walk_with_commits(source, seed));
+    for result in (0..count).map(|seed| walk(source, seed)).chain(with_commits) {
+        let covered = result.unwrap_or_else(|counterexample| panic!("{counterexample}"));
         missed.retain(|situation| !covered.contains(situation));
     }
     missed
@@ -139,8 +144,36 @@ fn g14_lease_of_the_upper_source_that_is_not_noted_for_the_target_is_found() {
     must_find(Defect::UpperNotesNotInherited, "P3:");
 }
 
+#[test]
+fn g17_target_without_the_commit_records_is_found() {
+    must_find(Defect::RecordsNotInherited, "P7:");
+}
+
+#[test]
+fn x50_settlement_that_is_not_stored_is_found() {
+    must_find(Defect::SettlementNotStored, "P7:");
+}
+
+#[test]
+fn x51_expiry_that_leaves_the_floor_is_found() {
+    must_find(Defect::RecordFloorNotRaised, "P7:");
+}
+
+#[test]
+fn x52_settlement_that_passes_its_queued_commit_is_found() {
+    must_find(Defect::SettlePassesQueue, "P7:");
+}
+
 mod soak {
     use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn commit_records_expire_and_are_replaced_safely_during_a_split() {
+        for source in [Source::Partition, Source::FirstGroup] {
+            exhaust_each(source, vec![two_commit_requests(source)]);
+        }
+    }
 
     #[test]
     #[ignore = "soak"]

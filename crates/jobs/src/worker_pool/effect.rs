@@ -39,6 +39,8 @@ pub enum Effect {
 pub enum StopReason {
     /// Another worker holds the task, or may hold it.
     Lost,
+    /// Another pool has adopted the run. A worker that is still connected keeps it by naming it on a new stream.
+    Moved,
     /// The run exceeded the job's timeout.
     Late,
     /// The job was cancelled.

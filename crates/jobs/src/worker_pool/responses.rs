@@ -5,10 +5,40 @@
 use base::Revision;
 use mvcc::TxnResult;
 
-use super::{Effect, End, Held, PendingStep, RETRY_MS, Session, Step, StopReason, StoreResponse, WorkerPool};
+use super::{Effect, End, Held, PendingStep, RETRY_MS, Step, StopReason, StoreResponse, WorkerPool};
 use crate::batch;
 use crate::record::Holder;
 use crate::task::{self, IdleTask, Outcome, Run};
+
+/// What a pool may do with a run after a step has failed its guard.
+enum Ownership {
+    /// Repeat the step: this pool may still change the run.
+    Kept,
+    /// Nothing: another pool has adopted the run.
+    Moved,
+    /// Nothing: the run has ended.
+    Ended,
+}
+
+impl Held {
+    /// Updates the run from the response to a failed adoption, or to a failed report without a result.
+    fn refresh(&mut self, result: &TxnResult, effects: &mut Vec<Effect>) -> Ownership {
+        match task::stored_run(&self.run, result) {
+            Ok(Some(stored))
+                if stored.changed == self.run.changed || self.sessions.contains(&stored.holder.session) =>
+            {
+                self.run = stored;
+                Ownership::Kept
+            }
+            Ok(Some(_)) => Ownership::Moved,
+            Ok(None) => Ownership::Ended,
+            Err(damaged) => {
+                effects.push(Effect::Warn(damaged.to_string()));
+                Ownership::Ended
+            }
+        }
+    }
+}
 
 impl WorkerPool {
     /// Handles the response to the write with this number.
@@ -56,8 +86,7 @@ impl WorkerPool {
                     self.effects.push(Effect::Warn(format!("the result of task {index:08x} was refused: {reason}")));
                     self.push(Step::Report(index));
                 } else {
-                    self.effects.push(Effect::Stop(index, held.run.token, StopReason::Lost));
-                    self.drop_run(index);
+                    self.stop_and_drop(index, StopReason::Lost);
                     self.effects.push(Effect::Warn(format!("task {index:08x} cannot be released: {reason}")));
                 }
             }
@@ -73,23 +102,42 @@ impl WorkerPool {
         Some(held.run)
     }
 
+    fn stop_and_drop(&mut self, index: u32, reason: StopReason) {
+        if let Some(run) = self.drop_run(index) {
+            self.effects.push(Effect::Stop(index, run.token, reason));
+            // Scans skipped the task while it was held.
+            self.is_woken = true;
+        }
+    }
+
     fn settle(&mut self, pending: PendingStep, revision: Revision, result: &TxnResult) {
         match pending.step {
             Step::SetAside(_) => {}
             Step::Claim(idle, holder) => self.settle_claim(&idle, &holder, revision, result),
             Step::Report(index) => self.settle_report(index, result),
-            Step::Adopt(index, session) => {
-                let Some(held) = self.held.get_mut(&index).filter(|held| held.end.is_none()) else { return };
-                match task::adopted(&held.run, result) {
-                    Some(true) => held.run.holder.session = session,
-                    // That session has expired too; the next one adopts the run.
-                    Some(false) => {}
-                    None => {
-                        let token = held.run.token;
-                        self.drop_run(index);
-                        self.effects.push(Effect::Stop(index, token, StopReason::Lost));
-                    }
-                }
+            Step::Adopt(index, token, session) => self.settle_adoption(index, token, session, revision, result),
+        }
+    }
+
+    fn settle_adoption(
+        &mut self,
+        index: u32,
+        token: Revision,
+        session: String,
+        revision: Revision,
+        result: &TxnResult,
+    ) {
+        let Some(held) = self.held.get_mut(&index).filter(|held| held.run.token == token) else { return };
+        if result.succeeded {
+            held.run.holder.session = session;
+            held.run.changed = revision;
+        } else if held.end.is_none() {
+            match held.refresh(result, &mut self.effects) {
+                Ownership::Kept if task::has_session(result) => self.push(Step::Adopt(index, token, session)),
+                // That session has expired too; the next one adopts the run.
+                Ownership::Kept => {}
+                Ownership::Moved => self.stop_and_drop(index, StopReason::Moved),
+                Ownership::Ended => self.stop_and_drop(index, StopReason::Lost),
             }
         }
     }
@@ -105,28 +153,26 @@ impl WorkerPool {
             }
         };
         let (index, token) = (run.index, run.token);
-        let is_wanted = self.idle_workers > 0;
-        self.held.insert(index, Held::new(run.clone()));
+        let is_wanted = self.idle_workers > 0 && !self.is_closing;
+        self.held.insert(index, Held { sessions: [holder.session.clone()].into(), ..Held::new(run.clone()) });
         if !is_wanted {
             return self.finished(index, token, End::Released);
         }
         self.idle_workers -= 1;
         self.effects.push(Effect::Start(Box::new(run)));
-        if let Session::Open(id) = &self.session
-            && *id != holder.session
-        {
-            self.push(Step::Adopt(index, id.clone()));
+        if !self.has_session(&holder.session) {
+            self.push_adoption(index);
         }
     }
 
     fn settle_report(&mut self, index: u32, result: &TxnResult) {
         let Some(held) = self.held.get_mut(&index) else { return };
-        if let (Some(End::Lost), false, Session::Open(id)) = (&held.end, result.succeeded, &self.session)
-            && *id != held.run.holder.session
-        {
-            // This pool's own session may hold the run, through an adoption whose response timed out.
-            held.run.holder.session.clone_from(id);
-            return self.push(Step::Report(index));
+        if !result.succeeded && !matches!(held.end, Some(End::Done(..))) {
+            match held.refresh(result, &mut self.effects) {
+                Ownership::Kept => return self.push(Step::Report(index)),
+                Ownership::Moved => return self.stop_and_drop(index, StopReason::Moved),
+                Ownership::Ended => {}
+            }
         }
         let outcome = match &held.end {
             Some(End::Done(..)) => task::committed(&self.lane, &held.run, result),

@@ -17,6 +17,8 @@ use crate::txn;
 const LOWEST_EVERY: usize = 16;
 /// Error texts are truncated to this size.
 const ERROR_BYTES_MAX: usize = 4096;
+/// The error of a dismissed run that must not be repeated.
+const DISMISSED: &str = "its worker lost its lock or lacks a permission; it may have run";
 
 impl WorkerPool {
     /// Sends the pending steps, and as many claims as fit. Returns whether anything was sent.
@@ -115,32 +117,43 @@ impl WorkerPool {
         match &pending.step {
             Step::Claim(idle, holder) => Some(task::claim_again(&self.lane, idle, holder)),
             Step::SetAside(idle) => Some(task::set_aside(&self.lane, idle, idle.past.key.as_ref()?)),
-            Step::Adopt(index, session) => {
-                let held = self.held.get(index).filter(|held| held.end.is_none())?;
-                Some(task::adopt(&self.lane, &held.run, session))
+            Step::Adopt(index, token, session) => {
+                let held = self.held.get(index).filter(|held| held.run.token == *token && held.end.is_none())?;
+                self.has_session(session).then(|| task::adopt(&self.lane, &held.run, session))
             }
-            Step::Report(index) => {
-                let held = self.held.get(index)?;
-                let (run, past) = (&held.run, &held.run.holder.past);
-                Some(match held.end.as_ref()? {
-                    End::Done(result, changes) => task::commit(&self.lane, run, result, changes),
-                    End::Released => task::put_back(&self.lane, run, &State::Ready { priority: past.priority }, past),
-                    End::Failed(error, is_final) => {
-                        let past = TaskHistory { errors: past.errors + 1, error: shortened(error), ..past.clone() };
-                        let to =
-                            if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) };
-                        let committed = held.is_refused.then(|| txn::get(self.lane.state(&State::Committed, *index)));
-                        Txn { failure: committed.into_iter().collect(), ..task::put_back(&self.lane, run, &to, &past) }
-                    }
-                    End::Lost => {
-                        let past =
-                            TaskHistory { losses: past.losses + 1, error: task::LOST.to_owned(), ..past.clone() };
-                        let to = after(&self.record, &past, unix_ms, &mut self.prng);
-                        task::abandon(&self.lane, run, &to, &past)
-                    }
-                })
-            }
+            Step::Report(index) => self.report(*index, unix_ms),
         }
+    }
+
+    fn report(&mut self, index: u32, unix_ms: u64) -> Option<Txn> {
+        let held = self.held.get_mut(&index)?;
+        let end = held.end.as_mut()?;
+        // This cannot happen earlier, because the response to a report in flight is parsed according to its end.
+        if self.is_dismissed && matches!(end, End::Done(..) | End::Failed(..)) {
+            held.is_refused |= matches!(end, End::Done(..));
+            *end =
+                if self.record.job.rules.tries > 1 { End::Released } else { End::Failed(DISMISSED.to_owned(), true) };
+        }
+        let mut past = held.run.holder.past.clone();
+        let to = match &*end {
+            End::Done(result, changes) => return Some(task::commit(&self.lane, &held.run, result, changes)),
+            End::Released => State::Ready { priority: past.priority },
+            End::Failed(error, is_final) => {
+                past.errors += 1;
+                past.error = shortened(error);
+                if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) }
+            }
+            End::Lost => {
+                past.losses += 1;
+                task::LOST.clone_into(&mut past.error);
+                after(&self.record, &past, unix_ms, &mut self.prng)
+            }
+        };
+        let mut report = task::abandon(&self.lane, &held.run, &to, &past);
+        if held.is_refused {
+            report.failure.insert(0, txn::get(self.lane.state(&State::Committed, index)));
+        }
+        Some(report)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Step-by-step scenarios on a store without faults.
 
 use base::Prng;
+use base::planted::{Defect, plant};
 use jobs::keys::State;
 use jobs::retention::{Now, Retention};
 use jobs::{
@@ -82,6 +83,12 @@ impl Stage {
         }
     }
 
+    /// The worker of task 0 connects to this pool.
+    fn hello(&self, pool: &mut WorkerPool) {
+        let stored = self.store.get(pool.lane().state(&State::Running, 0)).expect("it is running");
+        assert!(pool.adopt(Run::read(0, &stored).expect("readable")));
+    }
+
     /// Does one task, and returns its priority.
     fn work(&mut self, pool: &mut WorkerPool) -> u8 {
         let run = self.start(pool);
@@ -141,14 +148,82 @@ fn only_the_latest_pool_of_a_worker_can_report_it_lost() {
         stage.turn(&mut last);
         if comes_back {
             std::mem::swap(&mut left, &mut last);
-            let stored = stage.store.get(last.lane().state(&State::Running, 0)).unwrap();
-            assert!(last.adopt(Run::read(0, &stored).unwrap()));
+            stage.hello(&mut last);
             stage.turn(&mut last);
         }
         for (mut pool, running) in [(left, 1), (last, 0)] {
             pool.finished(0, run.token, End::Lost);
             stage.turn(&mut pool);
             assert_eq!((stage.counts("a").running, pool.is_done()), (running, true));
+        }
+    }
+}
+
+#[test]
+fn a_resumed_pool_leaves_a_moved_run_alone() {
+    for (defect, running) in [(Some(Defect::StaleAdoption), 0), (None, 1)] {
+        plant(defect);
+        let mut stage = Stage::new();
+        stage.submit("a", Rules::default(), &[0]);
+        let mut paused = stage.pool("a");
+        let mut current = stage.pool("a");
+        let run = stage.start(&mut paused);
+        stage.hello(&mut current);
+        stage.turn(&mut current);
+        paused.session_lost(stage.now_ms);
+        stage.turn(&mut paused);
+        paused.finished(0, run.token, End::Released);
+        stage.turn(&mut paused);
+        assert_eq!(stage.counts("a").running, running, "{defect:?}");
+    }
+}
+
+#[test]
+fn a_delayed_adoption_does_not_take_a_run_that_has_returned() {
+    let mut stage = Stage::new();
+    stage.submit("a", Rules::default(), &[0]);
+    let mut first = stage.pool("a");
+    let mut paused = stage.pool("a");
+    let run = stage.start(&mut first);
+    stage.hello(&mut paused);
+    stage.hello(&mut first);
+    assert_eq!(stage.turn(&mut first), []);
+    assert_eq!(stage.turn(&mut paused), [Effect::Stop(0, run.token, StopReason::Moved)]);
+}
+
+#[test]
+fn a_pool_keeps_a_run_whose_adoption_got_no_response() {
+    let mut stage = Stage::new();
+    stage.submit("a", Rules::default(), &[0]);
+    let mut pool = stage.pool("a");
+    let run = stage.start(&mut pool);
+    stage.hello(&mut pool);
+    let Some(Effect::Write(number, adoption)) = pool.poll(stage.now_ms).pop() else { panic!("no adoption") };
+    stage.store.apply(adoption);
+    pool.on_response(number, StoreResponse::Unknown, stage.now_ms);
+    pool.session_lost(stage.now_ms);
+    assert_eq!(stage.turn(&mut pool), []);
+    pool.finished(0, run.token, End::Released);
+    assert_eq!(stage.turn(&mut pool), [Effect::Reported(0, run.token, Outcome::Done(None))]);
+}
+
+#[test]
+fn a_dismissed_pool_uses_up_no_attempt_unless_a_task_must_not_run_twice() {
+    for end in [End::Done("".into(), Changes::default()), End::interrupted()] {
+        for tries in [1, 2] {
+            let mut stage = Stage::new();
+            stage.submit("a", Rules { tries, ..Rules::default() }, &[0]);
+            let mut pool = stage.pool("a");
+            let run = stage.start(&mut pool);
+            pool.finished(0, run.token, end.clone());
+            pool.dismiss();
+            stage.turn(&mut pool);
+            assert!(pool.is_done());
+            if tries == 1 {
+                assert_eq!(stage.counts("a").failed, 1);
+            } else {
+                assert_eq!(stage.start(&mut stage.pool("a")).holder.past.tries(), 0);
+            }
         }
     }
 }

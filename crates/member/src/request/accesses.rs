@@ -47,6 +47,7 @@ pub fn of_command<'a>(command: &'a Command, each: &mut dyn FnMut(KeyAccess<'a>))
         Command::ByUser(by_user) => of_command(&by_user.command, each),
         Command::Stamped(stamped) => of_command(&stamped.command, each),
         Command::Compact(_)
+        | Command::Settle(_)
         | Command::LeaseGrant(_)
         | Command::LeaseRevoke(_)
         | Command::LeaseExpire(_)
@@ -72,7 +73,7 @@ pub(crate) fn of_txn<'a>(txn: &'a Txn, each: &mut dyn FnMut(KeyAccess<'a>)) {
             Op::Put(put) => each(write(&put.key, &EMPTY, put.value.len())),
             Op::DeleteRange(delete) => each(write(&delete.key, &delete.range_end, 0)),
             Op::Txn(nested) => of_txn(nested, each),
-            Op::Empty => {}
+            Op::Record(_) | Op::Empty => {}
         }
     }
 }
@@ -95,7 +96,7 @@ fn bytes_of_txn(txn: &Txn) -> usize {
         Op::Put(put) => put.key.len() + put.value.len(),
         Op::DeleteRange(delete) => delete.key.len() + delete.range_end.len(),
         Op::Txn(nested) => bytes_of_txn(nested),
-        Op::Empty => 0,
+        Op::Record(_) | Op::Empty => 0,
     });
     compares.chain(ops).sum()
 }

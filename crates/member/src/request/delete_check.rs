@@ -24,7 +24,7 @@ pub(super) async fn check(
         Command::Txn(txn) => accesses::operations(txn, &mut |op| match op {
             Op::DeleteRange(delete) => ranges.push((&delete.key, &delete.range_end)),
             Op::Put(put) => ranges.push((&put.key, &single)),
-            Op::Range(_) | Op::Txn(_) | Op::Empty => {}
+            Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => {}
         }),
         _ => {}
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::Revision;
-use mvcc::{Command, Limits, Op, OpResult, OutcomeResult, Txn, TxnResult};
+use mvcc::{Command, CommitRecord, Limits, Op, OpResult, OutcomeResult, Txn, TxnResult};
 
 use super::{Context, Fences, Reader, TxnRead, Writer};
 use crate::errors::{self, Error};
@@ -41,6 +41,28 @@ impl Kv {
     ) -> Result<(Revision, TxnResult), Error> {
         // The enclosing transaction must not count against the client's limits.
         txn.validate(&self.state.config.limits(context.is_large_txn))?;
+        self.guarded(context, txn, fences).await
+    }
+
+    /// Runs a transaction, and writes `record` if it succeeds. The record does not count against `--max-txn-ops`.
+    pub(super) async fn recorded_txn(
+        &self,
+        context: &Context,
+        mut txn: Txn,
+        record: CommitRecord,
+        fences: &Fences,
+    ) -> Result<(Revision, TxnResult), Error> {
+        let rejected = |reject| self.state.metrics.refusals.rejected(reject);
+        txn.validate(&self.state.config.limits(context.is_large_txn)).map_err(rejected)?;
+        txn.success.push(Op::Record(Box::new(record)));
+        if !fences.is_empty() {
+            return self.guarded(context, txn, fences).await;
+        }
+        txn.validate(&Limits { txn_ops_max: usize::MAX }).map_err(rejected)?;
+        txn_result(self.writer.write_validated(context, &Command::Txn(txn)).await?)
+    }
+
+    async fn guarded(&self, context: &Context, txn: Txn, fences: &Fences) -> Result<(Revision, TxnResult), Error> {
         let guarded = fences.guard(Op::Txn(txn));
         guarded.validate(&Limits { txn_ops_max: usize::MAX })?;
         let (revision, result) = if guarded.is_read_only() {

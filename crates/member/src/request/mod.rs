@@ -9,6 +9,7 @@
 //! | type | responsibility |
 //! |---|---|
 //! | `Holder` | the remote calls of other members, served from the local replicas |
+//! | [`Commits`] | transactions with commit records, and their settlement |
 //! | [`Kv`] | transactions, which may read or write, and fenced operations |
 //! | [`Leases`], [`Members`], [`Authenticator`], [`Inspector`] | leases, membership, tokens and users, load reports |
 //! | [`Importer`] | the steps of an import into a standby |
@@ -38,6 +39,7 @@ mod admission;
 mod authenticator;
 mod authorizer;
 mod backups;
+mod commits;
 mod context;
 mod delete_check;
 mod enrolment;
@@ -77,6 +79,7 @@ pub use ack::{Acks, CATCH_UP};
 pub use authenticator::Authenticator;
 pub use authorizer::Authorizer;
 pub use backups::{Backups, Contents, RemoteBackup};
+pub use commits::Commits;
 pub use context::{Context, parse_option};
 pub use enrolment::Enrolment;
 pub use feeds::Feeds;
@@ -168,6 +171,7 @@ pub struct RequestPath {
     pub reader: Arc<Reader>,
     pub writer: Arc<Writer>,
     pub kv: Arc<Kv>,
+    pub commits: Arc<Commits>,
     pub leases: Arc<Leases>,
     pub members: Arc<Members>,
     pub importer: Arc<Importer>,
@@ -240,8 +244,16 @@ impl RequestPath {
             writer: writer.clone(),
             peers: peers.clone(),
         });
+        let kv = Arc::new(Kv { state: state(), reader: reader.clone(), writer: writer.clone() });
         Self {
-            kv: Arc::new(Kv { state: state(), reader: reader.clone(), writer: writer.clone() }),
+            commits: Arc::new(Commits {
+                state: state(),
+                node: node.clone(),
+                authorizer: authorizer.clone(),
+                writer: writer.clone(),
+                kv: kv.clone(),
+            }),
+            kv,
             leases: Arc::new(Leases {
                 state: state(),
                 ids: shared.lease_ids.clone(),

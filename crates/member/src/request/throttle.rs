@@ -61,7 +61,8 @@ impl Throttle {
 
     /// Waits until a write may be proposed. Leases need no turn, and administration does not wait at all.
     pub(super) async fn admit_write(&self, context: &Context, command: &Command) -> Result<Option<Permit>, Error> {
-        let has_keys = matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_));
+        let has_keys =
+            matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Settle(_));
         if context.requester.account().is_none() || !has_keys && !matches!(command, Command::LeaseGrant(_)) {
             return Ok(None);
         }

@@ -9,6 +9,7 @@ use base::{Fault, Revision, limits};
 use crate::apply::writer::current_pairs;
 use crate::metadata::lease::accepts_keys;
 use crate::model::command::{Op, Put, RangeRequest, Txn};
+use crate::model::commit_record::CommitRecord;
 use crate::model::outcome::{OpOutcome, OpResult, Outcome, OutcomeResult, RangeResult, TxnResult};
 use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
@@ -49,6 +50,18 @@ impl<'a> Path<'a> {
         Ok(Self { succeeded, ops, nested })
     }
 
+    /// The [record](Txn::record) of the transaction, if the path reaches it.
+    pub(crate) fn record(&self) -> Option<&'a CommitRecord> {
+        if !self.succeeded {
+            return None;
+        }
+        match self.ops.last()? {
+            Op::Record(record) => Some(record),
+            Op::Txn(_) => self.nested.last()?.record(),
+            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) | Op::Empty => None,
+        }
+    }
+
     /// Whether every operation of the path can run. `view` and `state` are from before the transaction.
     pub(crate) fn check(&self, view: &dyn View, state: &State) -> Result<(), ReadError> {
         self.check_ops(view, state, &mut Deleted { spans: Vec::new(), bytes_left: limits::DELETE_BYTES_MAX })
@@ -78,6 +91,7 @@ impl<'a> Path<'a> {
                     let inner = nested.next().expect("one path for each nested transaction");
                     inner.check_ops(view, state, deleted)?;
                 }
+                Op::Record(_) => {}
                 Op::Empty => return Err(Reject::KeyNotFound.into()),
             }
         }
@@ -158,7 +172,7 @@ fn read_path(
                     result: OpResult::Txn(read_path(view, state, inner, budget, reserve)?),
                 }
             }
-            Op::Put(_) | Op::DeleteRange(_) | Op::Empty => unreachable!("the transaction is read-only"),
+            Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => unreachable!("the transaction is read-only"),
         });
     }
     Ok(TxnResult { succeeded: path.succeeded, responses })

@@ -4,10 +4,11 @@
 //! Invariant: this state is stored in the same engine as the keys, and changes in the same atomic batches.
 //!
 //! `journal` stores the last events of the cluster, and `replication` the history ID, the progress of backups and the
-//! fence. `quota_reserve` admits small writes beyond the quota.
+//! fence. `quota_reserve` admits small writes beyond the quota. `commit_records` keeps the outcomes of transactions.
 
 pub mod alarm;
 pub mod auth;
+pub mod commit_records;
 pub mod import;
 pub mod journal;
 pub mod lease;

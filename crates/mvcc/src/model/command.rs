@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use crate::model::alarm::Alarm;
 use crate::model::auth::{AuthChange, ByUser, Need};
+use crate::model::commit_record::CommitRecord;
 use crate::model::import::Import;
 use crate::model::journal::JournalAppend;
 use crate::model::limit::LimitChange;
@@ -28,6 +29,8 @@ pub enum Command {
     DeleteRange(DeleteRange),
     /// Compares, then one of two lists of operations, atomically at one revision.
     Txn(Txn),
+    /// Finds out whether the transaction with this record has committed, and prevents that otherwise.
+    Settle(Box<CommitRecord>),
     /// Raises the compaction floor.
     Compact(Compact),
     /// Grants a lease.
@@ -268,6 +271,8 @@ impl Command {
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
         match self {
+            Self::Txn(txn) if txn.record().is_some() => ClusterVersion::COMMIT_RECORDS,
+            Self::Settle(_) => ClusterVersion::COMMIT_RECORDS,
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
@@ -315,6 +320,7 @@ impl Command {
             Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
                 ClusterVersion::KEY_RANGES
             }
+            Self::Split(step) if matches!(**step, SplitStep::OpenWithRecords { .. }) => ClusterVersion::COMMIT_RECORDS,
             Self::Split(_) => ClusterVersion::SPLITS,
         }
     }
@@ -336,13 +342,14 @@ impl Command {
         }
     }
 
-    /// Whether it may write pairs, so that it needs a revision.
+    /// Whether it may write pairs or commit records, so that it needs a revision.
     #[must_use]
     pub fn needs_revision(&self) -> bool {
         match self {
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
+            | Self::Settle(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
             | Self::LeaseStep(LeaseStep::End(_)) => true,
@@ -381,6 +388,7 @@ impl Command {
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
+            | Self::Settle(_)
             | Self::Compact(_)
             | Self::LeaseStep(LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_) | LeaseStep::SealAll(_))
             | Self::ClusterVersion(_)
@@ -401,6 +409,7 @@ impl Command {
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
+            | Self::Settle(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
@@ -431,6 +440,16 @@ impl Command {
 const POINT_STEPS_MAX: usize = 8;
 
 impl Txn {
+    /// Its commit record, if it has one.
+    #[must_use]
+    pub fn record(&self) -> Option<&CommitRecord> {
+        match self.success.last()? {
+            Op::Record(record) => Some(record),
+            Op::Txn(nested) => nested.record(),
+            Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) | Op::Empty => None,
+        }
+    }
+
     /// Comparisons and operations, nested ones included.
     fn steps(&self) -> usize {
         let ops = self.success.iter().chain(&self.failure);
@@ -444,7 +463,7 @@ impl Txn {
             && self.success.iter().chain(&self.failure).all(|op| match op {
                 // An older revision may be after many newer ones.
                 Op::Range(range) => range.range_end.is_empty() && range.revision.0 <= 0,
-                Op::Put(_) | Op::Empty => true,
+                Op::Put(_) | Op::Record(_) | Op::Empty => true,
                 Op::DeleteRange(delete) => delete.range_end.is_empty(),
                 Op::Txn(nested) => nested.is_point(),
             })
@@ -456,7 +475,7 @@ impl Txn {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
             Op::Txn(nested) => nested.is_read_only(),
-            Op::Put(_) | Op::DeleteRange(_) | Op::Empty => false,
+            Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => false,
         })
     }
 }
@@ -472,6 +491,8 @@ pub enum Op {
     DeleteRange(DeleteRange),
     /// A nested transaction; its compares see the state before the outermost one.
     Txn(Txn),
+    /// Writes a commit record, and has no response. It must come last in the success branch, at each level.
+    Record(Box<CommitRecord>),
     /// The request named no operation. Validation rejects it; the variant exists so that errors come in etcd's order.
     Empty,
 }

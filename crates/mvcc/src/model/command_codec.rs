@@ -42,6 +42,7 @@ const RESERVE_REVISIONS: u8 = 20;
 const IMPORT: u8 = 22;
 const SPLIT: u8 = 23;
 const REPLICATION: u8 = 25;
+const RECORD: u8 = 30;
 
 codec!(enum Command {
     PUT => Put(put),
@@ -69,6 +70,7 @@ codec!(enum Command {
     26 => Journal(append),
     27 => Recovery(change, history),
     28 => LeaseEndLimit(bytes),
+    29 => Settle(record),
 } put(out) {
     Self::Transaction(entry) => {
         out.push(TRANSACTION);
@@ -83,15 +85,17 @@ codec!(enum Command {
     },
 });
 
-/// [`Command::since`] of a log entry. Puts, deletes and transactions are not decoded. A malformed entry counts as the
-/// first version, since no later one would accept it either.
+/// [`Command::since`] of a log entry. Puts and deletes are not decoded. A malformed entry counts as the first version,
+/// since no later one would accept it either.
 #[must_use]
 pub fn since(entry: &Bytes) -> ClusterVersion {
+    let decoded = || Command::decode(entry.clone()).map_or(ClusterVersion::FIRST, |command| command.since());
     match (entry.get(1), unwrapped(entry)) {
-        (Some(&(STAMPED | ROUTED)), [PUT | DELETE_RANGE | TXN, ..]) => ClusterVersion::PARTITIONS,
-        (Some(&BY_USER), [PUT | DELETE_RANGE | TXN, ..]) => ClusterVersion::USERS,
-        (_, [PUT | DELETE_RANGE | TXN, ..]) => ClusterVersion::FIRST,
-        _ => Command::decode(entry.clone()).map_or(ClusterVersion::FIRST, |command| command.since()),
+        (Some(&(STAMPED | ROUTED)), [PUT | DELETE_RANGE, ..]) => ClusterVersion::PARTITIONS,
+        (Some(&BY_USER), [PUT | DELETE_RANGE, ..]) => ClusterVersion::USERS,
+        (_, [PUT | DELETE_RANGE, ..]) => ClusterVersion::FIRST,
+        (Some(&ROUTED), [TXN, ..]) => decoded().max(ClusterVersion::PARTITIONS),
+        _ => decoded(),
     }
 }
 
@@ -225,6 +229,7 @@ impl Command {
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::ClusterVersion(_) | Self::ReserveRevisions(_) => 16,
             Self::LeaseGrant(_) | Self::Alarm(_) | Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => 24,
             Self::LeaseEndLimit(_) => 8,
+            Self::Settle(record) => record.key.len() + 64,
             Self::LeaseExpire(expire) => expire.leases.len() * 16 + 8,
             Self::LeaseCheckpoint(checkpoint) => checkpoint.leases.len() * 20 + 8,
             Self::LeaseStep(LeaseStep::Note(notes)) => notes.len() * 18 + 8,
@@ -394,6 +399,7 @@ impl Code for Op {
             Self::Put(put) => put!(out, PUT, put),
             Self::DeleteRange(delete) => put!(out, DELETE_RANGE, delete),
             Self::Txn(nested) => put!(out, TXN, nested),
+            Self::Record(record) => put!(out, RECORD, record),
             Self::Empty => out.push(EMPTY),
         }
     }
@@ -438,6 +444,7 @@ fn read_op(reader: &mut Reader, depth: usize, total: &mut usize) -> Result<Op, D
         PUT => Op::Put(reader.read("put")?),
         DELETE_RANGE => Op::DeleteRange(reader.read("delete")?),
         TXN => Op::Txn(read_txn(reader, depth + 1, total)?),
+        RECORD => Op::Record(reader.read("commit record")?),
         EMPTY => Op::Empty,
         _ => return Err(reader.error("operation kind")),
     })

@@ -17,6 +17,7 @@ pub mod alarm;
 pub mod auth;
 pub mod command;
 pub(crate) mod command_codec;
+pub mod commit_record;
 pub mod import;
 pub mod journal;
 pub mod limit;

@@ -28,6 +28,7 @@ impl Command {
             Self::ByUser(request) => request.command.space_bytes(),
             Self::Stamped(stamped) => stamped.command.space_bytes(),
             Self::DeleteRange(_)
+            | Self::Settle(_)
             | Self::Compact(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
@@ -61,7 +62,7 @@ fn txn_bytes(txn: &Txn) -> u64 {
             .map(|op| match op {
                 Op::Put(put) => put_bytes(put),
                 Op::Txn(nested) => txn_bytes(nested),
-                Op::Range(_) | Op::DeleteRange(_) | Op::Empty => 0,
+                Op::Range(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => 0,
             })
             .sum::<u64>()
     };

@@ -85,6 +85,8 @@ pub enum OutcomeResult {
     DeleteRange(DeleteResult),
     /// A transaction.
     Txn(TxnResult),
+    /// A settlement: the revision of the commit, or `None` if it has not happened and never will.
+    Settled(Option<Revision>),
     /// A compaction.
     Compact(CompactResult),
     /// A lease grant.

@@ -64,6 +64,7 @@ codec!(enum OutcomeResult {
     24 => Replication(is_accepted),
     25 => Journal(is_appended),
     26 => LeaseClosing(noted),
+    27 => Settled(committed_at),
 });
 codec!(struct KeyValue { key, create_revision, mod_revision, version, lease, value });
 codec!(struct PutResult { prev_kv });

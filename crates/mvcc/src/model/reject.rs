@@ -161,6 +161,12 @@ pub enum Reject {
     /// A queued transaction uses these keys. The member repeats the write as a transaction, so no client gets this.
     #[error("the write conflicts with a queued transaction")]
     Conflict,
+    /// The store may have had this commit record, and no longer knows. Clients get this and the next one as a status.
+    #[error("the commit record may have expired")]
+    RecordExpired,
+    /// The commit record was written or settled before.
+    #[error("the commit record was used before")]
+    RecordUsed,
 }
 
 /// Why a request failed.
@@ -193,7 +199,7 @@ pub enum Class {
 
 impl Reject {
     /// Every reject, in the order of the codes they are encoded with.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 45] = [
         Self::EmptyKey,
         Self::KeyNotFound,
         Self::ValueProvided,
@@ -237,6 +243,8 @@ impl Reject {
         Self::ImportRevisionTooLarge,
         Self::Fenced,
         Self::Conflict,
+        Self::RecordExpired,
+        Self::RecordUsed,
     ];
 
     /// The status it is sent as.
@@ -280,6 +288,8 @@ impl Reject {
             | Self::ImportFrozen
             | Self::Fenced
             | Self::Conflict
+            | Self::RecordExpired
+            | Self::RecordUsed
             | Self::Moved => Class::FailedPrecondition,
             Self::PermissionDenied => Class::PermissionDenied,
             Self::NoSpace => Class::ResourceExhausted,
@@ -332,6 +342,8 @@ impl Reject {
             Self::ImportRevisionTooLarge => 41,
             Self::Fenced => 42,
             Self::Conflict => 43,
+            Self::RecordExpired => 44,
+            Self::RecordUsed => 45,
         }
     }
 }
@@ -358,6 +370,6 @@ mod tests {
             assert_eq!(Reject::read(&mut Reader::new(vec![reject.code()].into()), "code"), Ok(reject));
         }
         assert!(Reject::read(&mut Reader::new(vec![0].into()), "code").is_err());
-        assert!(Reject::read(&mut Reader::new(vec![44].into()), "code").is_err());
+        assert!(Reject::read(&mut Reader::new(vec![46].into()), "code").is_err());
     }
 }

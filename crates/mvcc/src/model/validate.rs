@@ -41,6 +41,7 @@ impl Command {
             Self::Put(put) => put.validate(),
             Self::DeleteRange(delete) => delete.validate(),
             Self::Txn(txn) => txn.validate(limits),
+            Self::Settle(record) => check_span(&record.key, &Bytes::new()),
             Self::LeaseGrant(grant) => grant.validate(),
             Self::Import(step) => step.validate(),
             Self::Split(step) => step.validate(),
@@ -141,6 +142,7 @@ fn validate_level(txn: &Txn, ops_max: usize, depth: usize, total: &mut usize) ->
             Op::Put(put) => put.validate()?,
             Op::DeleteRange(delete) => delete.validate()?,
             Op::Txn(nested) => validate_level(nested, ops_max - widest, depth + 1, total)?,
+            Op::Record(record) => check_span(&record.key, &Bytes::new())?,
             Op::Empty => return Err(Reject::KeyNotFound),
         }
     }

@@ -23,7 +23,7 @@ impl Txn {
             && self.success.iter().chain(&self.failure).all(|op| match op {
                 Op::Range(range) => range.is_cheap(),
                 Op::Txn(inner) => inner.reads_are_cheap(),
-                Op::Put(_) | Op::DeleteRange(_) | Op::Empty => true,
+                Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => true,
             })
     }
 
@@ -34,7 +34,7 @@ impl Txn {
         let requested = ops.filter_map(|op| match op {
             Op::Range(range) => Some(range.revision),
             Op::Txn(inner) => Some(inner.latest_requested()),
-            Op::Put(_) | Op::DeleteRange(_) | Op::Empty => None,
+            Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => None,
         });
         requested.max().unwrap_or_default()
     }

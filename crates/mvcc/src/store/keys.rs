@@ -9,7 +9,8 @@
 //! n | member                           a member (see `metadata::member`)
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
 //!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
-//!                                      import (see `metadata::import`), retired groups, limits, copies, events
+//!                                      import (see `metadata::import`), retired groups, limits, copies, events,
+//!                                      commit records
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -36,6 +37,7 @@ use bytes::Bytes;
 use txn::TxnId;
 
 use crate::model::alarm::{Alarm, AlarmKind};
+use crate::model::commit_record::RecordId;
 use crate::model::span::{Span, end_of_prefix};
 
 const ALARM: u8 = b'a';
@@ -83,6 +85,8 @@ pub(crate) const LIMITS: &[u8] = b"mlimits";
 pub(crate) const REPLICATION: &[u8] = b"mcopies";
 /// The head of the journal of events. The keys of its entries begin with it (see `metadata::journal`).
 pub(crate) const JOURNAL: &[u8] = b"mevents";
+/// The head of the commit records. Their keys begin with it (see `metadata::commit_records`).
+pub(crate) const COMMIT_RECORDS: &[u8] = b"mcommits";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.
@@ -359,7 +363,20 @@ pub(crate) fn is_import(row_key: &[u8]) -> bool {
 
 /// Whether a row describes the operation of this cluster, so that no copy of its data may have it.
 pub(crate) fn is_operational(row_key: &[u8]) -> bool {
-    row_key == REPLICATION || row_key == LEASE_END_LIMIT || row_key.starts_with(JOURNAL)
+    row_key == REPLICATION
+        || row_key == LEASE_END_LIMIT
+        || row_key.starts_with(JOURNAL)
+        || row_key.starts_with(COMMIT_RECORDS)
+}
+
+/// The row of a commit record.
+pub(crate) fn commit_record(id: RecordId) -> Bytes {
+    [COMMIT_RECORDS, &id.0.to_be_bytes(), &id.1.to_be_bytes()].concat().into()
+}
+
+/// The bounds of all commit records, without their head.
+pub(crate) fn commit_record_bounds() -> (Bound<Bytes>, Bound<Bytes>) {
+    (Bound::Included(commit_record(RecordId(0, 0))), Bound::Excluded(end_of_prefix(COMMIT_RECORDS)))
 }
 
 /// The bounds of all rows about an import.

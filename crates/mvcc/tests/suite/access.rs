@@ -69,6 +69,7 @@ impl Hole {
                 Op::Put(put) => Op::Put(self.put(put)),
                 Op::DeleteRange(delete) => Op::DeleteRange(self.delete(delete)),
                 Op::Txn(nested) => Op::Txn(self.txn(nested)),
+                Op::Record(_) => unreachable!("commit records have tests of their own"),
                 Op::Empty => Op::Empty,
             })
             .collect()

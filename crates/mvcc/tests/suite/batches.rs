@@ -83,7 +83,7 @@ fn batchable(txn: Txn) -> Txn {
         }
         Op::DeleteRange(delete) => Op::DeleteRange(DeleteRange { range_end: Bytes::new(), ..delete }),
         Op::Txn(nested) => Op::Txn(batchable(nested)),
-        Op::Empty => Op::Range(get("a")),
+        Op::Record(_) | Op::Empty => Op::Range(get("a")),
     };
     Txn {
         compares: txn.compares.into_iter().map(|compare| Compare { range_end: Bytes::new(), ..compare }).collect(),

@@ -176,6 +176,30 @@ pub(crate) fn split_steps() -> [(SplitStep, &'static [u8]); 13] {
 }
 
 #[test]
+fn commit_records_have_these_bytes() {
+    let id = mvcc::RecordId(1, 2);
+    let record = mvcc::CommitRecord { key: bytes("k"), id, sequence: 3, since: Revision(1), rules: 4, time_s: 600 };
+    let settle = Command::Settle(Box::new(record.clone()));
+    let commit = Command::Txn(Txn { success: vec![Op::Record(Box::new(record))], ..Txn::default() });
+    check_command(&settle, b"\x01\x1d\x01k\x01\x02\x03\x02\x04\xd8\x04");
+    check_command(&commit, b"\x01\x03\0\x01\x1e\x01k\x01\x02\x03\x02\x04\xd8\x04\0");
+    let mut store = Store::new();
+    store.apply(&commit);
+    check_outcome(&store.apply(&settle), b"\x01\x02\x1b\x01\x02");
+
+    let view = mvcc::Engine::view(&store.engine);
+    let row = b"\x01\x02\x03\x02\x02\x01\x01k";
+    assert_eq!(view.get(b"mcommits").unwrap().unwrap(), &b"\0\0\x39\xd8\x04\x02"[..]);
+    assert_eq!(view.get(b"mcommits\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02").unwrap().unwrap(), &row[..]);
+    let (_, records) = mvcc::inherited_records(&*view, [GroupId(1)], &|_| GroupId(1)).unwrap().pop_first().unwrap();
+    let open = step(SplitStep::OpenWithRecords { side: None, opening: SplitOpening::default(), records });
+    check_command(&open, &[&b"\x01\x17\x0b\0\0\0\0\0\0\0\0\x01"[..], row].concat());
+    for command in [settle, commit, open] {
+        assert_eq!(mvcc::since(&command.encode_routed(1)).0, 6, "{command:?}");
+    }
+}
+
+#[test]
 fn splits_have_these_bytes() {
     for (next, golden) in split_steps() {
         let command = step(next);

@@ -223,6 +223,7 @@ impl Model {
                 self.cluster_version = self.cluster_version.max(cluster_version.0);
                 return Ok(OutcomeResult::ClusterVersion);
             }
+            Command::Settle(_) => unreachable!("commit records have tests of their own"),
             Command::Auth(_) | Command::ByUser(_) => unreachable!("users have tests of their own"),
             Command::ReserveRevisions(_)
             | Command::LeaseEndLimit(_)
@@ -362,7 +363,7 @@ impl Execution {
                 }
                 Op::DeleteRange(delete) => deleted.push((delete.key.clone(), delete.range_end.clone())),
                 Op::Txn(nested) => self.check_txn(nested, deleted)?,
-                Op::Empty => unreachable!(),
+                Op::Record(_) | Op::Empty => unreachable!(),
             }
         }
         Ok(())
@@ -430,7 +431,7 @@ impl Execution {
                     responses.push(OpOutcome { revision: Revision(0), result });
                     continue;
                 }
-                Op::Empty => unreachable!(),
+                Op::Record(_) | Op::Empty => unreachable!(),
             };
             responses.push(OpOutcome { revision: Revision(self.revision_now()), result });
         }
@@ -566,6 +567,7 @@ pub(crate) fn validate(command: &Command, ops_max: usize) -> Result<(), Reject> 
         | Command::Import(_)
         | Command::Split(_)
         | Command::Rule(_)
+        | Command::Settle(_)
         | Command::Auth(_)
         | Command::ByUser(_)
         | Command::Stamped(_) => Ok(()),
@@ -616,7 +618,7 @@ fn validate_txn(txn: &Txn, ops_max: usize) -> Result<(), Reject> {
             Op::Put(put) => validate_put(put)?,
             Op::DeleteRange(delete) => validate(&Command::DeleteRange(delete.clone()), 0)?,
             Op::Txn(nested) => validate_txn(nested, ops_max - width)?,
-            Op::Empty => return Err(Reject::KeyNotFound),
+            Op::Record(_) | Op::Empty => return Err(Reject::KeyNotFound),
         }
     }
     Ok(())

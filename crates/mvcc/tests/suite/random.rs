@@ -92,6 +92,7 @@ fn random_requests_reach_every_refusal_and_every_kind_of_row() {
                 | OutcomeResult::LeaseSeal(_)
                 | OutcomeResult::Auth
                 | OutcomeResult::Rule
+                | OutcomeResult::Settled(_)
                 | OutcomeResult::Transaction
                 | OutcomeResult::ResponseTooLarge => {}
             }

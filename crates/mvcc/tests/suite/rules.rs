@@ -2,6 +2,7 @@
 
 mod alarms;
 mod auth;
+mod commit_records;
 mod counts;
 mod groups;
 mod history;

@@ -24,7 +24,11 @@ use crate::revision_oracle::{Authorization, split_authorized};
 pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
     let (authorized, payload) = split_authorized(&body);
     let outcome = match (partitions, authorized, Command::decode(payload.clone())) {
-        (&[partition], Some(_), Ok(command @ (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_)))) => {
+        (
+            &[partition],
+            Some(_),
+            Ok(command @ (Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Settle(_))),
+        ) => {
             host.admit(partition, &command, &payload)?;
             propose(host, partition, &command, body).await?
         }

@@ -19,7 +19,7 @@ use crate::member::{Failure, HostError};
 use crate::revision_oracle::Authorization;
 use crate::routing::{self, Route, Routing};
 
-/// How long, and how often, a conflicting write is repeated if it is too large to queue.
+/// How long, and how often, a conflicting write is repeated if it cannot queue.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -101,6 +101,9 @@ async fn attempt<H: Host>(
             if outcome.result != OutcomeResult::Rejected(Reject::Conflict) {
                 return Ok(outcome);
             }
+            if matches!(command, Command::Settle(_)) {
+                return Box::pin(repeat_while_conflicting(host, write)).await;
+            }
             Box::pin(join_queue(host, Transaction::new(command, routing, authorized), write)).await
         }
         Route::CrossPartition => Box::pin(Transaction::new(command, routing, authorized).admit_and_run(host)).await,
@@ -125,6 +128,13 @@ where
             return Ok(outcome);
         }
     }
+    repeat_while_conflicting(host, write).await
+}
+
+async fn repeat_while_conflicting<H: Host, W>(host: &H, write: impl Fn() -> W) -> Result<Outcome, H::Error>
+where
+    W: Future<Output = Result<Outcome, H::Error>>,
+{
     let deadline = host.now() + CONFLICT_TIMEOUT;
     while host.now() < deadline {
         let outcome = write().await?;

@@ -33,6 +33,7 @@ pub fn of_command(routing: &Routing, command: &Command) -> Route {
         Command::Put(put) => routing.reach(&put.key, b"", LATEST),
         Command::DeleteRange(delete) => routing.reach(&delete.key, &delete.range_end, LATEST),
         Command::Txn(txn) => of_txn(routing, txn),
+        Command::Settle(record) => routing.reach(&record.key, b"", LATEST),
         Command::Compact(compact) => return Route::EveryPartition { floor: compact.revision },
         Command::ByUser(request) => return of_command(routing, &request.command),
         Command::Stamped(stamped) => return of_command(routing, &stamped.command),
@@ -71,6 +72,7 @@ fn add_reaches(routing: &Routing, txn: &Txn, reached: &mut Vec<Reach>) {
             Op::Put(put) => reached.push(routing.reach(&put.key, b"", LATEST)),
             Op::DeleteRange(delete) => reached.push(of(&delete.key, &delete.range_end, LATEST)),
             Op::Txn(nested) => add_reaches(routing, nested, reached),
+            Op::Record(record) => reached.push(routing.reach(&record.key, b"", LATEST)),
             Op::Empty => {}
         }
     }

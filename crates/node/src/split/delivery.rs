@@ -38,7 +38,9 @@ pub(super) fn space_bytes(command: &Command) -> Option<u64> {
     let Command::Split(step) = command else { return None };
     match &**step {
         SplitStep::Copy(changes) | SplitStep::Merge(_, MergeStep::Copy(changes)) => Some(changes.space_bytes()),
-        SplitStep::Receive { .. } | SplitStep::Open(_) | SplitStep::Merge(..) => Some(0),
+        SplitStep::Receive { .. } | SplitStep::Open(_) | SplitStep::OpenWithRecords { .. } | SplitStep::Merge(..) => {
+            Some(0)
+        }
         SplitStep::Begin { .. }
         | SplitStep::Seal { .. }
         | SplitStep::Reopen { .. }

@@ -79,8 +79,14 @@ impl PageRequest {
                 proposals.push(Proposal::for_target(target, side, MergeStep::Copy(changes)));
             }
             if let Some(opening) = opening {
-                let open = |target: &GroupId| Proposal::for_target(*target, side, MergeStep::Open(opening.clone()));
-                proposals.extend(cursors.keys().map(open));
+                let mut shares = mvcc::inherited_records(view, cursors.keys().copied(), &place)?;
+                for target in cursors.keys() {
+                    let opening = opening.clone();
+                    proposals.push(match shares.remove(target) {
+                        Some(records) => Proposal::step(*target, SplitStep::OpenWithRecords { side, opening, records }),
+                        None => Proposal::for_target(*target, side, MergeStep::Open(opening)),
+                    });
+                }
             }
         }
         Ok(Pages { reader, round, cursors, proposals })

@@ -2,14 +2,17 @@
 //!
 //! Invariant: the job code is unaware of the simulator, which only executes its effects. Requests go to any node, and
 //! responses are lost as for other clients. At the end, the nodes' state must show that each task took effect once.
+//! A worker of a paused process takes its run to another, and the first must then leave that run alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{LeaseId, NodeId, Prng, Revision};
 use bytes::Bytes;
+use jobs::run_status::{self, RunStatus};
 use jobs::worker_pool::StoreResponse;
 use jobs::{
-    Changes, Effect, End, Job, JobRecord, JobState, PoolSet, Rules, Task, job, keys, lanes, reaper, txn, verify,
+    Changes, Effect, End, Job, JobRecord, JobState, Outcome, PoolSet, Rules, Task, job, keys, lanes, reaper, txn,
+    verify,
 };
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
@@ -33,6 +36,8 @@ const LOADED_MAX: u32 = 20;
 const REQUEST_TIMEOUT_US: u64 = 2_000_000;
 const SESSION_TTL_S: i64 = 4;
 const REAP_INTERVAL_US: u64 = 500_000;
+/// How long a resumed process waits for a worker that has left it.
+const RECONNECT_TIMEOUT_US: u64 = 1_500_000;
 /// The first client ID under which workers appear in the history.
 const CLIENTS: u64 = 300;
 
@@ -64,6 +69,12 @@ pub(crate) enum JobStep {
         lease: LeaseId,
         renewed_at: u64,
     },
+    /// A worker that has moved to this process names its run.
+    Hello {
+        process: usize,
+        life: u64,
+        run: (u32, Revision),
+    },
     /// A process is killed or paused.
     Fault,
     Reap,
@@ -76,6 +87,7 @@ enum Purpose {
     /// How far each lane is loaded.
     Loaded(Box<JobRecord>),
     Find,
+    Hello((u32, Revision)),
     Scan(usize),
     Write(usize, u64),
     Grant(usize, LeaseId),
@@ -102,6 +114,16 @@ struct Process {
     pools: Option<PoolSet>,
     paused_until: u64,
     is_over: bool,
+    /// The runs that it has started, and whose workers are still connected.
+    running: BTreeSet<(u32, Revision)>,
+}
+
+/// A run whose worker has left a paused process.
+struct MovedRun {
+    from: usize,
+    ends_at: u64,
+    /// Whether a read has shown the new process as its holder.
+    is_adopted: bool,
 }
 
 /// What the workers use of the world during one step.
@@ -131,13 +153,21 @@ pub(crate) struct Work {
     prng: Prng,
     processes: Vec<Process>,
     waiting: BTreeMap<u64, Waiting>,
+    moved: BTreeMap<(u32, Revision), MovedRun>,
     next_lease: i64,
 }
 
 impl Work {
     pub(crate) fn new(seed: u64, plan: JobWork) -> Self {
         let processes = (0..PROCESSES).map(|_| Process::default()).collect();
-        Self { plan, prng: stream(seed, 60), processes, waiting: BTreeMap::new(), next_lease: 900_000_000 }
+        Self {
+            plan,
+            prng: stream(seed, 60),
+            processes,
+            waiting: BTreeMap::new(),
+            moved: BTreeMap::new(),
+            next_lease: 900_000_000,
+        }
     }
 
     fn pools(&mut self, process: usize, life: u64) -> Option<&mut PoolSet> {
@@ -161,6 +191,7 @@ impl Work {
             JobStep::Begin { process, .. }
             | JobStep::Poll { process, .. }
             | JobStep::Worked { process, .. }
+            | JobStep::Hello { process, .. }
             | JobStep::Renew { process, .. } => Some(*process),
             JobStep::Reply { ticket, .. } => self.waiting.get(ticket).map(|waiting| waiting.process),
             JobStep::Fault | JobStep::Reap => None,
@@ -176,7 +207,16 @@ impl Work {
             JobStep::Begin { .. } => {}
             JobStep::Reply { ticket, reply } => self.on_reply(context, ticket, *reply),
             JobStep::Poll { process, life } => self.poll_pools(context, process, life),
+            JobStep::Hello { process, life, run } => {
+                let Some(pools) = self.pools(process, life) else { return };
+                let read = run_status::request(pools.job(0), std::iter::once(run.0));
+                self.send(context, process, Purpose::Hello(run), ClientRequest::ReadTxn(read));
+            }
             JobStep::Worked { process, life, run, end } => {
+                if *end != End::Lost && self.moved.get(&run).is_some_and(|moved| moved.from == process) {
+                    return;
+                }
+                self.processes[process].running.remove(&run);
                 let Some(pools) = self.pools(process, life) else { return };
                 pools.finished(run.0, run.1, *end);
                 pools.add_workers(1);
@@ -269,6 +309,7 @@ impl Work {
                 }
                 None => context.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life })),
             },
+            Purpose::Hello(run) => self.resume_run(context, process, life, run, &reply),
             Purpose::Scan(pool) => {
                 let Some(pools) = self.pools(process, life) else { return };
                 pools.at(pool).on_scan(store_response(reply), now_ms);
@@ -401,23 +442,32 @@ impl Work {
                 );
             }
             Effect::Start(run) => {
-                let put = txn::put(effect_key(run.index), run.token.0.to_string().into());
+                let run = (run.index, run.token);
+                self.processes[process].running.insert(run);
                 let end = match self.prng.below(20) {
                     0 => End::Failed("no luck".to_owned(), false),
-                    _ => End::Done(Bytes::new(), Changes { conditions: Vec::new(), ops: vec![put] }),
+                    _ => success(run),
                 };
                 // Now and then a task takes longer than a session lives.
                 let takes = if self.prng.below(20) == 0 { 6_000_000 } else { between(&mut self.prng, 1_000, 900_000) };
-                let run = (run.index, run.token);
                 context
                     .schedule
                     .after(takes, SimEvent::Job(JobStep::Worked { process, life, run, end: Box::new(end) }));
             }
+            // A worker that is still connected repeats its hello.
+            Effect::Stop(_, _, jobs::StopReason::Moved) => {}
             Effect::Stop(index, token, _) => {
                 let (run, end) = ((index, token), Box::new(End::Released));
                 context.schedule.after(1, SimEvent::Job(JobStep::Worked { process, life, run, end }));
             }
-            Effect::Reported(..) => context.counters.count(Counter::TaskReports),
+            Effect::Reported(index, token, outcome) => {
+                context.counters.count(Counter::TaskReports);
+                let has_moved =
+                    self.moved.get(&(index, token)).is_some_and(|moved| moved.from == process && moved.is_adopted);
+                if has_moved && matches!(outcome, Outcome::Done(_)) {
+                    context.fail(format!("task {index} was taken from a worker that had moved to another process"));
+                }
+            }
             Effect::Warn(text) | Effect::Abort(text) => context.fail(text),
             Effect::Ended(_) => self.processes[process].is_over = true,
         }
@@ -434,8 +484,52 @@ impl Work {
             self.kill(context, process);
         } else {
             self.processes[process].paused_until = now + self.prng.below(3 * SESSION_TTL_S as u64 * 1_000_000);
+            self.move_worker(context, process);
         }
         context.schedule.after(delay, SimEvent::Job(JobStep::Fault));
+    }
+
+    /// Moves a worker of a paused process to the next one. Its run lasts until the first has reported it as lost.
+    fn move_worker(&mut self, context: &mut Context<'_>, from: usize) {
+        let Some(run) = self.processes[from].running.pop_last() else { return };
+        let lost_at = self.processes[from].paused_until + RECONNECT_TIMEOUT_US;
+        let lost = JobStep::Worked { process: from, life: self.processes[from].life, run, end: Box::new(End::Lost) };
+        context.schedule.at(lost_at, SimEvent::Job(lost));
+        self.moved.insert(run, MovedRun { from, ends_at: lost_at + 500_000, is_adopted: false });
+        let process = (from + 1) % PROCESSES;
+        let hello = JobStep::Hello { process, life: self.processes[process].life, run };
+        context.schedule.after(100_000, SimEvent::Job(hello));
+    }
+
+    /// Handles the stored status of a moved run, and repeats the hello until the run is adopted or has ended.
+    fn resume_run(
+        &mut self,
+        context: &mut Context<'_>,
+        process: usize,
+        life: u64,
+        run: (u32, Revision),
+        reply: &ClientReply,
+    ) {
+        let Some(pools) = &mut self.processes[process].pools else { return };
+        let moved = self.moved.get_mut(&run).expect("only a moved run is named in a hello");
+        if let Some((_, result)) = done(reply) {
+            let Some(RunStatus::Running(lane, stored)) = run_status::read(pools.job(0), result).remove(&run) else {
+                return;
+            };
+            let number = pools.lane_keys().position(|other| *other == lane).expect("each lane has a pool");
+            let pool = pools.at(number);
+            if pool.has_session(&stored.holder.session) {
+                moved.is_adopted = true;
+                return;
+            }
+            if !pool.holds(run.0, run.1) && pool.adopt(*stored) {
+                let worked = JobStep::Worked { process, life, run, end: Box::new(success(run)) };
+                let ends_at = moved.ends_at.max(context.schedule.now() + 1);
+                context.schedule.at(ends_at, SimEvent::Job(worked));
+                self.poll_pools(context, process, life);
+            }
+        }
+        context.schedule.after(300_000, SimEvent::Job(JobStep::Hello { process, life, run }));
     }
 
     /// Replaces a process with a new one. Its requests in transit still arrive.
@@ -504,6 +598,12 @@ fn next_submission(known: &JobRecord, loaded: &TxnResult, now_ms: u64) -> Txn {
         }
     }
     job::loaded(known, now_ms)
+}
+
+/// The result of a run, with its effect.
+fn success((index, token): (u32, Revision)) -> End {
+    let put = txn::put(effect_key(index), token.0.to_string().into());
+    End::Done(Bytes::new(), Changes { conditions: Vec::new(), ops: vec![put] })
 }
 
 /// A key that a task writes with its result.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::planted::Defect;
 use sim::{Config, Counter, Counters, FailureKind, Fault, FaultKind, JobWork, Profile, Verdict};
 
 fn config(seed: u64, profile: Profile, ignores_tokens: bool) -> Config {
@@ -17,6 +18,20 @@ fn a_result_without_a_token_is_found() {
     });
     let failure = found.expect("results without a token were not detected");
     assert_eq!(failure.kind, FailureKind::Jobs, "{failure}");
+}
+
+#[test]
+fn a_resumed_pool_that_takes_a_run_from_another_is_found() {
+    let found = (0..20).find_map(|seed| {
+        let planted = Config { defect: Some(Defect::StaleAdoption), ..config(seed, Profile::Network, false) };
+        match sim::run(&planted).verdict {
+            Verdict::Failed(failure) => Some((seed, failure)),
+            Verdict::Passed => None,
+        }
+    });
+    let (seed, failure) = found.expect("a stale adoption was not detected");
+    assert!(failure.to_string().contains("a worker that had moved"), "seed {seed}: {failure}");
+    assert_eq!(sim::run(&config(seed, Profile::Network, false)).verdict, Verdict::Passed, "seed {seed}");
 }
 
 mod soak {

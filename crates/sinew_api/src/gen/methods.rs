@@ -48,6 +48,9 @@ impl Method {
             Self::MaintenanceMoveLeader => &Declaration { path: "/etcdserverpb.Maintenance/MoveLeader", service: "etcdserverpb.Maintenance", name: "MoveLeader", kind: Kind::Unary },
             Self::MaintenanceDowngrade => &Declaration { path: "/etcdserverpb.Maintenance/Downgrade", service: "etcdserverpb.Maintenance", name: "Downgrade", kind: Kind::Unary },
             Self::Watch => &Declaration { path: "/etcdserverpb.Watch/Watch", service: "etcdserverpb.Watch", name: "Watch", kind: Kind::BidiStream },
+            Self::CommitsTicket => &Declaration { path: "/sinew.v1.Commits/Ticket", service: "sinew.v1.Commits", name: "Ticket", kind: Kind::Unary },
+            Self::CommitsCommit => &Declaration { path: "/sinew.v1.Commits/Commit", service: "sinew.v1.Commits", name: "Commit", kind: Kind::Unary },
+            Self::CommitsSettle => &Declaration { path: "/sinew.v1.Commits/Settle", service: "sinew.v1.Commits", name: "Settle", kind: Kind::Unary },
             Self::EventsList => &Declaration { path: "/sinew.v1.Events/List", service: "sinew.v1.Events", name: "List", kind: Kind::Unary },
             Self::ImportStatus => &Declaration { path: "/sinew.v1.Import/Status", service: "sinew.v1.Import", name: "Status", kind: Kind::Unary },
             Self::ImportChanges => &Declaration { path: "/sinew.v1.Import/Changes", service: "sinew.v1.Import", name: "Changes", kind: Kind::Unary },
@@ -247,6 +250,18 @@ impl UnaryRequest for crate::etcdserverpb::MoveLeaderRequest {
 impl UnaryRequest for crate::etcdserverpb::DowngradeRequest {
     const PATH: &'static str = Method::MaintenanceDowngrade.declaration().path;
     type Response = crate::etcdserverpb::DowngradeResponse;
+}
+impl UnaryRequest for crate::sinew::v1::TicketRequest {
+    const PATH: &'static str = Method::CommitsTicket.declaration().path;
+    type Response = crate::sinew::v1::TicketResponse;
+}
+impl UnaryRequest for crate::sinew::v1::CommitRequest {
+    const PATH: &'static str = Method::CommitsCommit.declaration().path;
+    type Response = crate::sinew::v1::CommitResponse;
+}
+impl UnaryRequest for crate::sinew::v1::SettleRequest {
+    const PATH: &'static str = Method::CommitsSettle.declaration().path;
+    type Response = crate::sinew::v1::SettleResponse;
 }
 impl UnaryRequest for crate::sinew::v1::ListEventsRequest {
     const PATH: &'static str = Method::EventsList.declaration().path;

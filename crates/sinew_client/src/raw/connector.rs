@@ -1,24 +1,24 @@
 //! Connects to the endpoints of a cluster, and classifies the failures of those connections.
 //!
-//! Invariant: a connector holds no connection. Its clones share only what speeds up the next one.
+//! Invariant: a connector holds no connection. Its clones share only what earlier ones have found out.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::time::timeout;
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Extensions, Request, Status};
 
 use super::errors::{TLS_REQUIRED, is_closed_with, is_connect_error, not_connected, requires_tls, root_cause};
+use super::history::History;
 use super::security::Security;
 use super::server_error::ServerError;
 use super::token::token_value;
 use super::transport::{self, Address, Dialler, TlsRejection};
-use super::{AttemptError, Boxed, Identity, RECEIVE_BYTES_DEFAULT, encoded};
+use super::{AttemptError, Boxed, Identity, RECEIVE_BYTES_DEFAULT, Token, encoded};
 
 /// How to reach a cluster.
 #[derive(Debug, Clone)]
@@ -37,9 +37,10 @@ pub struct Config {
     pub metadata: MetadataMap,
     /// The maximum size of a response with stored data.
     pub receive_bytes_max: usize,
-    /// Whether a connection is always probed, is pinged every second, and is never reestablished without notice. That
-    /// does not suit the tools, which block their runtime while they read or print.
-    pub is_monitored: bool,
+    /// How long a member may be silent. With it, a connection is always probed, is pinged often, reads the history ID,
+    /// and is never reestablished without notice. That does not suit the tools, which block their runtime while they
+    /// read or print.
+    pub failover: Option<Duration>,
 }
 
 /// Opens connections with one user's credentials.
@@ -50,6 +51,9 @@ pub struct Connector {
     /// The TLS error of a server that rejected the connection.
     tls_rejection: TlsRejection,
     pub(super) hints: Arc<Hints>,
+    /// The token of all [`Connection`](super::Connection)s.
+    pub(super) token: Token,
+    pub(crate) history: History,
 }
 
 /// What earlier connections have found out.
@@ -57,8 +61,6 @@ pub struct Connector {
 pub(super) struct Hints {
     /// The index of the endpoint to try first: the last one that was reachable.
     pub(super) first: AtomicUsize,
-    /// The last token, which is used until a server rejects it.
-    pub(super) token: Mutex<Option<AsciiMetadataValue>>,
     /// etcd and some proxies close a connection that is pinged every second.
     refuses_fast_pings: AtomicBool,
 }
@@ -66,13 +68,20 @@ pub(super) struct Hints {
 impl Connector {
     /// Does not connect yet.
     pub fn new(config: Config) -> Self {
-        Self { config: Arc::new(config), tls_rejection: TlsRejection::default(), hints: Arc::default() }
+        let token = Token::new(config.identity.clone());
+        Self {
+            config: Arc::new(config),
+            tls_rejection: TlsRejection::default(),
+            hints: Arc::default(),
+            token,
+            history: History::default(),
+        }
     }
 
     /// Returns a copy that uses only `endpoint`.
     pub fn only(&self, endpoint: &str) -> Self {
         let config = Config { endpoints: vec![endpoint.to_owned()], ..Config::clone(&self.config) };
-        Self { config: Arc::new(config), ..self.separate() }
+        Self { config: Arc::new(config), token: self.token.with_own_renewals(), ..self.separate() }
     }
 
     /// A copy for concurrent use, which does not report the TLS errors of this one.
@@ -112,7 +121,7 @@ impl Connector {
     }
 
     /// Pings later connections less often if the server has closed one for its pings.
-    pub(super) fn adapt_pings(&self, status: &Status) {
+    fn adapt_pings(&self, status: &Status) {
         if is_closed_with(status, h2::Reason::ENHANCE_YOUR_CALM) {
             self.hints.refuses_fast_pings.store(true, Ordering::Relaxed);
         }
@@ -160,16 +169,19 @@ impl Connector {
 
     /// Connects to one endpoint.
     pub fn connect<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Channel, String>> {
-        Box::pin(async move { self.try_connect(endpoint).await.map_err(|error| error.to_string()) })
+        Box::pin(async move {
+            let (channel, _) = self.try_connect(endpoint).await.map_err(|error| error.to_string())?;
+            Ok(channel)
+        })
     }
 
     /// The addresses of the only endpoint count as several endpoints: a server that accepts and then fails is skipped.
-    pub(super) async fn try_connect(&self, endpoint: &str) -> Result<Channel, AttemptError> {
+    pub(super) async fn try_connect(&self, endpoint: &str) -> Result<(Channel, Dialler), AttemptError> {
         let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
         let mut attempts = 0;
         loop {
             let error = match self.connect_once(&target, &dialler).await {
-                Ok(channel) => return Ok(channel),
+                Ok(channel) => return Ok((channel, dialler)),
                 Err(error) => error,
             };
             attempts += 1;
@@ -182,10 +194,10 @@ impl Connector {
 
     async fn connect_once(&self, target: &Endpoint, dialler: &Dialler) -> Result<Channel, AttemptError> {
         let channel = target.connect_with_connector(dialler.clone()).await.map_err(|error| not_connected(&error))?;
-        if self.config.endpoints.len() > 1 || dialler.address_count() > 1 || self.config.is_monitored {
+        if self.config.endpoints.len() > 1 || dialler.address_count() > 1 || self.config.failover.is_some() {
             self.probe(&channel).await?;
         }
-        if self.config.is_monitored {
+        if self.config.failover.is_some() {
             dialler.disable();
         }
         Ok(channel)
@@ -212,8 +224,10 @@ impl Connector {
         let target = self.config.security.target(endpoint)?;
         let endpoint = Endpoint::from_shared(target.url()).map_err(|error| root_cause(&error))?;
         let mut endpoint = transport::tuned(endpoint);
-        if self.config.is_monitored && !self.hints.refuses_fast_pings.load(Ordering::Relaxed) {
-            endpoint = transport::with_fast_pings(endpoint);
+        if let Some(failover) = self.config.failover
+            && !self.hints.refuses_fast_pings.load(Ordering::Relaxed)
+        {
+            endpoint = transport::with_fast_pings(endpoint, failover);
         }
         Ok((endpoint, Dialler::new(target.address, target.tls, self.tls_rejection.clone(), self.config.dial_timeout)))
     }

@@ -45,6 +45,13 @@ impl AttemptError {
         self.status().is_none_or(is_transient)
     }
 
+    /// Whether the connection was closed because a ping was not acknowledged in time.
+    pub(crate) fn is_ping_timeout(&self) -> bool {
+        let first = self.status().and_then(std::error::Error::source);
+        let causes = std::iter::successors(first, |cause| cause.source());
+        causes.filter_map(|cause| cause.downcast_ref::<hyper::Error>()).any(hyper::Error::is_timeout)
+    }
+
     /// Whether the error shows that the server is running.
     pub fn is_rejection(&self) -> bool {
         match self {

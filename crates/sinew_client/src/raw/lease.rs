@@ -1,7 +1,7 @@
 //! A lease that is kept alive while the process needs it. Locks, candidacies and job workers are attached to one.
 //!
 //! Invariant: the TTL counts from when a request was sent, so the lease is reported as lost before the cluster lets it
-//! expire.
+//! expire. It is also lost in a new history, which may have the lease without its later keys.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::Status;
 
+use super::history::{Epoch, History};
 use super::requests::read_key;
 use super::server_error::ServerError;
 use super::{Boxed, Call, CallError, Connection, Kind, encoded};
@@ -34,6 +35,9 @@ pub struct KeptLease {
     /// When the lease may expire. The channel is closed once it is lost.
     expiry: watch::Receiver<Instant>,
     renewer: JoinHandle<()>,
+    history: History,
+    /// The epoch of the grant.
+    pub(crate) epoch: Epoch,
 }
 
 impl KeptLease {
@@ -43,6 +47,8 @@ impl KeptLease {
             let request = LeaseGrantRequest { id: 0, ttl: ttl_s }.encode_to_vec().into();
             let (mut renewed, LeaseGrantResponse { id, ttl, .. }) =
                 timed(connection, call, LeaseGrantRequest::PATH, request).await?;
+            let history = connection.connector.history.clone();
+            let epoch = history.epoch();
             let interval = renewal_interval(ttl);
             // A grant that has waited for an election would otherwise count as expired from the start.
             if renewed.elapsed() > interval
@@ -51,21 +57,34 @@ impl KeptLease {
                 renewed = sent;
             }
             let (sender, expiry) = watch::channel(renewed + interval * RENEWALS_PER_TTL);
-            let renewer = tokio::spawn(keep_alive(connection.clone(), id, interval, sender));
-            Ok(Self { id, connection: Some(connection.clone()), expiry, renewer })
+            let renewing = connection.clone();
+            let renewer = tokio::spawn(async move {
+                tokio::select! {
+                    () = renewing.connector.history.ended(epoch) => {}
+                    () = keep_alive(&renewing, id, interval, sender) => {}
+                }
+            });
+            Ok(Self { id, connection: Some(connection.clone()), expiry, renewer, history, epoch })
         })
     }
 
     /// Whether the lease may have expired.
     pub fn is_lost(&self) -> bool {
         // After a pause of the process, the renewer may not have run yet.
-        self.expiry.has_changed().is_err() || *self.expiry.borrow() <= Instant::now()
+        self.expiry.has_changed().is_err()
+            || *self.expiry.borrow() <= Instant::now()
+            || self.history.epoch() != self.epoch
     }
 
     /// Waits until the lease may have expired.
     pub async fn lost(&self) {
         let mut expiry = self.expiry.clone();
         while expiry.changed().await.is_ok() {}
+    }
+
+    /// Stops renewing the lease, which then counts as lost.
+    pub(crate) fn mark_lost(&self) {
+        self.renewer.abort();
     }
 
     /// Reads a key after each renewal, and lets the lease count as lost once that key has been deleted.
@@ -141,8 +160,8 @@ async fn timed<R: Message + Default>(
         Box::pin(async move {
             let sent = Instant::now();
             // tonic's timeout ends with the headers, which a stream sends before its response.
-            let response =
-                timeout(call.attempt_timeout.unwrap_or(Duration::MAX), call.send(&session, path, request.clone()));
+            let sending = call.send(&session, path, request.clone(), call.attempt_timeout);
+            let response = timeout(call.attempt_timeout.unwrap_or(Duration::MAX), sending);
             let response = response.await.map_err(|_| Status::deadline_exceeded("the request timed out"))??;
             Ok((sent, encoded::decode(response)?))
         })
@@ -151,13 +170,13 @@ async fn timed<R: Message + Default>(
 }
 
 /// Renews a lease until it no longer exists, or until no renewal has succeeded for a whole TTL.
-async fn keep_alive(connection: Connection, id: i64, interval: Duration, expiry: watch::Sender<Instant>) {
+async fn keep_alive(connection: &Connection, id: i64, interval: Duration, expiry: watch::Sender<Instant>) {
     let ttl = interval * RENEWALS_PER_TTL;
     let call = Call { attempt_timeout: Some(ttl / 4), ..Call::persistent(Kind::Read, None) };
     loop {
         let expires = *expiry.borrow();
         sleep_until(expires + interval - ttl).await;
-        match timeout_at(expires, renew(&connection, &call, id)).await {
+        match timeout_at(expires, renew(connection, &call, id)).await {
             Ok(Ok((sent, response))) if response.ttl > 0 && Instant::now() < expires => {
                 expiry.send_replace(sent + ttl);
             }

@@ -6,9 +6,11 @@
 //!
 //! - `transport`: HTTP/2 settings and pings. `retry`, `failover`: which calls are repeated, and where.
 //! - `feature`: checks that a server honours an option. `server_error`: the only code that matches error texts.
-//! - `watcher`: resumes watches. `follow`: a watch that knows up to which revision it is complete.
+//! - `watcher`: resumes the watches of tools. `follow`: a watch that knows up to which revision it is complete.
+//! - `history`: notices a restored cluster.
 //! - `lease`: renewals. `queue`: locks and elections. `work_stream`: the workers of jobs.
-//! - `txn`: an open transaction. `records`: finds the outcome of a commit whose response was lost.
+//! - `txn`: an open transaction, which has a `snapshot` and `writes`. `scan`: the pages of a list.
+//! - `records`: finds the outcome of a commit whose response was lost.
 
 mod connector;
 mod encoded;
@@ -16,19 +18,24 @@ mod errors;
 mod failover;
 mod feature;
 pub mod follow;
+pub mod history;
 pub mod lease;
 pub mod queue;
 pub mod records;
 pub mod requests;
 mod retry;
+pub(crate) mod scan;
 pub mod security;
 pub mod server_error;
 mod session;
+mod snapshot;
+mod spans;
 mod token;
 pub mod transport;
 pub mod txn;
 pub mod watcher;
 pub mod work_stream;
+mod writes;
 
 pub use connector::{Config, Connector};
 pub use encoded::{Boxed, RECEIVE_BYTES_DEFAULT, unary};

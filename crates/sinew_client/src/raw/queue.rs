@@ -50,9 +50,20 @@ pub fn acquire<'a>(
             }
             let revision = revision(response.header);
             let Some(ahead) = pairs(&response).next() else { return Ok(Some(Holder { pair, revision })) };
+            warn_if_unleased(ahead);
             connection.run(&call, &|session| Box::pin(deleted(session, ahead.key.clone(), revision))).await?;
         }
     })
+}
+
+/// Reports what is probably data below the name of a lock. It still counts as a contender, as for other clients.
+fn warn_if_unleased(contender: &KeyValue) {
+    if contender.lease == 0 {
+        tracing::warn!(
+            key = %contender.key.escape_ascii(),
+            "a key without a lease blocks a lock until it is deleted: give the lock a name that no data is stored under"
+        );
+    }
 }
 
 /// Reads the contender that has waited longest.

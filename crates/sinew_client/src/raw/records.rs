@@ -15,6 +15,8 @@ use bytes::Bytes;
 use tonic::{Code, Status};
 
 use super::requests::{is_created_at, op, owned, pairs, random_id, read_key, revision};
+use super::server_error::ServerError;
+use super::writes::exclude_puts;
 use super::{AttemptError, CallError};
 
 /// The default prefix of the keys that record the outcomes of transactions.
@@ -53,8 +55,10 @@ pub enum Purpose {
 /// Why a commit has failed. Except with [`CommitError::Unknown`], nothing was written.
 #[derive(Debug)]
 pub enum CommitError {
-    /// It conflicted with another write, or its request was lost.
+    /// It conflicted with another write.
     NotDone,
+    /// Its request was lost or came too late, and will never be applied.
+    Lost(AttemptError),
     /// It may have been applied.
     Unknown(AttemptError),
     /// The cluster is unreachable or rejected the request.
@@ -78,7 +82,7 @@ impl CommitError {
     /// The text for the user, about a transaction with this ID whose record is under `prefix`.
     pub fn describe(&self, prefix: impl fmt::Display, id: &str) -> String {
         match self {
-            Self::NotDone => {
+            Self::NotDone | Self::Lost(_) => {
                 "not committed, and it never will be: it conflicts with another write, or its request was lost".into()
             }
             Self::Unknown(cause) | Self::Refused(cause) => cause.to_string(),
@@ -98,6 +102,16 @@ impl CommitError {
                  Each key that was read needs a guard, also inside a range, and so do each range and an id: read or \
                  write less, raise the limit, or use snapshot isolation"
             ),
+        }
+    }
+
+    /// Adds the size of the request if that is why it was refused.
+    pub(crate) fn with_size(self, guards: usize, writes: usize) -> Self {
+        match self {
+            Self::Refused(cause) if cause.server_error() == Some(ServerError::TooManyOperations) => {
+                Self::TooLarge { guards, writes }
+            }
+            error => error,
         }
     }
 
@@ -173,7 +187,7 @@ impl Records {
             // Another client may have written it after the record of the commit had expired.
             Some(record) if record.lease != lease => Err(CommitError::Unknown(lost)),
             // This probe has written it, or an earlier attempt of it.
-            Some(_) | None => Err(CommitError::NotDone),
+            Some(_) | None => Err(CommitError::Lost(lost)),
         }
     }
 
@@ -189,7 +203,7 @@ impl Records {
         if let Some(lease) = self.use_lease() {
             match store.txn(purpose, with_records(request, keys, text, lease)).await {
                 // Not applied. The lease may be revoked, or have a key that this user may not write.
-                Err(error) if matches!(code(&error), Some(Code::NotFound | Code::PermissionDenied)) => {}
+                Err(error) if matches!(refusal_code(&error), Some(Code::NotFound | Code::PermissionDenied)) => {}
                 response => return Ok((lease, response)),
             }
         }
@@ -198,7 +212,7 @@ impl Records {
         let id = granted.map_err(|error| CommitError::Refused(error.cause))?;
         *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = Some(Lease { id, requested_at, commits: 1 });
         match store.txn(purpose, with_records(request, keys, text, id)).await {
-            Err(error) if code(&error) == Some(Code::PermissionDenied) => Err(CommitError::Denied),
+            Err(error) if refusal_code(&error) == Some(Code::PermissionDenied) => Err(CommitError::Denied),
             response => Ok((id, response)),
         }
     }
@@ -213,8 +227,9 @@ impl Records {
     }
 }
 
-fn code(error: &CallError) -> Option<Code> {
-    error.cause.status().map(Status::code).filter(|_| !error.may_be_applied)
+/// The code of a request that was not applied.
+pub(crate) fn refusal_code(error: &CallError) -> Option<Code> {
+    if error.may_be_applied { None } else { error.cause.status().map(Status::code) }
 }
 
 /// Wraps the request so that it runs, and writes the records, only if none exists. Otherwise it reads them.
@@ -226,5 +241,6 @@ fn with_records(request: &TxnRequest, keys: &[Bytes], text: &str, lease: i64) ->
         request.success.push(op(Request::RequestPut(put)));
         request.failure.push(op(Request::RequestRange(read_key(key.clone()))));
     }
+    exclude_puts(&mut request.success);
     request
 }

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use api::methods::UnaryRequest;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
+use super::history::Dependency;
 use super::server_error::{ServerError, is_transient, may_be_applied, pushback};
 use super::{AttemptError, Boxed, CallError, Connector, Failover, Feature, Session, encoded, require_leader};
 
@@ -39,10 +41,16 @@ pub struct Call {
     pub timeout: Option<Duration>,
     /// The timeout of each unary request, which the server applies too.
     pub attempt_timeout: Option<Duration>,
+    /// Replaces that timeout for the first request, so that a lagging member is left early, but a slow call succeeds.
+    pub first_attempt_timeout: Option<Duration>,
     /// The metadata of a unary request, apart from the token.
     pub metadata: MetadataMap,
     /// What the server must support.
     pub features: Vec<Feature>,
+    /// Whether a new session reads the history ID first, which needs a leader.
+    pub reads_history: bool,
+    /// The request is not sent after this epoch has ended.
+    pub dependency: Option<Dependency>,
     /// The maximum size of a unary response.
     pub receive_bytes_max: usize,
 }
@@ -83,8 +91,11 @@ impl Call {
             is_persistent: true,
             timeout,
             attempt_timeout: None,
+            first_attempt_timeout: None,
             metadata,
             features,
+            reads_history: true,
+            dependency: None,
             receive_bytes_max: usize::MAX,
         }
     }
@@ -92,13 +103,44 @@ impl Call {
     /// A call that is not persistent, and has no metadata.
     pub fn brief(kind: Kind, timeout: Option<Duration>) -> Self {
         let metadata = MetadataMap::new();
-        Self { is_persistent: false, attempt_timeout: timeout, metadata, ..Self::persistent(kind, timeout) }
+        Self {
+            is_persistent: false,
+            attempt_timeout: timeout,
+            metadata,
+            reads_history: false,
+            ..Self::persistent(kind, timeout)
+        }
     }
 
-    /// Sends an encoded request once.
-    pub(super) async fn send(&self, session: &Session, path: &'static str, message: Bytes) -> Result<Bytes, Status> {
+    /// Fails unless the request may be sent on this session.
+    async fn admit(&self, session: &Session) -> Result<(), Status> {
+        if self.reads_history
+            && let Some(failover) = session.connector.config.failover
+            && !session.history_read.initialized()
+        {
+            let reading = session.history_read.get_or_try_init(|| session.read_history());
+            let read = Box::pin(timeout(self.attempt_timeout.unwrap_or(failover), reading)).await;
+            read.map_err(|_| Status::deadline_exceeded("the request timed out"))??;
+        }
+        if let Some(dependency) = self.dependency {
+            session.connector.history.check(dependency)?;
+        }
+        for &feature in &self.features {
+            session.require(feature).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends an encoded request once. The timeout ends when the response begins.
+    pub(super) async fn send(
+        &self,
+        session: &Session,
+        path: &'static str,
+        message: Bytes,
+        limit: Option<Duration>,
+    ) -> Result<Bytes, Status> {
         let mut request = session.token.request(self.metadata.clone(), message);
-        if let Some(timeout) = self.attempt_timeout {
+        if let Some(timeout) = limit {
             request.set_timeout(timeout);
         }
         encoded::send(session.channel.clone(), path, request, self.receive_bytes_max).await.map(Response::into_inner)
@@ -127,7 +169,12 @@ impl Connection {
     ) -> Boxed<'a, Result<Bytes, CallError>> {
         Box::pin(async move {
             let message = &message;
-            self.run(call, &|session| Box::pin(async move { call.send(&session, path, message.clone()).await })).await
+            let first_timeout = Mutex::new(call.first_attempt_timeout);
+            let step = |session: Arc<Session>| -> Boxed<'_, _> {
+                let limit = first_timeout.lock().take().or(call.attempt_timeout);
+                Box::pin(async move { call.send(&session, path, message.clone(), limit).await })
+            };
+            self.run(call, &step).await
         })
     }
 
@@ -228,17 +275,10 @@ impl Connection {
         attempts.session = Some(Arc::clone(&session));
         let is_in_doubt = &attempts.is_in_doubt;
         let send = || async {
-            for &feature in &call.features {
-                session.require(feature).await?;
-            }
+            call.admit(&session).await?;
             is_in_doubt.store(true, Ordering::Relaxed);
             let result = step(Arc::clone(&session)).await;
-            result.inspect_err(|status| {
-                is_in_doubt.store(may_be_applied(status), Ordering::Relaxed);
-                if session.token.is_rejected_by(status) {
-                    *self.connector.hints.token.lock() = None;
-                }
-            })
+            result.inspect_err(|status| is_in_doubt.store(may_be_applied(status), Ordering::Relaxed))
         };
         let error = match session.token.with_renewal(&session.channel, send).await {
             Ok(response) => return Ok(response),
@@ -255,7 +295,7 @@ impl Connection {
     /// Makes the next call use another endpoint, because a call or a stream of this session has failed.
     pub fn discard(&self, session: &Arc<Session>) {
         if self.sessions.discard(session) {
-            self.connector.skip_address(&session.endpoint);
+            session.skip_address();
         }
     }
 
@@ -263,14 +303,13 @@ impl Connection {
         Box::pin(async move {
             let connector = self.connector.separate();
             let (endpoint, hints) = (&connector.config.endpoints[at], &connector.hints);
-            let session = connector.open(endpoint).await.map_err(|error| (endpoint.clone(), error))?;
-            *session.token.value.lock() = hints.token.lock().clone();
-            if !session.has_token() {
-                if let Err(status) = session.authenticate().await {
-                    connector.skip_address(endpoint);
-                    return Err((endpoint.clone(), connector.classify(status)));
-                }
-                *hints.token.lock() = session.token.value.lock().clone();
+            let mut session = connector.open(endpoint).await.map_err(|error| (endpoint.clone(), error))?;
+            session.token = connector.token.clone();
+            if !session.has_token()
+                && let Err(status) = session.token.replace(&session.channel, None).await
+            {
+                session.skip_address();
+                return Err((endpoint.clone(), connector.classify(status)));
             }
             hints.first.store(at, Ordering::Relaxed);
             Ok(session)

@@ -12,6 +12,9 @@ use tonic::{Code, Status};
 /// The error of `Authenticate` if authentication is disabled.
 pub const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 
+/// The error for a revision that is no longer stored.
+pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+
 /// The text for any timeout, as in etcdctl.
 pub(crate) const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 
@@ -94,7 +97,7 @@ const PREFIXES: [(&str, ServerError); 30] = [
     ("etcdserver: Peer URLs already exists", ServerError::PeerUrlExists),
     ("etcdserver: no leader", ServerError::NoLeader),
     ("etcdserver: request timed out", ServerError::TimedOut),
-    ("etcdserver: mvcc: required revision has been compacted", ServerError::Compacted),
+    (COMPACTED, ServerError::Compacted),
     ("etcdserver: mvcc: required revision is a future revision", ServerError::FutureRevision),
     ("etcdserver: requested lease not found", ServerError::LeaseNotFound),
     ("etcdserver: too many operations", ServerError::TooManyOperations),

@@ -9,12 +9,13 @@ use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use api::methods::UnaryRequest;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::transport::Dialler;
 use super::{AttemptError, Boxed, Connector, Token, unary};
 
 /// A connection to one endpoint.
@@ -30,6 +31,9 @@ pub struct Session {
     pub(super) token: Token,
     /// A bit for each feature that the server is known to have.
     pub(super) features: AtomicU8,
+    /// Set once the history ID has been read.
+    pub(super) history_read: OnceCell<()>,
+    dialler: Dialler,
 }
 
 /// An open watch stream. It ends when its member has no leader, instead of falling silent.
@@ -43,10 +47,19 @@ impl Connector {
     /// Connects to one endpoint, without authenticating.
     pub fn open<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Session, AttemptError>> {
         Box::pin(async move {
-            let channel = self.try_connect(endpoint).await?;
+            let (channel, dialler) = self.try_connect(endpoint).await?;
             let (connector, endpoint, metadata) = (self.clone(), endpoint.to_owned(), self.config.metadata.clone());
             let token = Token::new(self.config.identity.clone());
-            Ok(Session { connector, endpoint, metadata, channel, token, features: AtomicU8::new(0) })
+            Ok(Session {
+                connector,
+                endpoint,
+                metadata,
+                channel,
+                token,
+                features: AtomicU8::new(0),
+                history_read: OnceCell::new(),
+                dialler,
+            })
         })
     }
 
@@ -100,6 +113,11 @@ impl Session {
     /// Obtains a token, or replaces one that has expired.
     pub fn authenticate(&self) -> Boxed<'_, Result<(), Status>> {
         self.token.authenticate(&self.channel)
+    }
+
+    /// Makes later connections avoid the address of this one, even if others have connected elsewhere since.
+    pub fn skip_address(&self) {
+        self.dialler.demote_accepted();
     }
 
     /// Whether requests have a token. They have none while authentication is disabled.

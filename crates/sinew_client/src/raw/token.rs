@@ -2,6 +2,8 @@
 //!
 //! Invariant: `Debug` output contains neither passwords nor tokens.
 
+use std::sync::Arc;
+
 use api::etcdserverpb::AuthenticateRequest;
 use parking_lot::Mutex;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -55,19 +57,24 @@ impl Identity {
     }
 }
 
-/// The token of one connection.
-#[derive(Debug)]
+/// A token, which every member accepts. Clones share it.
+#[derive(Debug, Clone)]
 pub struct Token {
     identity: Identity,
-    pub(super) value: Mutex<Option<AsciiMetadataValue>>,
+    pub(super) value: Arc<Mutex<Option<AsciiMetadataValue>>>,
     /// Held during a renewal, so that concurrent requests make the server verify the password only once.
-    renewing: tokio::sync::Mutex<()>,
+    renewing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Token {
     /// Has no value until [`Token::authenticate`] succeeds.
     pub fn new(identity: Identity) -> Self {
-        Self { identity, value: Mutex::default(), renewing: tokio::sync::Mutex::default() }
+        Self { identity, value: Arc::default(), renewing: Arc::default() }
+    }
+
+    /// A clone whose renewals do not wait for those of this one, which may be stuck at another endpoint.
+    pub(super) fn with_own_renewals(&self) -> Self {
+        Self { renewing: Arc::default(), ..self.clone() }
     }
 
     /// Obtains a value, or replaces one that has expired.
@@ -97,12 +104,17 @@ impl Token {
             Err(status) if self.is_rejected_by(&status) => {}
             response => return response,
         }
-        let renewing = self.renewing.lock().await;
+        self.replace(channel, used).await?;
+        send().await
+    }
+
+    /// Authenticates, unless a concurrent request has already replaced the value `used`.
+    pub(super) async fn replace(&self, channel: &Channel, used: Option<AsciiMetadataValue>) -> Result<(), Status> {
+        let _renewing = self.renewing.lock().await;
         if *self.value.lock() == used {
             self.authenticate(channel).await?;
         }
-        drop(renewing);
-        send().await
+        Ok(())
     }
 
     /// Whether a new token helps: this one is stale, or authentication has been enabled meanwhile.

@@ -22,9 +22,6 @@ use tonic::transport::Endpoint;
 /// An unacknowledged ping closes the connection, so that a watch does not wait forever for a failed member.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(6);
-/// With these, an application leaves a frozen member after three seconds.
-const FAST_PING_INTERVAL: Duration = Duration::from_secs(1);
-const FAST_PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The flow-control window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 2 * 1024 * 1024;
 /// The flow-control window of the connection. `h2` closes a connection that has too many unread small frames, which
@@ -46,11 +43,11 @@ pub(crate) fn tuned(endpoint: Endpoint) -> Endpoint {
         .initial_connection_window_size(CONNECTION_WINDOW)
 }
 
-/// Pings often, and also while no call is open.
-pub(crate) fn with_fast_pings(endpoint: Endpoint) -> Endpoint {
+/// Leaves a member that has been silent for `failover`, also while no call is open.
+pub(crate) fn with_fast_pings(endpoint: Endpoint, failover: Duration) -> Endpoint {
     endpoint
-        .http2_keep_alive_interval(FAST_PING_INTERVAL)
-        .keep_alive_timeout(FAST_PING_TIMEOUT)
+        .http2_keep_alive_interval(failover / 3)
+        .keep_alive_timeout(failover - failover / 3)
         .keep_alive_while_idle(true)
 }
 
@@ -113,6 +110,8 @@ async fn dial_observed(
             let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
             let (stream, accepted) = tls::dial::connect(authority).await.map_err(io::Error::other)?;
             on_accepted(accepted);
+            #[cfg(target_os = "linux")]
+            limit_unsent_bytes(&stream);
             (stream.into(), host)
         }
         Address::Unix(url) => (UnixStream::connect(url.path()).await?.into(), url.host()),
@@ -123,6 +122,16 @@ async fn dial_observed(
         writeln!(io::stderr(), "cannot reload the certificates, using the previous ones: {reason}")?;
     }
     tls.connect(stream, host, &[protocol]).await.map_err(|reason| io::Error::other(HandshakeError(reason)))
+}
+
+/// Lets a ping overtake most of a large request. The kernel would otherwise queue megabytes ahead of it, and on a slow
+/// link it would time out. The bytes in flight are not limited.
+#[cfg(target_os = "linux")]
+fn limit_unsent_bytes(stream: &tokio::net::TcpStream) {
+    const UNSENT_BYTES_MAX: u32 = 32 * 1024;
+    if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+        tracing::debug!(%error, "cannot limit the unsent bytes of a connection");
+    }
 }
 
 /// The server accepted the connection, but the TLS handshake failed.

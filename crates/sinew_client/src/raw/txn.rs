@@ -1,22 +1,27 @@
 //! An open transaction: reads at one revision, writes buffered in memory, and the request that commits them.
 //!
 //! Invariant: all reads show one snapshot, with the transaction's own writes on top. The request succeeds only if
-//! everything that was read is unchanged; or, under snapshot isolation, everything that is written.
+//! every guarded read is unchanged; or, under snapshot isolation, everything that is written.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::slice;
 use std::time::Duration;
 
-use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
-use api::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
 
 use super::CallError;
 use super::records::{CommitError, Purpose, Records, Store};
-use super::requests::{op, pairs, random, read_key, revision};
-use super::server_error::ServerError;
+use super::requests::{op, random, revision};
+use super::scan::Scan;
+use super::snapshot::{Fields, Pairs, Reads, Snapshot};
+use super::spans::{Span, Spans};
+use super::writes::{Writes, deleted_span};
+
+/// Every server accepts this many writes, also with the result of a task.
+const WRITES_ALWAYS_ACCEPTED: usize = 60;
 
 /// What must be unchanged for a transaction to commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -28,90 +33,121 @@ pub enum Isolation {
     Snapshot,
 }
 
+/// Whether a concurrent change of what a read covers is a conflict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Read {
+    Guarded,
+    Unguarded,
+}
+
 /// A transaction that reads from one snapshot, and whose writes are invisible to others until it commits.
 #[derive(Debug)]
 pub struct Txn<S> {
     pub(crate) store: S,
     isolation: Isolation,
-    /// The revision that is read; 0 before the first read.
-    snapshot: i64,
-    /// What was read: when each key was last changed, 0 if it does not exist.
-    seen: BTreeMap<Bytes, i64>,
-    /// Ranges that were read, as etcd names them: no key may appear there.
-    ranges: Vec<(Bytes, Bytes)>,
-    /// The values to write; `None` deletes the key.
-    writes: BTreeMap<Bytes, Option<PutRequest>>,
+    snapshot: Snapshot,
+    guarded: Reads,
+    writes: Writes,
 }
 
 impl<S: Store> Txn<S> {
     /// Begins a transaction whose first read takes the snapshot.
-    pub const fn new(store: S, isolation: Isolation) -> Self {
-        Self { store, isolation, snapshot: 0, seen: BTreeMap::new(), ranges: Vec::new(), writes: BTreeMap::new() }
+    pub fn new(store: S, isolation: Isolation) -> Self {
+        Self { store, isolation, snapshot: Snapshot::default(), guarded: Reads::default(), writes: Writes::default() }
     }
 
     /// Begins a transaction at the current revision.
     pub async fn begin(store: S, isolation: Isolation) -> Result<Self, CallError> {
         // It names no key, so it needs no permission. Without the nesting etcd would respond from possibly stale state.
         let read = TxnRequest { success: vec![op(Request::RequestTxn(TxnRequest::default()))], ..Default::default() };
-        let snapshot = revision(store.txn(Purpose::Read, read).await?.header);
+        let header = store.txn(Purpose::Read, read).await?.header;
+        let snapshot = Snapshot { revision: revision(header), ..Snapshot::default() };
         Ok(Self { snapshot, ..Self::new(store, isolation) })
     }
 
     /// The revision that is read.
     pub const fn snapshot(&self) -> i64 {
-        self.snapshot
+        self.snapshot.revision
     }
 
     /// The value of a key, if it exists.
     pub async fn get(&mut self, key: Bytes) -> Result<Option<Bytes>, CallError> {
-        if let Some(own) = self.writes.get(&key) {
-            return Ok(own.as_ref().map(|put| put.value.clone()));
-        }
-        let found = self.read_unguarded(read_key(key.clone())).await?.pop();
-        self.seen.insert(key, found.as_ref().map_or(0, |kv| kv.mod_revision));
-        Ok(found.map(|kv| kv.value))
+        Ok(self.get_many(slice::from_ref(&key), Read::Guarded).await?.pop().flatten())
     }
 
-    /// All pairs from one key up to, but excluding, another. An end of a single zero byte means no upper bound.
+    /// All pairs from one key up to, but excluding, another. An end of a single zero byte means no upper bound, and an
+    /// empty one selects the single key.
     pub async fn range(&mut self, from: Bytes, end: Bytes) -> Result<Vec<(Bytes, Bytes)>, CallError> {
-        let found = self.read_unguarded(RangeRequest { range_end: end.clone(), ..read_key(from.clone()) }).await?;
-        self.seen.extend(found.iter().map(|kv| (kv.key.clone(), kv.mod_revision)));
-        let mut pairs: BTreeMap<Bytes, Bytes> = found.into_iter().map(|kv| (kv.key, kv.value)).collect();
-        let upper = if end == [0][..] { Bound::Unbounded } else { Bound::Excluded(end.clone()) };
-        if end == [0][..] || from < end {
-            for (key, value) in self.writes.range((Bound::Included(from.clone()), upper)) {
-                match value {
-                    Some(put) => drop(pairs.insert(key.clone(), put.value.clone())),
-                    None => drop(pairs.remove(key)),
-                }
+        let span = if end.is_empty() && !from.is_empty() { Span::of_key(&from) } else { Span::new(from, end) };
+        self.scan(Scan::of(span), Read::Guarded).await
+    }
+
+    /// The value of each key, if it exists.
+    pub(crate) async fn get_many(&mut self, keys: &[Bytes], read: Read) -> Result<Vec<Option<Bytes>>, CallError> {
+        let unwritten: Vec<_> = keys.iter().filter(|key| !self.writes.contains(key)).cloned().collect();
+        let stored = match self.snapshot.fetch(&self.store, &unwritten, Fields::All).await {
+            Ok(stored) => stored,
+            Err(error) => {
+                self.recover(error).await?;
+                self.snapshot.fetch(&self.store, &unwritten, Fields::All).await?
+            }
+        };
+        self.record(read, &unwritten, &[], &stored);
+        let value = |key: &Bytes| match stored.get(key) {
+            Some(pair) => Some(pair.value.clone()),
+            None => self.writes.put_of(key).map(|put| put.value.clone()),
+        };
+        Ok(keys.iter().map(value).collect())
+    }
+
+    /// The pairs that a scan selects. If it reaches its limit, the keys beyond the last one count as not read.
+    pub(crate) async fn scan(&mut self, scan: Scan, read: Read) -> Result<Vec<(Bytes, Bytes)>, CallError> {
+        if scan.limit == 0 {
+            return Ok(Vec::new());
+        }
+        let mut stored = match self.scan_stored(&scan).await {
+            Ok(stored) => stored,
+            Err(error) => {
+                self.recover(error).await?;
+                self.scan_stored(&scan).await?
+            }
+        };
+        let visible = merge(&scan, &stored, &self.writes);
+        let mut covered = scan.span;
+        if let Some((last, _)) = visible.get(scan.limit - 1) {
+            // In ascending order, the last key needs only its own guard.
+            covered = if scan.is_reverse { Span::new(last.clone(), covered.end) } else { covered.before(last) };
+            stored.retain(|key, _| key == last || covered.contains(key));
+        }
+        let spans = self.writes.cleared.gaps(&covered);
+        self.record(read, &[], &spans, &stored);
+        Ok(visible)
+    }
+
+    /// Reads from the snapshot. The result is only a hint: neither the commit nor a move of the snapshot checks it.
+    pub(crate) async fn read_unguarded(&mut self, request: RangeRequest) -> Result<Vec<KeyValue>, CallError> {
+        match self.snapshot.range(&self.store, request.clone()).await {
+            Ok(response) => Ok(response.kvs),
+            Err(error) => {
+                self.recover(error).await?;
+                Ok(self.snapshot.range(&self.store, request).await?.kvs)
             }
         }
-        self.ranges.push((from, end));
-        Ok(pairs.into_iter().collect())
-    }
-
-    /// Reads from the snapshot, without making the commit depend on the result.
-    pub(crate) async fn read_unguarded(&mut self, request: RangeRequest) -> Result<Vec<KeyValue>, CallError> {
-        let found = self.store.range(RangeRequest { revision: self.snapshot, ..request }).await?;
-        if self.snapshot == 0 {
-            self.snapshot = revision(found.header);
-        }
-        Ok(found.kvs)
     }
 
     /// Writes a value when the transaction commits.
-    pub fn put(&mut self, mut put: PutRequest) {
-        if put.ignore_lease
-            && let Some(earlier) = self.writes.get(&put.key)
-        {
-            (put.lease, put.ignore_lease) = earlier.as_ref().map_or((0, false), |put| (put.lease, put.ignore_lease));
-        }
-        self.writes.insert(put.key.clone(), Some(put));
+    pub fn put(&mut self, put: PutRequest) {
+        self.writes.put(put);
     }
 
     /// Deletes a key when the transaction commits.
     pub fn delete(&mut self, key: Bytes) {
-        self.writes.insert(key, None);
+        self.writes.delete(key);
+    }
+
+    /// Deletes the keys that are in a range when the transaction commits.
+    pub fn delete_range(&mut self, from: Bytes, end: Bytes) {
+        self.writes.clear(Span::new(from, end));
     }
 
     pub(crate) fn has_writes(&self) -> bool {
@@ -121,72 +157,98 @@ impl<S: Store> Txn<S> {
     /// Applies all writes atomically and at most once, with a record in each of `keys`. Returns the revision.
     pub async fn commit(&mut self, records: &Records, keys: &[Bytes]) -> Result<i64, CommitError> {
         if keys.is_empty() && !self.has_writes() {
-            return Ok(self.snapshot);
+            return Ok(self.snapshot.revision);
         }
-        let committed = match self.request().await {
-            Ok(request) => records.commit(&self.store, request, keys).await,
-            Err(error) => Err(CommitError::Refused(error.cause)),
-        };
-        committed.map_err(|error| match error {
-            CommitError::Refused(cause) if cause.server_error() == Some(ServerError::TooManyOperations) => {
-                CommitError::TooLarge {
-                    guards: self.guards().len() + keys.len(),
-                    writes: self.writes.len() + keys.len(),
-                }
-            }
-            error => error,
-        })
+        let request = self.request().await.map_err(|error| CommitError::Refused(error.cause))?;
+        let guards = request.compare.len() + keys.len();
+        let writes = request.success.len() + keys.len();
+        let committed = records.commit(&self.store, request, keys).await;
+        committed.map_err(|error| error.with_size(guards, writes))
     }
 
     /// The guards and the writes.
     pub(crate) async fn request(&mut self) -> Result<TxnRequest, CallError> {
-        if self.isolation == Isolation::Snapshot {
-            self.read_written_keys().await?;
+        match self.build_request().await {
+            Ok(request) => Ok(request),
+            Err(error) => {
+                self.recover(error).await?;
+                self.build_request().await
+            }
         }
-        let success = self.writes.iter().map(|(key, put)| write(key, put.as_ref())).collect();
-        Ok(TxnRequest { compare: self.guards(), success, failure: Vec::new() })
     }
 
-    /// Finds out which of the keys that were written unread exist in the snapshot. To a compare, a key that was deleted
-    /// since looks like one that was never there.
-    async fn read_written_keys(&mut self) -> Result<(), CallError> {
-        let unread = self.writes.keys().filter(|key| !self.seen.contains_key(*key)).cloned();
-        let read = |key| RangeRequest { key, revision: self.snapshot, keys_only: true, ..Default::default() };
-        let success: Vec<_> = unread.map(|key| op(Request::RequestRange(read(key)))).collect();
-        if !success.is_empty() {
-            let request = TxnRequest { success, ..Default::default() };
-            let found = self.store.txn(Purpose::Read, request).await?;
-            self.seen.extend(pairs(&found).map(|kv| (kv.key.clone(), kv.mod_revision)));
+    async fn build_request(&mut self) -> Result<TxnRequest, CallError> {
+        let mut guarded = match self.isolation {
+            // What was read is the state at one revision, whatever came later.
+            Isolation::Serializable if self.writes.is_empty() => Reads::default(),
+            Isolation::Serializable => self.guarded.clone(),
+            Isolation::Snapshot => self.written_state().await?,
+        };
+        let mut success = self.writes.operations();
+        if success.len() > WRITES_ALWAYS_ACCEPTED {
+            self.omit_empty_deletes(&mut success, &mut guarded).await?;
+        }
+        Ok(TxnRequest { compare: guarded.guards(self.snapshot.revision), success, failure: Vec::new() })
+    }
+
+    /// What the snapshot has for the written keys. Of a deleted range, it has only the keys that were read.
+    async fn written_state(&mut self) -> Result<Reads, CallError> {
+        let mut state = Reads { keys: self.snapshot.observed.keys.clone(), spans: Spans::default() };
+        state.keys.retain(|key, _| self.writes.contains(key));
+        let unread: Vec<_> = self.writes.keys.keys().filter(|key| !state.keys.contains_key(*key)).cloned().collect();
+        let stored = self.snapshot.fetch(&self.store, &unread, Fields::KeysOnly).await?;
+        state.add(&unread, &[], &stored);
+        if self.snapshot.revision != 0 {
+            state.spans = self.writes.cleared.clone();
+        }
+        Ok(state)
+    }
+
+    /// Refilling a deleted range needs a delete after each put. One guard replaces those that would find no key.
+    async fn omit_empty_deletes(
+        &mut self,
+        operations: &mut Vec<RequestOp>,
+        guarded: &mut Reads,
+    ) -> Result<(), CallError> {
+        for cleared in self.writes.cleared.all() {
+            if cleared.select(&self.writes.keys).next().is_none() {
+                continue;
+            }
+            let stored = self.snapshot.scan(&self.store, Scan::of(cleared.clone()), Fields::KeysOnly).await?;
+            let is_empty = |gap: Span| cleared.contains(&gap.start) && gap.select(&stored).next().is_none();
+            operations.retain(|operation| !deleted_span(operation).is_some_and(is_empty));
+            guarded.spans.add(cleared.clone());
         }
         Ok(())
     }
 
-    /// The conditions under which the transaction commits.
-    fn guards(&self) -> Vec<Compare> {
-        let modified = |key: &Bytes, range_end: Bytes, result: CompareResult, revision| Compare {
-            key: key.clone(),
-            range_end,
-            result: result.into(),
-            target: CompareTarget::Mod.into(),
-            target_union: Some(TargetUnion::ModRevision(revision)),
-        };
-        let newer = self.snapshot + 1;
-        let mut guards = Vec::new();
-        match self.isolation {
-            // What was read is the state at one revision, whatever came later.
-            Isolation::Serializable if self.writes.is_empty() => {}
-            Isolation::Serializable => {
-                let seen = self.seen.iter();
-                guards.extend(seen.map(|(key, at)| modified(key, Bytes::new(), CompareResult::Equal, *at)));
-                let ranges = self.ranges.iter();
-                guards.extend(ranges.map(|(from, end)| modified(from, end.clone(), CompareResult::Less, newer)));
-            }
-            Isolation::Snapshot => {
-                let written = self.writes.keys().map(|key| (key, self.seen.get(key).copied().unwrap_or(0)));
-                guards.extend(written.map(|(key, at)| modified(key, Bytes::new(), CompareResult::Equal, at)));
-            }
+    /// Enough stored pairs for a scan. It skips the ranges that this transaction has deleted, which may be of any size.
+    async fn scan_stored(&mut self, scan: &Scan) -> Result<Pairs, CallError> {
+        // Each delete of this transaction may hide a stored key.
+        let deletes = scan.span.select(&self.writes.keys).filter(|(_, put)| put.is_none()).count();
+        let mut gaps = self.writes.cleared.gaps(&scan.span);
+        if scan.is_reverse {
+            gaps.reverse();
         }
-        guards
+        let mut stored = Pairs::new();
+        for span in gaps {
+            let limit = scan.limit.saturating_add(deletes).saturating_sub(stored.len());
+            let part = Scan { span, limit, is_reverse: scan.is_reverse };
+            stored.extend(self.snapshot.scan(&self.store, part, Fields::All).await?);
+        }
+        Ok(stored)
+    }
+
+    /// It is rare, so its future is kept out of those of the reads.
+    async fn recover(&mut self, error: CallError) -> Result<(), CallError> {
+        Box::pin(self.snapshot.recover(&self.store, error)).await
+    }
+
+    fn record(&mut self, read: Read, keys: &[Bytes], spans: &[Span], found: &Pairs) {
+        self.snapshot.observed.add(keys, spans, found);
+        if read == Read::Guarded {
+            self.guarded.add(keys, spans, found);
+        }
     }
 }
 
@@ -196,9 +258,62 @@ pub async fn back_off(backoff: &mut Duration, backoff_max: Duration) {
     *backoff = (2 * *backoff).min(backoff_max);
 }
 
-fn write(key: &Bytes, put: Option<&PutRequest>) -> RequestOp {
-    op(match put {
-        Some(put) => Request::RequestPut(put.clone()),
-        None => Request::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() }),
-    })
+/// The result of a scan, with the transaction's own puts and deletes.
+fn merge(scan: &Scan, stored: &Pairs, writes: &Writes) -> Vec<(Bytes, Bytes)> {
+    let mut values: BTreeMap<_, _> = stored.iter().map(|(key, pair)| (key, &pair.value)).collect();
+    for (key, put) in scan.span.select(&writes.keys) {
+        match put {
+            Some(put) => values.insert(key, &put.value),
+            None => values.remove(key),
+        };
+    }
+    let visible = values.into_iter().map(|(key, value)| (key.clone(), value.clone()));
+    if scan.is_reverse { visible.rev().take(scan.limit).collect() } else { visible.take(scan.limit).collect() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use api::etcdserverpb::{RangeResponse, ResponseHeader, TxnResponse};
+
+    use super::*;
+
+    /// A queue of 100,000 keys.
+    #[derive(Default)]
+    struct Queue {
+        returned_pairs: Cell<usize>,
+    }
+
+    impl Store for Queue {
+        async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
+            let limit = if request.limit == 0 { 100_000 } else { request.limit };
+            let pair = |at| KeyValue { key: format!("q/{at:05}").into(), mod_revision: 2, ..Default::default() };
+            let kvs: Vec<_> = (0..limit).map(pair).collect();
+            self.returned_pairs.set(self.returned_pairs.get() + kvs.len());
+            let header = Some(ResponseHeader { revision: 2, ..Default::default() });
+            Ok(RangeResponse { header, kvs, more: self.returned_pairs.get() < 100_000, count: 100_000 })
+        }
+
+        async fn txn(&self, _: Purpose, _: TxnRequest) -> Result<TxnResponse, CallError> {
+            panic!("an unexpected transaction")
+        }
+
+        async fn grant(&self, _: i64) -> Result<i64, CallError> {
+            panic!("an unexpected lease")
+        }
+    }
+
+    #[tokio::test]
+    async fn the_first_key_and_a_deleted_prefix_cost_one_pair_and_one_write() {
+        let mut txn = Txn::new(Queue::default(), Isolation::Serializable);
+        txn.scan(Scan::prefix("q/").limit(1), Read::Guarded).await.unwrap();
+        txn.delete_range("q/".into(), "q0".into());
+        assert!(txn.scan(Scan::prefix("q/"), Read::Guarded).await.unwrap().is_empty());
+        let request = txn.request().await.unwrap();
+        let guards: Vec<_> = request.compare.into_iter().map(|guard| [guard.key, guard.range_end]).collect();
+        assert_eq!(guards, [["q/00000", ""], ["q/", "q/00000"]]);
+        assert_eq!(request.success.len(), 1);
+        assert_eq!(txn.store.returned_pairs.get(), 1);
+    }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::follow::complete_revision;
@@ -28,8 +28,6 @@ pub struct Watcher {
     connector: Connector,
     /// The index of the next endpoint to try.
     at: usize,
-    /// Progress is requested after this time without a response.
-    progress_interval: Option<Duration>,
     /// The request that would resume each watch, indexed by its number. The watch ID is the number plus one.
     watches: Vec<Option<WatchCreateRequest>>,
     /// The numbers of the watches whose creation the current connection has not yet confirmed or rejected.
@@ -57,17 +55,11 @@ impl Watcher {
         Self {
             connector: connector.separate(),
             at: connector.first(),
-            progress_interval: None,
             watches: Vec::new(),
             unconfirmed: BTreeSet::new(),
             connection: None,
             was_connected: false,
         }
-    }
-
-    /// For a cluster that has been reached before: no connection times out.
-    pub(crate) fn persistent(connector: &Connector, progress_interval: Option<Duration>) -> Self {
-        Self { was_connected: true, progress_interval, ..Self::new(connector) }
     }
 
     /// Adds a watch. The first one has number 0.
@@ -104,13 +96,7 @@ impl Watcher {
                 self.connect(&mut report).await?;
             }
             let Some(connection) = &mut self.connection else { continue };
-            let interval = self.progress_interval.unwrap_or(Duration::MAX);
-            let Ok(received) = timeout(interval, connection.stream.responses.message()).await else {
-                if self.unconfirmed.is_empty() {
-                    connection.stream.request_progress();
-                }
-                continue;
-            };
+            let received = connection.stream.responses.message().await;
             let lost = match received {
                 // The token belongs to the stream, so a new one needs a new connection.
                 Ok(Some(response))
@@ -129,7 +115,6 @@ impl Watcher {
             let endpoint = connection.endpoint.clone();
             self.connection = None;
             self.connector.skip_address(&endpoint);
-            self.connector.adapt_pings(&lost);
             let is_token_rejected = self.connector.can_reauthenticate(&lost);
             if is_final(&lost) && !is_token_rejected {
                 return Err(AttemptError::Refused(lost).into());
@@ -221,7 +206,7 @@ impl Watcher {
 }
 
 /// Whether every other endpoint would return the same error.
-fn is_final(status: &Status) -> bool {
+pub(crate) fn is_final(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::InvalidArgument | Code::Unimplemented | Code::PermissionDenied | Code::Unauthenticated | Code::DataLoss

@@ -1,22 +1,24 @@
 //! A worker that receives its tasks over one stream of the `sinew.v1.Jobs` service. A [`Runner`] executes them.
 //!
-//! Invariant: reports that are unacknowledged when a stream fails are resent on the next stream, to any member.
+//! Invariant: reports that are unacknowledged when a stream fails are resent on the next stream, to any member. A
+//! stopping worker reads its stream to the end, because a task that is on its way would otherwise count as lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use api::sinew::v1::jobs_client::JobsClient;
 use api::sinew::v1::work_request::Is as RequestKind;
 use api::sinew::v1::work_response::Is as ResponseKind;
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 
-use super::{AttemptError, Boxed, Connector};
+use super::history::Epoch;
+use super::{AttemptError, Boxed, Call, Connector, Session};
 
 /// The delay before reconnecting.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -61,6 +63,8 @@ pub enum Exit {
     Ended(String),
     /// It was stopped while it had no stream.
     Disconnected,
+    /// It was stopped, and some of its reports got no response.
+    Unacknowledged,
     /// The server does not accept it.
     Refused(Status),
 }
@@ -88,10 +92,48 @@ impl fmt::Display for Tally {
 /// The reports of a [`Runner`]. The queue is bounded by the number of runs.
 pub type Reports = mpsc::UnboundedReceiver<(pb::Run, RequestKind)>;
 
+/// How far a worker has been stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// It takes tasks.
+    Working,
+    /// It ends when its runs have finished and are reported.
+    Draining,
+    /// It stops its runs, and ends when that is reported.
+    Aborting,
+}
+
+/// Stops a worker. Clones stop the same one.
+#[derive(Debug, Clone)]
+pub struct Stopper(watch::Sender<Phase>);
+
+impl Default for Stopper {
+    fn default() -> Self {
+        Self(watch::Sender::new(Phase::Working))
+    }
+}
+
+impl Stopper {
+    /// Moves the worker to this phase, unless it is in a later one.
+    pub fn advance(&self, to: Phase) {
+        self.0.send_modify(|phase| *phase = to.max(*phase));
+    }
+
+    fn phase(&self) -> Phase {
+        *self.0.borrow()
+    }
+}
+
 /// The worker's side of the protocol.
 pub struct Worker<R: Runner> {
     /// The outcomes so far.
     pub tally: Tally,
+    /// Replaces the connector's metadata, and adds a dependency on the history.
+    pub call: Option<Call>,
+    /// Whether the name is that of a schedule, whose jobs it serves until that is removed.
+    pub follows: bool,
+    /// Lets the runner stop the worker.
+    pub stopper: Stopper,
     connector: Connector,
     jobs: String,
     parallel: u32,
@@ -99,118 +141,225 @@ pub struct Worker<R: Runner> {
     reports: Reports,
     /// By task and token.
     runs: BTreeMap<(u32, i64), Running<R::Run>>,
-    is_closing: bool,
+    /// The history to which the runs belong.
+    epoch: Epoch,
+    /// The requests of the current stream, until this side ends them.
+    requests: Option<mpsc::UnboundedSender<pb::WorkRequest>>,
+    /// Whether a member has accepted the current stream.
+    is_open: bool,
+    /// When a stopping worker no longer waits for responses.
+    deadline: Option<Instant>,
+    /// When the timeouts are checked next.
+    check_at: Instant,
 }
 
 struct Running<T> {
-    run: T,
+    /// `None` for a task that was released without starting.
+    run: Option<T>,
     /// Kept until the server acknowledges it.
     report: Option<RequestKind>,
 }
 
-type RequestSender = mpsc::UnboundedSender<pb::WorkRequest>;
-type Responses = Result<Streaming<pb::WorkResponse>, Status>;
+/// Why the work on a stream has ended.
+enum Interruption {
+    Exit(Exit),
+    Unreachable(AttemptError),
+    Failed(Status),
+}
 
 impl<R: Runner> Worker<R> {
     /// A worker for a comma-separated list of jobs.
     pub fn new(connector: &Connector, jobs: String, parallel: u32, runner: R, reports: Reports) -> Self {
-        let (tally, connector) = (Tally::default(), connector.separate());
-        Self { tally, connector, jobs, parallel, runner, reports, runs: BTreeMap::new(), is_closing: false }
+        Self {
+            tally: Tally::default(),
+            call: None,
+            follows: false,
+            stopper: Stopper::default(),
+            connector: connector.separate(),
+            jobs,
+            parallel,
+            runner,
+            reports,
+            runs: BTreeMap::new(),
+            epoch: connector.history.epoch(),
+            requests: None,
+            is_open: false,
+            deadline: None,
+            check_at: Instant::now(),
+        }
     }
 
-    /// Works until the jobs end or `stopped` completes.
-    pub async fn run(&mut self, stopped: impl Future<Output = ()>) -> Result<Exit, R::Error> {
-        let mut stopped = pin!(stopped);
+    /// Works until the jobs end. When `stopped` completes, it moves to `phase`.
+    pub async fn run(&mut self, stopped: impl Future<Output = ()>, phase: Phase) -> Result<Exit, R::Error> {
+        let stopper = self.stopper.clone();
+        let mut working = Box::pin(self.work());
+        tokio::select! {
+            biased;
+            () = stopped => stopper.advance(phase),
+            exit = &mut working => return exit,
+        }
+        working.await
+    }
+
+    async fn work(&mut self) -> Result<Exit, R::Error> {
         let mut reported = BTreeSet::new();
+        let mut backoff = Duration::ZERO;
         loop {
-            let (sender, requests) = mpsc::unbounded_channel();
-            self.greet(&sender);
-            let opened = tokio::select! {
-                opened = open(&self.connector, requests) => opened,
-                () = &mut stopped => return Ok(Exit::Disconnected),
-            };
-            let problem = match opened {
-                Ok((endpoint, responses)) => {
-                    let was_open = responses.is_ok();
-                    match self.serve(&sender, responses, stopped.as_mut()).await {
-                        Ok(reason) => return Ok(Exit::Ended(reason)),
-                        Err(status) if is_permanent(&status) && !self.connector.can_reauthenticate(&status) => {
-                            return Ok(Exit::Refused(status));
-                        }
-                        Err(_) if self.is_closing => return Ok(Exit::Disconnected),
-                        Err(status) => {
-                            // Another connection may have moved on already.
-                            if self.connector.config.endpoints[self.connector.first()] == endpoint {
-                                self.connector.skip_endpoint();
-                            }
-                            Some(self.connector.explained(status)).filter(|_| !was_open)
-                        }
-                    }
-                }
-                Err(cause) => Some(cause),
-            };
-            match problem {
-                None => reported.clear(),
-                Some(cause) if reported.insert(cause.to_string()) => self.runner.on_outage(cause)?,
-                Some(_) => {}
+            let served = self.connect_and_serve(backoff).await;
+            backoff = RETRY_BACKOFF;
+            self.requests = None;
+            let was_open = std::mem::take(&mut self.is_open);
+            if was_open {
+                reported.clear();
             }
-            tokio::select! {
-                () = sleep(RETRY_BACKOFF) => self.check_timeouts(),
-                () = &mut stopped => return Ok(Exit::Disconnected),
+            let cause = match served {
+                Ok(()) => continue,
+                Err(Interruption::Exit(exit)) => return Ok(exit),
+                Err(Interruption::Unreachable(cause)) => cause,
+                Err(Interruption::Failed(status)) => self.connector.explained(status),
+            };
+            if !was_open && reported.insert(cause.to_string()) {
+                self.runner.on_outage(cause)?;
             }
         }
     }
 
-    /// Sends the tasks that this worker holds, its free capacity, and its unacknowledged reports.
-    fn greet(&self, sender: &RequestSender) {
+    /// Succeeds if the stream has ended in order, and the work continues on another.
+    async fn connect_and_serve(&mut self, backoff: Duration) -> Result<(), Interruption> {
+        let connector = self.connector.clone();
+        self.during(sleep(backoff)).await?;
+        let mut session = self.during(connector.session()).await?.map_err(Interruption::Unreachable)?;
+        if let Some(call) = &self.call {
+            session.metadata.clone_from(&call.metadata);
+        }
+        let status = match self.serve(&session).await {
+            Err(Interruption::Failed(status)) => status,
+            served => return served,
+        };
+        if self.follows && status.code() == Code::NotFound {
+            return Err(Interruption::Exit(Exit::Ended("the schedule was removed".to_owned())));
+        }
+        if is_permanent(&status) && !connector.can_reauthenticate(&status) {
+            return Err(Interruption::Exit(Exit::Refused(status)));
+        }
+        // Another connection may have moved on already.
+        if connector.config.endpoints[connector.first()] == session.endpoint {
+            connector.skip_endpoint();
+        }
+        Err(Interruption::Failed(status))
+    }
+
+    async fn serve(&mut self, session: &Session) -> Result<(), Interruption> {
+        self.check_history(session).await?;
+        let requests = self.greet();
+        // For a schedule, this waits for its next job.
+        let opened = self.during(open(session, requests)).await?.map_err(Interruption::Failed)?;
+        self.is_open = true;
+        self.request_tasks(self.parallel.saturating_sub(u32::try_from(self.busy()).unwrap_or(u32::MAX)));
+        let mut responses = opened.into_inner();
+        loop {
+            let message = self.during(responses.message()).await?.map_err(Interruption::Failed)?;
+            match message.and_then(|message| message.is) {
+                Some(ResponseKind::Ended(_)) if self.follows => {
+                    self.forget_runs().await;
+                    return Ok(());
+                }
+                Some(ResponseKind::Ended(reason)) => return Err(Interruption::Exit(Exit::Ended(reason))),
+                Some(message) => self.on_response(message),
+                None if self.requests.is_some() => {
+                    return Err(Interruption::Failed(Status::unavailable("the stream ended")));
+                }
+                None if self.runs.is_empty() => return Err(Interruption::Exit(Exit::Ended("stopped".to_owned()))),
+                // The next stream releases the tasks that were on their way.
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// In a new history, the same task and token can belong to another run.
+    async fn check_history(&mut self, session: &Session) -> Result<(), Interruption> {
+        self.during(session.read_history()).await?.map_err(Interruption::Failed)?;
+        if self.epoch != self.connector.history.epoch() {
+            self.epoch = self.connector.history.epoch();
+            self.forget_runs().await;
+        }
+        match self.call.as_ref().and_then(|call| call.dependency) {
+            Some(dependency) => self.connector.history.check(dependency).map_err(Interruption::Failed),
+            None => Ok(()),
+        }
+    }
+
+    /// Stops all runs, and discards their reports.
+    async fn forget_runs(&mut self) {
+        self.stop_all(StopReason::Revoked);
+        self.runs.retain(|_, running| running.report.is_none());
+        while !self.runs.is_empty() {
+            let Some((id, _)) = self.reports.recv().await else { return };
+            self.runs.remove(&(id.task, id.token));
+        }
+    }
+
+    /// Handles reports, timeouts and a stop while it waits for `future`.
+    async fn during<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Interruption> {
+        let mut future = pin!(future);
+        let mut phases = self.stopper.0.subscribe();
+        loop {
+            if let Some(exit) = self.maybe_leave() {
+                return Err(Interruption::Exit(exit));
+            }
+            tokio::select! {
+                value = &mut future => return Ok(value),
+                Some((id, report)) = self.reports.recv() => self.on_report(id, report),
+                () = sleep_until(self.check_at) => self.check_timeouts(),
+                _ = phases.changed() => {}
+            }
+        }
+    }
+
+    /// Takes the next step of a stopping worker.
+    fn maybe_leave(&mut self) -> Option<Exit> {
+        let timeout = match self.stopper.phase() {
+            Phase::Working => return None,
+            Phase::Draining if self.busy() > 0 => return None,
+            Phase::Draining => self.connector.config.request_timeout,
+            Phase::Aborting => {
+                self.stop_all(StopReason::Shutdown);
+                SHUTDOWN_TIMEOUT
+            }
+        };
+        let latest = Instant::now() + timeout;
+        let deadline = self.deadline.map_or(latest, |deadline| deadline.min(latest));
+        self.deadline = Some(deadline);
+        let is_late = Instant::now() >= deadline;
+        if !self.runs.is_empty() {
+            return is_late.then_some(Exit::Unacknowledged);
+        }
+        self.requests = None;
+        (is_late || !self.is_open).then_some(Exit::Disconnected)
+    }
+
+    /// Begins the requests of a stream with the runs that this worker holds, and its unacknowledged reports.
+    fn greet(&mut self) -> mpsc::UnboundedReceiver<pb::WorkRequest> {
+        let (sender, requests) = mpsc::unbounded_channel();
+        self.requests = Some(sender);
         let held = self.runs.keys().map(|&(task, token)| pb::Run { task, token }).collect();
-        send(sender, RequestKind::Hello(pb::Hello { job: self.jobs.clone(), held }));
-        let busy = self.runs.values().filter(|running| running.report.is_none()).count();
-        let more = self.parallel.saturating_sub(u32::try_from(busy).unwrap_or(u32::MAX));
-        if more > 0 {
-            send(sender, RequestKind::Ready(pb::Ready { more }));
+        self.send(RequestKind::Hello(pb::Hello { job: self.jobs.clone(), held }));
+        for report in self.runs.values().filter_map(|running| running.report.clone()) {
+            self.send(report);
         }
-        self.runs.values().filter_map(|running| running.report.clone()).for_each(|report| send(sender, report));
+        requests
     }
 
-    /// Works on one stream. Returns why the work has ended, or the error of the stream.
-    async fn serve(
-        &mut self,
-        sender: &RequestSender,
-        responses: Responses,
-        mut stopped: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<String, Status> {
-        let mut responses = responses?;
-        let mut check = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
-        let mut deadline = None;
-        loop {
-            if deadline.is_some_and(|deadline: Instant| self.runs.is_empty() || Instant::now() > deadline) {
-                return Ok("stopped".to_owned());
-            }
-            tokio::select! {
-                message = responses.message() => match message?.and_then(|message| message.is) {
-                    Some(ResponseKind::Ended(reason)) => return Ok(reason),
-                    Some(message) => self.on_response(sender, message),
-                    None => return Err(Status::unavailable("the stream ended")),
-                },
-                Some((id, report)) = self.reports.recv() => self.on_report(sender, id, report),
-                _ = check.tick() => self.check_timeouts(),
-                () = &mut stopped, if deadline.is_none() => {
-                    deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
-                    self.is_closing = true;
-                    self.stop_all(StopReason::Shutdown);
-                }
-            }
-        }
-    }
-
-    fn on_response(&mut self, sender: &RequestSender, message: ResponseKind) {
+    fn on_response(&mut self, message: ResponseKind) {
         match message {
             ResponseKind::Task(task) => {
                 let Some(id) = task.run else { return };
-                let started = if self.is_closing { None } else { self.runner.start(id, task) };
-                let Some(run) = started else { return send(sender, RequestKind::Release(id)) };
-                self.runs.insert((id.task, id.token), Running { run, report: None });
+                let run = if self.stopper.phase() == Phase::Working { self.runner.start(id, task) } else { None };
+                let report = run.is_none().then_some(RequestKind::Release(id));
+                if let Some(release) = &report {
+                    self.send(release.clone());
+                }
+                self.runs.insert((id.task, id.token), Running { run, report });
             }
             ResponseKind::Outcome(pb::Outcome { run, counts }) => {
                 let Some(running) = run.and_then(|id| self.runs.remove(&(id.task, id.token))) else { return };
@@ -219,8 +368,10 @@ impl<R: Runner> Worker<R> {
             }
             ResponseKind::Stop(id) => {
                 let Some(running) = self.runs.get_mut(&(id.task, id.token)) else { return };
-                R::stop(&mut running.run, StopReason::Revoked);
-                self.tally.lost += 1;
+                if let Some(run) = &mut running.run {
+                    R::stop(run, StopReason::Revoked);
+                    self.tally.lost += 1;
+                }
                 // A finished run sends no further event, so it is removed here.
                 if running.report.is_some() {
                     self.runs.remove(&(id.task, id.token));
@@ -230,24 +381,45 @@ impl<R: Runner> Worker<R> {
         }
     }
 
-    fn on_report(&mut self, sender: &RequestSender, id: pb::Run, report: RequestKind) {
+    fn on_report(&mut self, id: pb::Run, report: RequestKind) {
         let Some(running) = self.runs.get_mut(&(id.task, id.token)) else { return };
         self.tally.failed += u64::from(matches!(report, RequestKind::Failed(_)));
-        send(sender, running.report.insert(report).clone());
-        if !self.is_closing {
-            send(sender, RequestKind::Ready(pb::Ready { more: 1 }));
+        running.report = Some(report.clone());
+        self.send(report);
+        self.request_tasks(1);
+    }
+
+    fn request_tasks(&self, more: u32) {
+        if more > 0 && self.is_open && self.stopper.phase() == Phase::Working {
+            self.send(RequestKind::Ready(pb::Ready { more }));
         }
     }
 
-    fn check_timeouts(&self) {
-        self.runs
-            .values()
-            .filter(|running| running.report.is_none())
-            .for_each(|running| R::check_timeout(&running.run));
+    fn send(&self, is: RequestKind) {
+        if let Some(requests) = &self.requests {
+            // If the stream is closed, the state is resent on the next one.
+            let _ = requests.send(pb::WorkRequest { is: Some(is) });
+        }
+    }
+
+    /// The number of runs that have not finished.
+    fn busy(&self) -> usize {
+        self.runs.values().filter(|running| running.report.is_none()).count()
+    }
+
+    fn check_timeouts(&mut self) {
+        self.check_at = Instant::now() + TIMEOUT_CHECK_INTERVAL;
+        for running in self.runs.values() {
+            if let Running { run: Some(run), report: None } = running {
+                R::check_timeout(run);
+            }
+        }
     }
 
     fn stop_all(&mut self, reason: StopReason) {
-        self.runs.values_mut().for_each(|running| R::stop(&mut running.run, reason));
+        for run in self.runs.values_mut().filter_map(|running| running.run.as_mut()) {
+            R::stop(run, reason);
+        }
     }
 }
 
@@ -258,17 +430,12 @@ impl<R: Runner> Drop for Worker<R> {
     }
 }
 
-/// Opens a stream on a new session, and returns it with its endpoint.
 fn open(
-    connector: &Connector,
+    session: &Session,
     requests: mpsc::UnboundedReceiver<pb::WorkRequest>,
-) -> Boxed<'_, Result<(String, Responses), AttemptError>> {
-    Box::pin(async move {
-        let session = connector.session().await?;
-        let (channel, request) = session.prepare(UnboundedReceiverStream::new(requests));
-        let opened = JobsClient::new(channel).max_decoding_message_size(usize::MAX).work(request).await;
-        Ok((session.endpoint, opened.map(Response::into_inner)))
-    })
+) -> Boxed<'static, Result<Response<Streaming<pb::WorkResponse>>, Status>> {
+    let (channel, request) = session.prepare(UnboundedReceiverStream::new(requests));
+    Box::pin(async move { JobsClient::new(channel).max_decoding_message_size(usize::MAX).work(request).await })
 }
 
 fn is_permanent(status: &Status) -> bool {
@@ -277,9 +444,4 @@ fn is_permanent(status: &Status) -> bool {
     };
     [NotFound, PermissionDenied, Unauthenticated, InvalidArgument, FailedPrecondition, DataLoss, Unimplemented]
         .contains(&status.code())
-}
-
-fn send(sender: &RequestSender, is: RequestKind) {
-    // If the stream is closed, the state is resent on the next one.
-    let _ = sender.send(pb::WorkRequest { is: Some(is) });
 }

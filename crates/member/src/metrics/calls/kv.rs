@@ -13,7 +13,7 @@ pub struct KvCalls {
     /// Calls of `Range`, for each bucket of their duration.
     #[prost(uint64, repeated, tag = "1")]
     pub reads: Vec<u64>,
-    /// Calls of `Put`, `DeleteRange` and `Txn`, likewise.
+    /// Calls of `Put`, `DeleteRange`, `Txn` and `Commit`, likewise.
     #[prost(uint64, repeated, tag = "2")]
     pub writes: Vec<u64>,
     /// Those of either kind that failed.
@@ -34,7 +34,7 @@ impl AllCalls {
         for (calls, method) in threads.iter().flat_map(|thread| thread.methods.iter().zip(Method::ALL)) {
             let counts = match method {
                 Method::KvRange => &mut sum.reads,
-                Method::KvPut | Method::KvDeleteRange | Method::KvTxn => &mut sum.writes,
+                Method::KvPut | Method::KvDeleteRange | Method::KvTxn | Method::CommitsCommit => &mut sum.writes,
                 _ => continue,
             };
             for (count, bucket) in counts.iter_mut().zip(&calls.took.buckets) {

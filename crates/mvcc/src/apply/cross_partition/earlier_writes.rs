@@ -64,7 +64,7 @@ impl<'a> EarlierWrites<'a> {
                     Span::Key(_) => self.keys.entry(&delete.key).or_default().push(index),
                     range => self.ranges.push((locked(range), index)),
                 },
-                Op::Range(_) | Op::Txn(_) | Op::Empty => continue,
+                Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => continue,
             }
             let put = if let Op::Put(put) = op { Some(put) } else { None };
             self.writes.push(Write { put, revision, is_certain });

@@ -121,7 +121,7 @@ fn pending_bytes(part: &Part, earlier: &EarlierWrites<'_>, dead: &DeadLists) -> 
             Op::Put(put) if put.prev_kv || needs_existing(put) => (Span::Key(put.key.clone()), needs_existing(put)),
             Op::Range(range) => (Span::new(&range.key, &range.range_end), range.revision.0 > 0),
             Op::DeleteRange(delete) => (Span::new(&delete.key, &delete.range_end), false),
-            Op::Put(_) | Op::Txn(_) | Op::Empty => continue,
+            Op::Put(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => continue,
         };
         let values = earlier.within(&span).into_iter().map(|write| write.put.map_or(0, |put| put.value.len()));
         let Some(value_bytes) = values.max() else { continue };

@@ -122,7 +122,9 @@ pub fn choose_branches<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>
         chosen.contains(&refused.list) && refused.after.is_none_or(|after| chosen.contains(&after))
     };
     // A part that was not evaluated has compared nothing, so the other rejects may concern the wrong lists.
-    let was_evaluated = |refused: &&Refused| !matches!(refused.reject, Reject::OldAuthRevision | Reject::Moved);
+    let was_evaluated = |refused: &&Refused| {
+        !matches!(refused.reject, Reject::OldAuthRevision | Reject::Moved | Reject::RecordExpired | Reject::RecordUsed)
+    };
     match refused.filter(applies).min_by_key(was_evaluated) {
         Some(refused) => Err(refused.reject),
         None => Ok(Chosen(chosen)),
@@ -181,7 +183,7 @@ pub(crate) fn complete(
             }
             Op::Put(put) => evaluator.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv)),
             Op::DeleteRange(delete) => evaluator.delete(*list, delete),
-            Op::Range(_) | Op::Txn(_) | Op::Empty => Ok(()),
+            Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => Ok(()),
         };
         match seen {
             Ok(()) => {}
@@ -200,6 +202,7 @@ pub(super) fn evaluate_ops(view: &dyn View, state: &State, part: &Part) -> Resul
             Op::Range(range) => evaluator.range(range),
             Op::Put(put) => evaluator.put(*list, put),
             Op::DeleteRange(delete) => evaluator.delete(*list, delete),
+            Op::Record(_) => Ok(()),
             Op::Txn(_) | Op::Empty => Err(Reject::KeyNotFound.into()),
         };
         match seen {

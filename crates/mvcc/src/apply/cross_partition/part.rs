@@ -13,6 +13,7 @@ use super::evaluation::Chosen;
 use crate::apply::txn::needs_existing;
 use crate::model::auth::{Need, Right};
 use crate::model::command::{Command, Compare, LeaseInstance, Op, Put, Txn};
+use crate::model::commit_record::CommitRecord;
 use crate::model::span::Span;
 
 /// The number of the list of operations that runs at a nesting level if its compares hold.
@@ -85,10 +86,25 @@ impl Part {
         self.ops.iter().filter_map(|(_, op)| if let Op::Put(put) = op { Some(put) } else { None })
     }
 
+    /// The commit record that it may write, with its list.
+    fn listed_record(&self) -> Option<(u32, &CommitRecord)> {
+        self.ops.iter().find_map(|(list, op)| if let Op::Record(record) = op { Some((*list, &**record)) } else { None })
+    }
+
+    /// The commit record that it may write.
+    pub(crate) fn record(&self) -> Option<&CommitRecord> {
+        self.listed_record().map(|(_, record)| record)
+    }
+
+    /// The commit record, if its list runs.
+    pub(crate) fn chosen_record(&self, chosen: &Chosen) -> Option<&CommitRecord> {
+        self.listed_record().and_then(|(list, record)| chosen.contains(list).then_some(record))
+    }
+
     /// Whether neither its effect nor its response depends on any pair.
     pub(crate) fn is_blind(&self) -> bool {
         let is_plain = |op: &Op| matches!(op, Op::Put(put) if !put.prev_kv && !needs_existing(put));
-        self.compares.is_empty() && self.ops.iter().all(|(_, op)| is_plain(op))
+        self.compares.is_empty() && self.ops.iter().all(|(_, op)| is_plain(op) || matches!(op, Op::Record(_)))
     }
 
     /// The keys that it uses.
@@ -110,10 +126,12 @@ impl Part {
     }
 }
 
-/// Whether a single false compare determines both the effect of a command and its response.
+/// Whether a single false compare determines both the effect of a command and its response. With a commit record it
+/// does not: the partition of the record may find that a copy of the request has committed.
 #[must_use]
 pub fn fails_early(command: &Command) -> bool {
-    matches!(command, Command::Txn(txn) if txn.failure.is_empty() || planted(Defect::EarlyFailureDropsWrites))
+    let Command::Txn(txn) = command else { return false };
+    (txn.failure.is_empty() && txn.record().is_none()) || planted(Defect::EarlyFailureDropsWrites)
 }
 
 /// What a command may read and write in its store. Where that is not known before, it is everything.
@@ -201,6 +219,7 @@ impl PartBuilder<'_> {
                         self.take(nested, u32::try_from(self.nested_in.len()).expect("few operations"));
                         continue;
                     }
+                    Op::Record(record) => (Span::Key(record.key.clone()), LATEST),
                     Op::Empty => continue,
                 };
                 for group in (self.groups_of)(&span, revision) {
@@ -213,5 +232,6 @@ impl PartBuilder<'_> {
 
 /// Large ranges are usually deleted without `prev_kv`, in which case their pairs need not be sent.
 fn counts_only(txn: &Txn) -> bool {
-    matches!((&txn.success[..], &txn.failure[..]), ([Op::DeleteRange(delete)], []) if !delete.prev_kv)
+    let ([Op::DeleteRange(delete)] | [Op::DeleteRange(delete), Op::Record(_)]) = &txn.success[..] else { return false };
+    !delete.prev_kv && txn.failure.is_empty()
 }

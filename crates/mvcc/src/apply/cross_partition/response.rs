@@ -102,6 +102,7 @@ impl Path<'_> {
                             false => self.pass(nested),
                         }
                     }
+                    Op::Record(_) => {}
                     op if runs => success.push(op.clone()),
                     _ => {}
                 }
@@ -141,7 +142,7 @@ impl Past<'_> {
                 }
                 Op::Range(_) => results.push(None),
                 Op::Txn(nested) => self.read(nested, results)?,
-                Op::Put(_) | Op::DeleteRange(_) | Op::Empty => {}
+                Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => {}
             }
         }
         Ok(())

@@ -4,6 +4,8 @@
 
 use base::{Fault, Revision, limits};
 
+use super::cluster::Settings;
+use super::commits;
 use super::staged_store::StagedStore;
 use crate::apply::txn::{Path, check_lease, read_op};
 use crate::apply::writer::Writer;
@@ -25,10 +27,22 @@ pub(super) fn delete_range(
     store.write(|writer| writer.delete_range(delete, &mut { limits::DELETE_BYTES_MAX }, budget))
 }
 
-pub(super) fn txn(store: &mut StagedStore, txn: &Txn, budget: &mut Budget) -> Result<TxnResult, ReadError> {
+pub(super) fn txn(
+    store: &mut StagedStore,
+    settings: &Settings,
+    txn: &Txn,
+    budget: &mut Budget,
+) -> Result<TxnResult, ReadError> {
+    if let Some(reject) = commits::refusal(store, settings, txn.record(), store.state().revision)? {
+        return Err(reject.into());
+    }
     let path = Path::choose(&store.rows, txn)?;
     path.check(&store.rows, store.state())?;
-    Ok(store.write(|writer| run(writer, &path, budget))?)
+    let result = store.write(|writer| run(writer, &path, budget))?;
+    if let Some(record) = path.record() {
+        commits::record(store, record)?;
+    }
+    Ok(result)
 }
 
 /// Only raises the floor: replicas agree on it, and each sweeps at its own pace. The revision of a group above 0
@@ -70,6 +84,7 @@ fn run(writer: &mut Writer<'_>, path: &Path<'_>, budget: &mut Budget) -> Result<
                 let inner = nested.next().expect("one path for each nested transaction");
                 OpResult::Txn(run(writer, inner, budget)?)
             }
+            Op::Record(_) => continue,
             Op::Empty => panic!("an empty operation passed the checks"),
         };
         if budget.is_open() {

@@ -24,6 +24,7 @@
 //! [`Stamped`]: crate::Stamped
 
 mod cluster;
+mod commits;
 mod import;
 mod import_leases;
 mod kv;
@@ -50,6 +51,7 @@ use crate::apply::cross_partition::batch::BatchPart;
 use crate::apply::cross_partition::footprint;
 use crate::apply::import_plan::LastWritten;
 use crate::metadata::auth::Auth;
+use crate::metadata::commit_records;
 use crate::metadata::import::ImportState;
 use crate::metadata::journal::Journal;
 use crate::metadata::lease::LeaseChange;
@@ -63,7 +65,7 @@ use crate::model::import::{Import, ImportChanges, ImportCursor};
 use crate::model::outcome::{Change, Outcome, OutcomeResult};
 use crate::model::reject::{ReadError, Reject};
 use crate::model::response_budget::Budget;
-use crate::model::split::SplitStep;
+use crate::model::split::{MergeStep, SplitStep};
 use crate::model::validate::Limits;
 use crate::read::key_counts::Buckets;
 use crate::read::usage::Usage;
@@ -490,6 +492,11 @@ impl Apply<'_> {
     }
 
     fn conflicts_with_queue(&self, command: &Command) -> bool {
+        if let Command::Settle(record) = command {
+            // It waits only for its own transaction, so a popular key cannot starve it.
+            return self.queue.may_write(self.store.state().revision_after(), record)
+                && !planted(Defect::SettlePassesQueue);
+        }
         !self.queue.is_empty()
             && matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_))
             && self.queue.blocks(self.store.state().revision_after(), &footprint(command))
@@ -501,7 +508,8 @@ impl Apply<'_> {
         Ok(match command {
             Command::Put(put) => OutcomeResult::Put(kv::put(store, put, budget)?),
             Command::DeleteRange(delete) => OutcomeResult::DeleteRange(kv::delete_range(store, delete, budget)?),
-            Command::Txn(txn) => OutcomeResult::Txn(kv::txn(store, txn, budget)?),
+            Command::Txn(txn) => OutcomeResult::Txn(kv::txn(store, settings, txn, budget)?),
+            Command::Settle(record) => OutcomeResult::Settled(commits::settle(store, settings, record)?),
             Command::Compact(compact) => OutcomeResult::Compact(kv::compact(store, compact)?),
             Command::LeaseGrant(grant) => OutcomeResult::LeaseGrant(leases.grant(&mut store.rows, grant)?),
             Command::LeaseRevoke(revoke) => leases.revoke(store, revoke.id)?,
@@ -599,6 +607,19 @@ impl Apply<'_> {
             SplitStep::Copy(changes) => importer.copy(store, changes)?,
             SplitStep::Open(opening) => split::open_target(store, settings, leases, importer, opening)?,
             SplitStep::Merge(side, step) => return merge::step(store, settings, leases, importer, *side, step),
+            SplitStep::OpenWithRecords { side, opening, records } => {
+                let open = match side {
+                    Some(side) => SplitStep::Merge(*side, MergeStep::Open(opening.clone())),
+                    None => SplitStep::Open(opening.clone()),
+                };
+                let was_receiving = store.is_receiving();
+                let result = self.step_split(&open)?;
+                // The records of a drained source are final, so they are valid even if the step has come too early.
+                if was_receiving && !planted(Defect::RecordsNotInherited) {
+                    commit_records::inherit(&mut self.store.rows, records, opening.revision)?;
+                }
+                return Ok(result);
+            }
             SplitStep::Switch(switch) | SplitStep::Replace { switch, .. } => {
                 let (upper, live) = if let SplitStep::Replace { upper, live, .. } = step {
                     (*upper, &live[..])

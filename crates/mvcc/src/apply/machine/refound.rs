@@ -6,13 +6,14 @@
 //! Records with a vote stay open, so that the commit protocol ends them as it does in the other participants. Their
 //! writes may then be below the compaction floor. Reads wait for them, and no watch starts there.
 
-use base::{Fault, Revision};
+use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 
 use super::cluster::Settings;
 use super::staged_store::StagedStore;
 use super::{Apply, import_leases, split};
 
+use crate::metadata::commit_records;
 use crate::metadata::lease::{self, Lease};
 use crate::metadata::partition_rules::{AddedRules, RuleFate};
 use crate::metadata::split::RetiredGroups;
@@ -67,6 +68,9 @@ pub(super) fn refound(apply: &mut Apply<'_>, cluster: &dyn View, revision: Revis
     // A delayed copy may belong to a lease whose end is lost. Leases that still exist get new numbers.
     if !store.state().is_retired() {
         lease::raise_counter(&mut store.rows, keys::LEASES_ENDED, lease::granted(cluster)?)?;
+        if store.version >= ClusterVersion::COMMIT_RECORDS {
+            commit_records::raise_floor(&mut store.rows, revision)?;
+        }
     }
     // Transactions whose records are lost count as forgotten, so a request to commit one is not a fault.
     txns.raise_floor(&mut store.rows, revision)

@@ -12,6 +12,7 @@ use super::import_leases;
 use super::leases::Leases;
 use super::members::Members;
 use super::staged_store::StagedStore;
+use crate::metadata::commit_records;
 use crate::metadata::lease::{self, LeaseChange};
 use crate::metadata::partition_rules::AddedRules;
 use crate::metadata::reserved_revisions;
@@ -37,6 +38,7 @@ pub(super) fn is_sealed_against(store: &StagedStore, command: &Command) -> bool 
         Command::Put(_)
         | Command::DeleteRange(_)
         | Command::Txn(_)
+        | Command::Settle(_)
         | Command::Compact(_)
         | Command::LeaseRevoke(_)
         | Command::LeaseStep(LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Seal(_)) => true,
@@ -112,6 +114,7 @@ pub(super) fn reopen(store: &mut StagedStore, attempt: u64) {
 pub(super) fn retire(store: &mut StagedStore, importer: &mut Importer) -> Result<(), Fault> {
     if !store.state().is_retired() {
         store.retire();
+        commit_records::discard(&mut store.rows)?;
         importer.end(store)?;
     }
     Ok(())

@@ -186,7 +186,7 @@ impl StagedStore {
         self.state.ahead = (newest.0 - self.state.revision.0).unsigned_abs();
     }
 
-    /// Advances the revision of a store that imports, whether or not it has an event there.
+    /// Advances the revision, whether or not the store has an event there.
     pub(super) fn raise_revision(&mut self, to: Revision) {
         self.state.revision = self.state.revision.max(to);
     }

@@ -17,7 +17,7 @@ use super::leases::Leases;
 use super::staged_store::StagedStore;
 use super::txn_queue::Queue;
 use super::txn_table::{Location, TxnChanges, TxnTable, decoded, txn_records};
-use super::{lease_copies, split};
+use super::{commits, lease_copies, split};
 use crate::apply::cross_partition::batch::{self, BatchPart, Branches, is_batch};
 use crate::apply::cross_partition::{self, Chosen, Evaluation, Part};
 use crate::apply::writer::Writer;
@@ -177,6 +177,11 @@ impl Participant<'_> {
         if written.is_ok() && !part.ends().is_empty() {
             written = lease_copies::end(self.store, self.leases, part.ends(), usize::MAX).map(drop);
         }
+        if written.is_ok()
+            && let Some(record) = part.chosen_record(chosen)
+        {
+            written = commits::record(self.store, record);
+        }
         self.store.leave(entered);
         written
     }
@@ -272,6 +277,9 @@ impl Store for Participant<'_> {
         if self.has_moved(&part) {
             return Ok(Evaluation::refusing(&part, Reject::Moved).encode());
         }
+        if let Some(reject) = commits::refusal(self.store, self.settings, part.record(), self.store.state().revision)? {
+            return Ok(Evaluation::refusing(&part, reject).encode());
+        }
         Ok(cross_partition::evaluate(&self.store.rows, self.store.state(), &part)?.encode())
     }
 
@@ -304,7 +312,7 @@ fn write_chosen(writer: &mut Writer<'_>, part: &Part, chosen: &Chosen) -> Result
         let written = match op {
             Op::Put(put) => writer.put(put, &mut Budget::none()).map(drop),
             Op::DeleteRange(delete) => writer.delete_range(delete, &mut { usize::MAX }, &mut Budget::none()).map(drop),
-            Op::Range(_) | Op::Txn(_) | Op::Empty => Ok(()),
+            Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => Ok(()),
         };
         match written {
             Ok(()) => {}

@@ -12,6 +12,7 @@ use txn::{Footprint, Locks, Progress, Record};
 
 use super::txn_table::{TxnTable, decoded};
 use crate::apply::cross_partition::{Chosen, EarlierWrites, Part};
+use crate::model::commit_record::CommitRecord;
 
 pub(super) const QUEUED: &[u8] = b"of a queued transaction";
 
@@ -87,6 +88,14 @@ impl Queue {
     /// Whether a record below `revision` conflicts with these keys.
     pub(super) fn blocks(&self, revision: Revision, footprint: &Footprint) -> bool {
         self.keys.conflicts(footprint, Bound::Excluded(revision)).next().is_some()
+    }
+
+    /// Whether a transaction below `revision` may still write this commit record.
+    pub(super) fn may_write(&self, revision: Revision, commit: &CommitRecord) -> bool {
+        let footprint = Footprint { shared: vec![txn::Span::Key(commit.key.clone())], exclusive: Vec::new() };
+        let is_same = |other: &CommitRecord| other.id == commit.id && other.sequence == commit.sequence;
+        let mut writers = self.keys.conflicts(&footprint, Bound::Excluded(revision));
+        writers.any(|earlier| self.records[&earlier].part.record().is_some_and(is_same))
     }
 
     /// The later records that may be waiting for the one at `revision`. May contain duplicates.

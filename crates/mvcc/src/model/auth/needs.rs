@@ -6,6 +6,7 @@
 use base::LeaseId;
 
 use crate::model::command::{Command, DeleteRange, LeaseStep, Op, Put, RangeRequest, Txn};
+use crate::model::commit_record::CommitRecord;
 use crate::model::span::Span;
 
 /// A kind of access to keys.
@@ -41,6 +42,7 @@ impl Command {
             Self::Put(put) => of_put(put, &mut needs),
             Self::DeleteRange(delete) => of_delete(delete, &mut needs),
             Self::Txn(txn) => of_txn(txn, &mut needs),
+            Self::Settle(record) => needs.push(record.need()),
             Self::LeaseGrant(_) => needs.push(Need::User),
             Self::LeaseRevoke(revoke) => needs.push(Need::Attached(Right::Write, revoke.id)),
             Self::LeaseStep(LeaseStep::Revoke(lease)) => needs.push(Need::Attached(Right::Write, lease.id)),
@@ -65,7 +67,12 @@ impl Command {
     #[must_use]
     pub fn is_of_clients(&self) -> bool {
         match self {
-            Self::Put(_) | Self::DeleteRange(_) | Self::Txn(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) => true,
+            Self::Put(_)
+            | Self::DeleteRange(_)
+            | Self::Txn(_)
+            | Self::Settle(_)
+            | Self::LeaseGrant(_)
+            | Self::LeaseRevoke(_) => true,
             Self::LeaseStep(step) => matches!(step, LeaseStep::Revoke(_)),
             Self::Auth(change) => !matches!(change, super::AuthChange::Secret(_)),
             Self::Compact(_)
@@ -96,6 +103,14 @@ impl Txn {
         let mut needs = Vec::new();
         of_txn(self, &mut needs);
         needs
+    }
+}
+
+impl CommitRecord {
+    /// The permission required to write or settle it.
+    #[must_use]
+    pub fn need(&self) -> Need {
+        Need::Keys(Right::Write, Span::Key(self.key.clone()))
     }
 }
 
@@ -131,6 +146,7 @@ fn of_txn(txn: &Txn, needs: &mut Vec<Need>) {
             Op::Put(put) => of_put(put, needs),
             Op::DeleteRange(delete) => of_delete(delete, needs),
             Op::Txn(nested) => of_txn(nested, needs),
+            Op::Record(record) => needs.push(record.need()),
             Op::Empty => {}
         }
     }

@@ -19,6 +19,7 @@ codec!(enum SplitStep {
     8 => Switch(switch),
     9 => Replace { switch, upper, live },
     10 => Merge(side, step),
+    11 => OpenWithRecords { side, opening, records },
 });
 codec!(enum MergeSide {
     0 => Lower,

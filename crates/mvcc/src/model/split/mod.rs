@@ -22,6 +22,7 @@ use base::{GroupId, Revision};
 use bytes::Bytes;
 
 use crate::model::command::TopologyChange;
+use crate::model::commit_record::InheritedRecords;
 use crate::model::import::{ImportChanges, ImportCursor, NUMBER_MAX, require};
 use crate::model::reject::Reject;
 
@@ -76,6 +77,15 @@ pub enum SplitStep {
     /// In the target of a merge: a step of the copy from one source. Until the target is open, the outcome is
     /// [`OutcomeResult::Merge`](crate::OutcomeResult::Merge).
     Merge(MergeSide, MergeStep),
+    /// Like `Open` or [`MergeStep::Open`], from a source that has had commit records.
+    OpenWithRecords {
+        /// Which source of a merge sends it; `None` in a split.
+        side: Option<MergeSide>,
+        /// The opening.
+        opening: SplitOpening,
+        /// The records of the target's keys.
+        records: InheritedRecords,
+    },
 }
 
 /// One source of a merge.
@@ -230,7 +240,9 @@ impl SplitStep {
             Self::Merge(_, MergeStep::Ready) => Ok(()),
             Self::Receive { floor } | Self::Merge(_, MergeStep::Receive(floor)) => require(floor.0 < NUMBER_MAX),
             Self::Copy(changes) | Self::Merge(_, MergeStep::Copy(changes)) => changes.validate(),
-            Self::Open(opening) | Self::Merge(_, MergeStep::Open(opening)) => require(opening.compacted.0 < NUMBER_MAX),
+            Self::Open(opening) | Self::OpenWithRecords { opening, .. } | Self::Merge(_, MergeStep::Open(opening)) => {
+                require(opening.compacted.0 < NUMBER_MAX)
+            }
             Self::Switch(switch) => switch.validate(None),
             Self::Replace { switch, upper, live } => {
                 require(!live.is_empty() && live.is_sorted_by(|one, next| one < next))?;
@@ -251,6 +263,7 @@ impl SplitStep {
             | Self::Receive { .. }
             | Self::Copy(_)
             | Self::Open(_)
+            | Self::OpenWithRecords { .. }
             | Self::Merge(..) => None,
         }
     }

@@ -8,6 +8,7 @@ use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, Part, choose_branches, 
 use mvcc::{Command, Compare, CompareResult, CompareTarget, LeaseInstance, LeaseStep, MemEngine, Op, Put, Reject, Txn};
 use txn::{CommitProtocol, Entry, Footprint, Isolation, Outcome, Prepare, TxnId, Vote, VoteKind};
 
+use super::commit_records::{record, recorded, settle};
 use crate::group::Group;
 use crate::store::{bytes, compare, delete_of, get, put, put_leased, put_of, success};
 
@@ -101,6 +102,35 @@ fn check_compares(exists: bool, writes: [(&Op, bool); 2]) -> usize {
         assert!(matches!(expected, mvcc::OutcomeResult::Txn(it) if it.succeeded == holds), "{txn:?} after {writes:?}");
     }
     early
+}
+
+#[test]
+fn a_settlement_and_a_copy_wait_only_for_the_transaction_of_their_commit_record() {
+    for commits in [true, false] {
+        let mut queue = Queue::new();
+        let [own, other] = [1, 2].map(|id| record("a", id, 1));
+        queue.prepare(4, recorded(&own));
+        queue.prepare(6, recorded(&own));
+        assert_eq!((queue.holds(4), queue.holds(6)), (Some(true), None));
+        assert_eq!(settle(&mut queue.0, &own), Err(Reject::Conflict));
+        assert_eq!(settle(&mut queue.0, &other), Ok(None));
+        queue.prepare(10, recorded(&other));
+        assert_eq!(queue.reject(10), Some(Reject::RecordUsed));
+        queue.finish(4, commits);
+        assert_eq!(queue.reject(6), commits.then_some(Reject::RecordUsed));
+        queue.finish(6, false);
+        assert_eq!(settle(&mut queue.0, &own), Ok(commits.then_some(4)));
+    }
+}
+
+#[test]
+fn a_late_write_does_not_replace_the_next_commit_record_of_its_id() {
+    let mut queue = Queue::new();
+    queue.prepare(4, recorded(&record("a", 1, 1)));
+    let next = mvcc::CommitRecord { sequence: 2, ..record("b", 1, 1) };
+    queue.0.apply_at(5, Command::Txn(recorded(&next)));
+    queue.finish(4, true);
+    assert_eq!(settle(&mut queue.0, &next), Ok(Some(5)));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use mvcc::{
 };
 use txn::{CommitProtocol, Entry, Outcome, Prepare, Progress, Txn, TxnId};
 
+use super::commit_records::{record, settle};
 use crate::group::Group;
 use crate::store::{at, bytes, put, put_leased, put_of, span, success};
 
@@ -163,4 +164,13 @@ fn lost_rules_are_added_and_the_keys_that_they_moved_are_deleted() {
     cluster.refound(100);
     assert_eq!((cluster.survivor.machine.rules().count(), cluster.keys().as_str()), (2, "bc"));
     assert_eq!(cluster.survivor.apply_at(101, put("a/2", "1")).result, OutcomeResult::Rejected(Reject::Moved));
+}
+
+#[test]
+fn a_missing_commit_record_proves_nothing_about_the_lost_entries() {
+    let mut cluster = Cluster::new();
+    cluster.first.apply(&Command::ClusterVersion(ClusterVersion::COMMIT_RECORDS));
+    cluster.refound(100);
+    assert_eq!(settle(&mut cluster.survivor, &record("a", 1, 99)), Err(Reject::RecordExpired));
+    assert_eq!(settle(&mut cluster.survivor, &record("a", 1, 100)), Ok(None));
 }

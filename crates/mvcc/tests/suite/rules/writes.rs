@@ -214,8 +214,9 @@ fn texts_and_classes_are_those_clients_match_on() {
     ];
     let (listed, of_standbys) = Reject::ALL.split_at(table.len());
     assert_eq!(table.map(|(reject, _, _)| reject), listed);
-    // No client gets a conflict.
-    for reject in of_standbys.iter().filter(|reject| **reject != Reject::Conflict) {
+    // No client gets these as errors.
+    let internal = [Reject::Conflict, Reject::RecordExpired, Reject::RecordUsed];
+    for reject in of_standbys.iter().filter(|reject| !internal.contains(reject)) {
         let is_of_standby = format!("{reject:?}").contains("Import") || *reject == Reject::Fenced;
         assert!(is_of_standby && reject.to_string().starts_with("sinew: "), "{reject:?}");
         assert!([Class::FailedPrecondition, Class::InvalidArgument].contains(&reject.class()), "{reject:?} is retried");

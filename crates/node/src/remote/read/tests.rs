@@ -201,7 +201,7 @@ fn is_limited_sort(op: &Op) -> bool {
     match op {
         Op::Range(range) => range.limit > 0 && !RangeStream::supports(range),
         Op::Txn(txn) => txn.success.iter().chain(&txn.failure).any(is_limited_sort),
-        Op::Put(_) | Op::DeleteRange(_) | Op::Empty => false,
+        Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => false,
     }
 }
 

@@ -96,7 +96,7 @@ fn names_revision(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         Op::Range(range) => range.revision.0 != 0,
         Op::Txn(inner) => names_revision(inner),
-        Op::Put(_) | Op::DeleteRange(_) | Op::Empty => false,
+        Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => false,
     })
 }
 
@@ -119,7 +119,9 @@ impl<'a> Branch<'a> {
             let steps = ops.iter().map(|op| match op {
                 Op::Range(range) => Step::Range(range),
                 Op::Txn(inner) => Step::Txn(Self::choose(inner, holds)),
-                Op::Put(_) | Op::DeleteRange(_) | Op::Empty => unreachable!("the transaction is read-only"),
+                Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => {
+                    unreachable!("the transaction is read-only")
+                }
             });
             steps.collect::<Vec<_>>()
         });

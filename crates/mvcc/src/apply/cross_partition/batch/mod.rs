@@ -117,7 +117,7 @@ impl Part {
             Op::Range(range) => range.range_end.is_empty() && range.revision.0 == 0,
             Op::Put(put) => !needs_existing(put),
             Op::DeleteRange(delete) => delete.range_end.is_empty(),
-            Op::Txn(_) | Op::Empty => false,
+            Op::Txn(_) | Op::Record(_) | Op::Empty => false,
         };
         self.ends.is_empty()
             && !self.is_unauthorized
@@ -131,7 +131,7 @@ impl Part {
             Op::Range(range) => Some((&range.key, !range.count_only && !range.keys_only)),
             Op::Put(put) => Some((&put.key, put.prev_kv)),
             Op::DeleteRange(delete) => Some((&delete.key, delete.prev_kv)),
-            Op::Txn(_) | Op::Empty => None,
+            Op::Txn(_) | Op::Record(_) | Op::Empty => None,
         })
     }
 }

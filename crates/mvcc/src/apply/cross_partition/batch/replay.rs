@@ -57,7 +57,7 @@ fn run(partitions: &mut [Pairs], parts: &[(usize, Part)], revision: Revision) ->
             match op {
                 Op::Put(put) => write(&mut partitions[*index], put, revision),
                 Op::DeleteRange(delete) => drop(partitions[*index].remove(&delete.key)),
-                Op::Range(_) | Op::Txn(_) | Op::Empty => {}
+                Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => {}
             }
         }
     }

@@ -121,7 +121,7 @@ fn replaced_bytes(part: &Part, pairs: &Pairs) -> usize {
     let written = part.ops.iter().filter_map(|(_, op)| match op {
         Op::Put(put) => pairs.get(&put.key),
         Op::DeleteRange(delete) => pairs.get(&delete.key),
-        Op::Range(_) | Op::Txn(_) | Op::Empty => None,
+        Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => None,
     });
     written.flatten().map(|(_, length)| length).sum()
 }

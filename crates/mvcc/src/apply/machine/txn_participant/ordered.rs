@@ -18,7 +18,7 @@ use txn::{CommitProtocol, Entry, Footprint, Outcome, Position, Prepare, Progress
 
 use super::super::txn_queue::{QUEUED, Queued};
 use super::super::txn_table::decoded;
-use super::super::{lease_copies, split};
+use super::super::{commits, lease_copies, split};
 use super::Participant;
 use crate::apply::cross_partition::{
     Chosen, EarlierWrites, EarlyVote, Evaluation, Part, choose_branches, complete, early_vote,
@@ -170,6 +170,14 @@ impl Participant<'_> {
         if self.has_moved(part) {
             return Ok(Some(EarlyVote::refusing(part, Reject::Moved)));
         }
+        // An earlier attempt or copy of the same request must finish first.
+        if part.record().is_some_and(|record| self.queue.may_write(at.revision, record)) {
+            return Ok(None);
+        }
+        let state = self.state_before(at.revision);
+        if let Some(reject) = commits::refusal(self.store, self.settings, part.record(), state.revision)? {
+            return Ok(Some(EarlyVote::refusing(part, reject)));
+        }
         // Until it votes, an end can be vetoed, so that one stalled transaction does not keep all its leases alive.
         if !part.ends().is_empty() && self.queue.blocks(at.revision, footprint) {
             return Ok(None);
@@ -178,7 +186,7 @@ impl Participant<'_> {
             true => EarlierWrites::default(),
             false => self.queue.earlier_writes(at.revision, footprint)?,
         };
-        early_vote(&self.store.rows, &self.state_before(at.revision), part, &earlier, at.fails_early)
+        early_vote(&self.store.rows, &state, part, &earlier, at.fails_early)
     }
 
     fn maybe_write(

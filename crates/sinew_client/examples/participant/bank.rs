@@ -1,6 +1,4 @@
-//! The Rust participant of `python/tests/test_shared_bank.py`. `participant.py` there specifies its behaviour.
-
-#![expect(clippy::print_stdout, reason = "the test reads its output")]
+//! Shares a bank, a lock and a job with the other processes of `python/tests/test_shared_bank.py`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,17 +13,14 @@ const ACCOUNTS: u64 = 8;
 
 static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), BoxError> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [root, name, job, flags @ ..] = &arguments[..] else { return Err("usage: ROOT NAME JOB [--no-settle]".into()) };
+pub(crate) async fn run(root: &str, name: &str, job: &str, flags: &[String]) -> Result<(), BoxError> {
     let db = Builder::from_env()?.timeout(Duration::from_secs(60)).connect().await?.with_records(format!("{root}txn/"));
     let db = if flags == ["--no-settle"] { db.without_settling() } else { db };
     std::thread::spawn(|| {
         std::io::read_to_string(std::io::stdin()).expect("standard input is readable");
         IS_STOPPED.store(true, Ordering::Relaxed);
     });
-    let (job, shared_root) = (db.job(job), Arc::<str>::from(root.as_str()));
+    let (job, shared_root) = (db.job(job), Arc::<str>::from(root));
     let work = job.work(2, move |task| handle(Arc::clone(&shared_root), task));
     tokio::try_join!(bank(&db, root, name), lead(&db, root, name), work)?;
     Ok(())
