@@ -2,10 +2,8 @@
 
 import sinew
 
-db = sinew.connect()
 
-
-@db.transactional()
+@sinew.transactional
 def transfer(tx: sinew.Transaction, source: str, target: str, amount: int) -> None:
     if int(tx[source]) < amount:
         raise ValueError(f"{source} has less than {amount}")
@@ -13,8 +11,9 @@ def transfer(tx: sinew.Transaction, source: str, target: str, amount: int) -> No
     tx[target] = str(int(tx[target]) + amount)
 
 
+db = sinew.connect()
 db.put("accounts/ann", "100")
 db.put("accounts/bob", "100")
-transfer("accounts/ann", "accounts/bob", 30)
+transfer(db, "accounts/ann", "accounts/bob", 30)
 for account in db.list("accounts/"):
     print(account.key.decode(), int(account.value))

@@ -15,7 +15,8 @@ import sinew
 
 PACKAGE = Path(__file__).parents[1]
 BINARY = os.environ.get("SINEW_TEST_BINARY", str(PACKAGE.parent / "target/debug/sinew"))
-SERVE = [BINARY, "serve", "--unsafe-no-fsync", "--bcrypt-cost=4", "--partitions=4"]
+SERVE_UNPARTITIONED = [BINARY, "serve", "--unsafe-no-fsync", "--bcrypt-cost=4"]
+SERVE = [*SERVE_UNPARTITIONED, "--partitions=4"]
 # Only a failing test waits this long.
 TIMEOUT_SECONDS = 60
 USER = "shop:secret"
@@ -49,12 +50,23 @@ def run(*command: str | Path, **options: Any) -> str:
     return str(result.stdout)
 
 
+@contextmanager
+def paused(process: subprocess.Popen[bytes]) -> Iterator[None]:
+    process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)
+    try:
+        yield
+    finally:
+        process.send_signal(signal.SIGCONT)
+
+
 class Cluster:
     """With `secure`, it requires TLS with a client certificate, and USER may use only shop/ and jobs."""
 
     def __init__(self, directory: Path, size: int = 1, command: Sequence[str] = SERVE, secure: bool = False) -> None:
         self.directory, self.command, self.secure = directory, list(command), secure
         self.endpoints, self.peers, self.monitors = ([next(ADDRESSES) for _ in range(size)] for _ in range(3))
+        self.advertised_peers = self.peers
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.settings: dict[str, Any] = {"endpoints": ",".join(self.endpoints)}
         if secure:
@@ -89,6 +101,12 @@ class Cluster:
     def cli(self, *arguments: str, **options: Any) -> str:
         return run(BINARY, *arguments, env=self.environment(command_timeout="30s", dial_timeout="30s"), **options)
 
+    def identity(self, member: int) -> list[str]:
+        """The flags that `serve` and `snapshot restore` share."""
+        members = ",".join(f"m{number}=http://{peer}" for number, peer in enumerate(self.advertised_peers))
+        flags = [f"--name=m{member}", f"--data-dir={self.directory}/m{member}", f"--initial-cluster={members}"]
+        return [*flags, f"--initial-advertise-peer-urls=http://{self.advertised_peers[member]}"]
+
     def compact(self) -> None:
         """Compacts past the latest write. An election can fail an attempt."""
 
@@ -109,12 +127,10 @@ class Cluster:
 
     @contextmanager
     def frozen(self, member: int) -> Iterator[None]:
-        self.processes[member].send_signal(signal.SIGSTOP)
-        os.waitpid(self.processes[member].pid, os.WUNTRACED)
         try:
-            yield
+            with paused(self.processes[member]):
+                yield
         finally:
-            self.processes[member].send_signal(signal.SIGCONT)
             self._start()
 
     def _kill(self, member: int) -> None:
@@ -123,13 +139,12 @@ class Cluster:
 
     def _start(self) -> None:
         """Starts the missing members, and waits until all are healthy."""
-        members = ",".join(f"m{member}=http://{peer}" for member, peer in enumerate(self.peers))
         for member in set(range(len(self.peers))) - self.processes.keys():
             url, peer = f"http{'s' * self.secure}://{self.endpoints[member]}", f"http://{self.peers[member]}"
-            flags = [f"--name=m{member}", f"--data-dir={self.directory}/m{member}", f"--initial-cluster={members}"]
+            flags = self.identity(member)
             flags += [f"--listen-client-urls={url},unix{'s' * self.secure}://localhost:{member}"]
             flags += [f"--advertise-client-urls={url}", f"--listen-peer-urls={peer}"]
-            flags += [f"--initial-advertise-peer-urls={peer}", f"--listen-metrics-urls=http://{self.monitors[member]}"]
+            flags += [f"--listen-metrics-urls=http://{self.monitors[member]}"]
             with (self.directory / f"m{member}.log").open("a") as log:
                 self.processes[member] = subprocess.Popen(
                     [*self.command, *flags], cwd=self.directory, stdout=log, stderr=log

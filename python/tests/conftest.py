@@ -58,6 +58,9 @@ def pool() -> Iterator[ThreadPoolExecutor]:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """A test is skipped only if a program is missing, which must not happen in CI."""
+    """Prints the measurements. A test is skipped only if the machine lacks something, which must not happen in CI."""
+    for report in terminalreporter.getreports("passed") + terminalreporter.getreports("failed"):
+        for name, value in sorted(report.user_properties):
+            terminalreporter.write_line(f"{report.head_line}: {name} {value}")
     if os.environ.get("CI") == "true" and terminalreporter.stats.get("skipped"):
         pytest.exit("no test may be skipped with CI=true", returncode=pytest.ExitCode.TESTS_FAILED)

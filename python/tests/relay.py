@@ -1,7 +1,8 @@
-"""A TCP relay that breaks a connection at a chosen request, or refuses all connections."""
+"""A TCP relay that breaks a connection at a chosen request, refuses connections, or slows them down."""
 
 import socket
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -21,12 +22,22 @@ def _forward_pending(client: socket.socket, server: socket.socket, pending: byte
     pending.clear()
 
 
+def _address(endpoint: str) -> tuple[str, int]:
+    host, _, port = endpoint.partition(":")
+    return host, int(port)
+
+
 class Relay:
-    def __init__(self, target: str) -> None:
-        self._target = ("127.0.0.1", int(target.split(":")[1]))
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.endpoint = f"127.0.0.1:{self._listener.getsockname()[1]}"
+    def __init__(self, target: str, endpoint: str = "127.0.0.1:0") -> None:
+        # A change applies only to new connections.
+        self.target = target
+        self._listener = socket.create_server(_address(endpoint))
+        self.endpoint = "{}:{}".format(*self._listener.getsockname())
         self.is_cut = False
+        # Cuts only the connections whose first packet contains this.
+        self.refused: bytes | None = None
+        # The limit of each connection, for both directions together.
+        self.bytes_per_second: int | None = None
         # Each applies to the next request that contains its key.
         self.faults: dict[bytes, Fault] = {}
         threading.Thread(target=self._accept, daemon=True).start()
@@ -57,13 +68,29 @@ class Relay:
             while True:
                 threading.Thread(target=self._forward, args=[self._listener.accept()[0]], daemon=True).start()
 
+    def _cuts(self, first_packet: bytes) -> bool:
+        refused = self.refused
+        return self.is_cut or (refused is not None and refused in first_packet)
+
+    def _receive(self, source: socket.socket) -> bytes:
+        if (rate := self.bytes_per_second) is None:
+            return source.recv(65536)
+        # The sender must notice the limit, as on a real link.
+        source.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+        data = source.recv(rate // 20)
+        time.sleep(len(data) / rate)
+        return data
+
     def _forward(self, client: socket.socket) -> None:
-        with suppress(ConnectionError), client, socket.create_connection(self._target) as server:
+        with suppress(ConnectionError), client, socket.create_connection(_address(self.target)) as server:
             for end in (client, server):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while not self.is_cut:
+            first_packet = b""
+            while not self._cuts(first_packet):
                 for source in select([client, server], [], [], 0.05)[0]:
-                    if not (data := source.recv(65536)) or self.is_cut:
+                    data = self._receive(source)
+                    first_packet = first_packet or data
+                    if not data or self._cuts(first_packet):
                         return
                     for marker in list(self.faults):
                         if source is client and marker in data:

@@ -46,8 +46,9 @@ def test_unix_sockets(server: Cluster, cluster: Cluster, monkeypatch: pytest.Mon
 
 def test_restricted_user(cluster: Cluster) -> None:
     with cluster.connect(user=USER) as db:
+        db.transact(Transaction.put, "shop/a", "1")
         with pytest.raises(sinew.Denied, match="sinew-txn/"):
-            db.transact(Transaction.put, "shop/a", "1")
+            db.options(records="sinew-txn/").transact(Transaction.put, "shop/a", "1")
         with pytest.raises(sinew.Denied):
             next(db.watch("private", start_revision=db.revision + 1))
         db.options(records="shop/txn/", commit="two-phase").transact(Transaction.put, "shop/a", "1")

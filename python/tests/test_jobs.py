@@ -3,9 +3,10 @@
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
-from cluster import TIMEOUT_SECONDS, wait_until
+from cluster import TIMEOUT_SECONDS, Cluster, wait_until
 from relay import Relay
 
 import sinew
@@ -67,8 +68,9 @@ def test_conflict_repeats_the_task(db: Client) -> None:
 
 def test_fence_applies_to_tasks(db: Client) -> None:
     job = db.submit("fenced", ["a"], tries=1)
-    db.options(fence=("missing", 5)).work("fenced", lambda task: task.tx.put("fenced-task", ""))
-    assert job.wait().failed == 1 and db.get("fenced-task") is None
+    with pytest.raises(sinew.FenceLost):
+        db.options(fence=("missing", 5)).work("fenced", lambda task: task.tx.put("fenced-task", ""))
+    assert job.progress().initial == 1 and db.get("fenced-task") is None
 
 
 def test_cancellation_stops_a_running_task(db: Client) -> None:
@@ -102,3 +104,49 @@ def test_lost_message_does_not_repeat_the_task(db: Client, relayed: Client, rela
 def test_string_is_not_a_list_of_tasks(db: Client) -> None:
     with pytest.raises(TypeError):
         db.submit("letters", "abc")
+
+
+def test_short_wait_keeps_the_member_and_returns_an_ended_job(server: Cluster, relay: Relay) -> None:
+    with server.connect(endpoints=f"{relay.endpoint},{server.endpoints[0]}") as db:
+        job = db.submit("waited", ["a"])
+        with pytest.raises(sinew.Timeout):
+            job.wait(0.2)
+        # This occurs only if the client still uses the relay.
+        relay.faults[b"MARK"] = lambda forward, disconnect: disconnect()
+        db.get("MARK")
+        job.cancel()
+        assert job.wait() == job.wait(0)
+
+
+def test_wrong_handler_fails_at_once(db: Client) -> None:
+    async def coroutine(task: Task) -> None: ...
+
+    def number(task: Task) -> Any:
+        return 5
+
+    job = db.submit("wrong", ["a"], pause=0)
+    untyped: Any = coroutine
+    with pytest.raises(TypeError, match="coroutine"):
+        db.work("wrong", untyped)
+    db.work("wrong", number)
+    assert "result of a handler" in job.errors()[0] and job.wait().repeated_after_error == 0
+
+
+def test_after_any_takes_jobs(db: Client) -> None:
+    first = db.submit("first", ["a"])
+    second = db.submit("second", ["a"], after_any=["first"])
+    assert second.progress().state == "waiting"
+    first.cancel()
+    wait_until(lambda: second.progress().state == "open")
+
+
+def test_unknown_setting_is_explained(db: Client) -> None:
+    settings: Any = {"retries": 3}
+    with pytest.raises(ValueError, match="no setting retries: use tries"):
+        db.submit("unknown", ["a"], **settings)
+
+
+def test_large_payload_names_no_flag(db: Client) -> None:
+    with pytest.raises(sinew.Error, match="store it elsewhere") as raised:
+        db.submit("large", [bytes(1_200_000)])
+    assert "--" not in str(raised.value)

@@ -48,6 +48,13 @@ def test_removed_contender_does_not_acquire(db: Client, pool: ThreadPoolExecutor
         assert isinstance(waiter.exception(), sinew.LeaseLost)
 
 
+def test_contender_without_a_lease_is_reported(db: Client, caplog: pytest.LogCaptureFixture) -> None:
+    db.put("crowded/1", "")
+    with pytest.raises(sinew.Timeout, match="crowded/1.* has no lease"):
+        db.lock("crowded", timeout=0)
+    assert "has no lease" in caplog.text
+
+
 def test_lost_response_keeps_the_token(db: Client, relayed: Client, relay: Relay) -> None:
     relay.lose_response(b"MARK", lambda: db.leader("rejoined"), then=lambda: db.put("elsewhere", ""))
     with relayed.lock("rejoined", value="MARK") as held:

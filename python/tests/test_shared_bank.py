@@ -1,21 +1,17 @@
-"""Processes share a bank, a lock and a job under faults. participant.py specifies what each of them does."""
+"""Processes share a bank, a lock and a job under faults. participant/bank.py specifies what each of them does."""
 
-import os
 import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cluster import PACKAGE, TIMEOUT_SECONDS, USER, Cluster, run, wait_until
+from cluster import TIMEOUT_SECONDS, USER, Cluster, run, wait_until
+from drivers import LANGUAGES, participant
 from relay import Relay
 
 import sinew
 from sinew import Client, Transaction
-
-PROGRAMS = {"python": [sys.executable, str(PACKAGE / "tests/participant.py")]}
-if rust := os.environ.get("SINEW_TEST_RUST_PARTICIPANT"):
-    PROGRAMS["rust"] = [rust]
 
 
 class Bank(ExitStack):
@@ -30,7 +26,7 @@ class Bank(ExitStack):
 
     def start(self, language: str, environment: dict[str, str], *flags: str) -> None:
         name = f"{language}{len(self.processes)}"
-        command = [*PROGRAMS[language], self.root, name, self.job.name, *flags]
+        command = [*participant(language, "bank"), self.root, name, self.job.name, *flags]
         with (self.directory / name).open("w") as output:
             process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=output)
         self.processes[name] = self.enter_context(process)
@@ -84,7 +80,7 @@ def test_everything_counts_once_under_faults(cluster: Cluster, tmp_path: Path) -
         # A worker dies with a task.
         crash = "import os, sinew; sinew.connect().work('bank', lambda task: os._exit(0))"
         run(sys.executable, "-c", crash, env=cluster.environment(user=USER))
-        for member, language in enumerate((list(PROGRAMS) * 3)[:3]):
+        for member, language in enumerate((LANGUAGES * 3)[:3]):
             endpoints = ",".join(cluster.endpoints[member:] + cluster.endpoints[:member])
             bank.start(language, cluster.environment(user=USER, endpoints=endpoints))
         bank.wait_for_transfers()
@@ -100,7 +96,7 @@ def test_everything_counts_once_under_faults(cluster: Cluster, tmp_path: Path) -
         assert "exactly once" in cluster.cli("job", "verify", "bank")
 
 
-@pytest.mark.parametrize("language", PROGRAMS)
+@pytest.mark.parametrize("language", LANGUAGES)
 @pytest.mark.parametrize("settle", [True, False])
 def test_check_fails_only_without_settling(
     db: Client, server: Cluster, relay: Relay, tmp_path: Path, language: str, settle: bool

@@ -80,7 +80,7 @@ def test_compacted_snapshot_is_retried_even_if_the_error_is_caught(db: Client, s
     def function(tx: Transaction) -> int:
         attempts.append(tx.get("first"))
         if len(attempts) == 1:
-            server.compact()
+            server.cli("compaction", str(db.put("first", "changed")))
         with suppress(sinew.Error):
             tx.get("second")
         return len(attempts)

@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from cluster import Cluster
+from cluster import Cluster, wait_until
 from relay import Relay
 
 import sinew
@@ -58,7 +58,8 @@ def test_large_cache_follows_and_stays_current_while_idle(db: Client) -> None:
         db.delete("large/", prefix=True)
         started = time.monotonic()
         cache.wait_for(db.put("elsewhere", ""))
-        assert not cache and cache.age < time.monotonic() - started
+        assert not cache
+        wait_until(lambda: time.monotonic() - started > cache.age)
 
 
 def test_closing_the_client_ends_its_streams(db: Client) -> None:

@@ -1,30 +1,30 @@
 """The client: a shared connection with immutable options. It is the entry to every feature."""
 
-import functools
-import inspect
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack
-from contextvars import ContextVar
 from dataclasses import replace
-from typing import Any, Concatenate, ParamSpec, Self, SupportsInt, TypeVar, Unpack
+from typing import Any, Concatenate, ParamSpec, Self, SupportsInt, TypeVar, Unpack, overload
 
+from ._aio import AsyncClient
 from ._cache import Cache
 from ._connection import Kind, after
+from ._decorators import ClientDecorator
+from ._errors import HistoryChanged
 from ._jobs import Job, JobSettings, NewTask
-from ._keys import Data, KeyValue, encode, key_value, pages, span
+from ._keys import Data, KeyValue, between, check_limit, encode, key_value, pages, span
 from ._lease import Lease
 from ._lock import Contender, first
+from ._observer import Observer
 from ._options import Ack, CommitProtocol, Isolation, Options
 from ._proto import Message, pb
-from ._transaction import Transaction, Transactions
+from ._registration import Registration
+from ._transaction import Transaction, Transactions, warn_if_nested
 from ._watch import Watch
 from ._worker import Handler, Worker
 
 P = ParamSpec("P")
+S = TypeVar("S")
 T = TypeVar("T")
-
-_in_transaction = ContextVar("in_transaction", default=False)
 
 
 class Client:
@@ -51,10 +51,16 @@ class Client:
         )
         if records is not None:
             given["records"] = encode(records)
+            given["has_explicit_records"] = True
         if fence:
             given["fences"] = (*self._options.fences, (encode(fence[0]), fence[1]))
         changes = {name: value for name, value in given.items() if value is not None}
         return Client(self._transactions, replace(self._options, **changes))
+
+    @property
+    def aio(self) -> AsyncClient:
+        """This client for asyncio, with the same connection and options."""
+        return AsyncClient(self)
 
     @property
     def revision(self) -> int:
@@ -70,9 +76,23 @@ class Client:
         """A key with its lease and revisions, or None."""
         return next(map(key_value, self._range(pb.RangeRequest(key=encode(key), revision=revision)).kvs), None)
 
-    def list(self, prefix: Data, *, revision: int = 0) -> Iterator[KeyValue]:
+    def list(
+        self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
+    ) -> Iterator[KeyValue]:
         """The keys with a prefix, in order and at one revision. Pages are read as the iterator advances."""
-        return (key_value(kv) for page in pages(self._range, span(prefix), revision) for kv in page.kvs)
+        return self.range(*span(prefix).values(), revision=revision, limit=limit, reverse=reverse)
+
+    def range(
+        self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
+    ) -> Iterator[KeyValue]:
+        """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
+        check_limit(limit)
+        responses = pages(self._page_reader(), between(start, end).fields(), revision, limit=limit, reverse=reverse)
+        return (key_value(kv) for page in responses for kv in page.kvs)
+
+    def count(self, prefix: Data, *, revision: int = 0) -> int:
+        """The number of keys with a prefix. They are not transferred."""
+        return int(self._range(pb.RangeRequest(**span(prefix), revision=revision, count_only=True)).count)
 
     def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> int:
         """Writes a key, and returns the revision."""
@@ -85,30 +105,25 @@ class Client:
 
     def transact(self, function: Callable[Concatenate[Transaction, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls `function(tx, ...)` until its transaction commits. An exception aborts it, and propagates."""
-        if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-            raise TypeError("a transaction cannot be a coroutine or a generator, which would run after the commit")
-        outer = _in_transaction.set(True)
-        try:
-            return self._transactions.run(lambda tx: function(tx, *args, **kwargs), self._options)
-        finally:
-            _in_transaction.reset(outer)
+        warn_if_nested()
+        return self._transactions.run(lambda tx: tx.transact(function, *args, **kwargs), self._options)
 
+    @overload
+    def transactional(self, function: Callable[Concatenate[Transaction, P], T], /) -> Callable[P, T]: ...
+    @overload
     def transactional(
-        self, *, commit: CommitProtocol | None = None, timeout: float | None = None
-    ) -> Callable[[Callable[Concatenate[Transaction, P], T]], Callable[P, T]]:
-        """A decorator that runs a function by `transact`. Callers omit its first argument."""
-        client = self.options(commit=commit, timeout=timeout)
-
-        def decorate(function: Callable[Concatenate[Transaction, P], T]) -> Callable[P, T]:
-            @functools.wraps(function)
-            def run(*args: P.args, **kwargs: P.kwargs) -> T:
-                if _in_transaction.get():
-                    raise RuntimeError("a nested transaction would commit alone: pass tx to an undecorated function")
-                return client.transact(function, *args, **kwargs)
-
-            return run
-
-        return decorate
+        self, function: Callable[Concatenate[S, Transaction, P], T], /
+    ) -> Callable[Concatenate[S, P], T]: ...
+    @overload
+    def transactional(
+        self, /, *, commit: CommitProtocol | None = None, timeout: float | None = None
+    ) -> ClientDecorator: ...
+    def transactional(
+        self, function: Any = None, /, *, commit: CommitProtocol | None = None, timeout: float | None = None
+    ) -> Any:
+        """A decorator that runs a function or method by `transact`. Callers omit `tx`."""
+        decorator = ClientDecorator(self.options(commit=commit, timeout=timeout))
+        return decorator if function is None else decorator(function)
 
     def outcome(self, id: Data) -> int | None:
         """The revision at which this ID was committed. None means not in the last ten minutes, and closes the ID."""
@@ -131,19 +146,21 @@ class Client:
         """Grants a lease, and renews it in the background."""
         return Lease(self._connection, ttl, self._options.timeout)
 
+    def register(self, key: Data, value: Data, *, ttl: int = 15) -> Registration:
+        """Writes a key that expires with this process, and returns after an outage, a restore or a deletion."""
+        return Registration(self._connection, self._options, encode(key), encode(value), ttl)
+
     def lock(self, name: Data, *, value: Data = b"", ttl: int = 15, timeout: float | None = None) -> "Held":
         """Waits for a lock, or campaigns in an election. With a timeout of 0, it only takes a free lock."""
-        deadline = after(timeout)
-        with ExitStack() as on_failure:
-            lease = on_failure.enter_context(self.lease(ttl))
-            contender = Contender(self._connection, name, value, lease, self._options.timeout)
-            contender.wait(deadline)
-            on_failure.pop_all()
-        return Held(self, contender)
+        return self._lock(name, value, ttl, timeout, threading.Event())
 
     def leader(self, name: Data) -> KeyValue | None:
         """The key and value of a lock's holder, or None."""
         return next(map(key_value, self._range(first(name)).kvs), None)
+
+    def observe(self, name: Data) -> Observer:
+        """Yields the result of `leader` now, and whenever it changes."""
+        return Observer(self.cache(encode(name) + b"/"))
 
     def submit(self, name: str, tasks: Iterable[Data | NewTask], **settings: Unpack[JobSettings]) -> Job:
         """Creates a job. Repeating the call with the same arguments adds nothing."""
@@ -155,9 +172,20 @@ class Client:
         """Refers to an existing job."""
         return Job(self._connection, name, self._options.timeout)
 
-    def work(self, job: str, handler: Handler, *, parallel: int = 1, stop: threading.Event | None = None) -> None:
-        """Runs tasks until the job has ended, or until `stop` is set and the running tasks are reported."""
-        Worker(self._transactions, self._options, job, handler, parallel, stop or threading.Event()).work()
+    def work(
+        self,
+        job: str,
+        handler: Handler,
+        *,
+        parallel: int = 1,
+        stop: threading.Event | None = None,
+        follow: bool = False,
+    ) -> None:
+        """Runs tasks until the job has ended, or until `stop` is set and the running tasks are reported.
+
+        With `follow` and the name of a schedule, it waits for further jobs until the schedule is removed.
+        """
+        Worker(self._transactions, self._options, job, handler, parallel, stop or threading.Event()).work(follow)
 
     def close(self) -> None:
         """Closes the connection, for all clients that share it. Its leases and locks are left to expire."""
@@ -169,9 +197,39 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _range(self, request: Message) -> Message:
-        metadata = self._options.for_read(self._connection.revision)
-        return self._connection.call("KV/Range", request, after(self._options.timeout), metadata)
+    def _page_reader(self) -> Callable[[Message], Message]:
+        """Reads all pages of a list in the history of the first."""
+        epoch: int | None = None
+
+        def read(request: Message) -> Message:
+            nonlocal epoch
+            if epoch is not None:
+                return self._range(request, epoch)
+            while epoch != self._connection.epoch:
+                epoch = self._connection.epoch
+                first_page = self._range(request)
+            return first_page
+
+        return read
+
+    def _lock(self, name: Data, value: Data, ttl: int, timeout: float | None, stop: threading.Event) -> "Held":
+        contender = Contender(self._connection, name, self._options.timeout, timeout, stop)
+        contender.acquire(value, ttl)
+        return Held(self, contender)
+
+    def _range(self, request: Message, epoch: int | None = None) -> Message:
+        def read() -> Message:
+            metadata = self._options.for_read(self._connection.revision)
+            return self._connection.call("KV/Range", request, deadline, metadata, epoch=epoch)
+
+        deadline = after(self._options.timeout)
+        try:
+            return read()
+        except HistoryChanged:
+            if request.revision:
+                raise
+        # The session has started again.
+        return read()
 
     def _write(self, method: str, request: Message) -> Message:
         return self._connection.call(method, request, after(self._options.timeout), self._options.for_write, Kind.WRITE)
@@ -185,7 +243,9 @@ class Held(Client):
         self.token: int = contender.token
         self.lost: threading.Event = contender.lease.lost
         self._lease = contender.lease
-        super().__init__(client._transactions, client.options(fence=(self.key, self.token))._options)
+        fenced = client.options(fence=(self.key, self.token))._options
+        acquisitions = (*fenced.acquisitions, contender.bind(self))
+        super().__init__(client._transactions, replace(fenced, acquisitions=acquisitions))
 
     def proclaim(self, value: Data) -> None:
         """Replaces the value that `leader` returns."""

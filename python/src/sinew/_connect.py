@@ -5,11 +5,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import quote
 
-import grpc
-
 from ._client import Client
 from ._connection import Connection, after
-from ._endpoint import Endpoint
+from ._dialer import Dialer
+from ._endpoint import Certificates, Target
 from ._errors import Denied, Unreachable
 from ._options import Options
 from ._transaction import Transactions
@@ -40,11 +39,11 @@ def connect(
     files = [cacert or _variable("CACERT"), key or _variable("KEY"), cert or _variable("CERT")]
     if bool(files[1]) != bool(files[2]):
         raise ValueError("cert and key must be given together")
-    tls = grpc.ssl_channel_credentials(*(Path(file).read_bytes() if file else None for file in files))
+    tls = Certificates(files)
     targets = [_parse(url, any(files)) for url in urls]
     credentials = _credentials(user or _variable("USER"), password)
-    members = [Endpoint(address, tls if is_secure else None, failover) for address, is_secure in targets]
-    connection = Connection(members, credentials)
+    members = [Target(address, tls if is_secure else None) for address, is_secure in targets]
+    connection = Connection(Dialer(members, failover), credentials)
     try:
         connection.open(after(timeout))
     except BaseException as error:

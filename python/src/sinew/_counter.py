@@ -32,7 +32,8 @@ class Counter:
         request = pb.RangeRequest(
             **span(self.prefix), keys_only=True, limit=KEYS_MAX // 2, sort_target="MOD", sort_order="ASCEND"
         )
-        oldest, total = tx._range(request), 0
+        oldest = tx._stored.run(lambda: tx._stored.range(request))
+        total = 0
         if oldest.count >= KEYS_MAX:
             for kv in random.sample(list(oldest.kvs), 2):
                 total += int(tx.get(kv.key) or 0)

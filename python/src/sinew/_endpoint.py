@@ -1,7 +1,15 @@
-"""The channel to one member, and the features that the member has."""
+"""One connection to a member, and what is known about that member. `_dialer` decides when to replace it."""
 
+import functools
+import importlib
+import logging
+import math
+import sys
+import threading
 from collections.abc import Sequence
-from typing import TypeAlias
+from pathlib import Path
+from time import monotonic
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 import grpc
 
@@ -17,10 +25,39 @@ ACK = "sinew-ack"
 # The options that a server could ignore unnoticed.
 FEATURES = {FENCE: "fences", CONSISTENCY: "consistency levels", COMMIT: "commit protocols", ACK: "the option ack"}
 
+log = logging.getLogger("sinew")
+
+
+class Certificates:
+    """The files of the CA, the key and the certificate. Each new connection reads them again."""
+
+    def __init__(self, files: Sequence[str | Path | None]) -> None:
+        # The process may change its directory later.
+        self._paths = [Path(file).absolute() if file else None for file in files]
+        self._contents = [path.read_bytes() if path else None for path in self._paths]
+
+    def load(self) -> grpc.ChannelCredentials:
+        for index, path in enumerate(self._paths):
+            # The file may have been temporary or a pipe, or the process may have dropped its privileges.
+            try:
+                if path and path.is_file():
+                    self._contents[index] = path.read_bytes() or self._contents[index]
+            except OSError as error:
+                log.info("using the previous contents of %s: %s", path, error)
+        return grpc.ssl_channel_credentials(*self._contents)
+
+
+class Target(NamedTuple):
+    address: str
+    certificates: Certificates | None
+
 
 class Endpoint:
-    def __init__(self, address: str, credentials: grpc.ChannelCredentials | None, failover_seconds: float) -> None:
-        third_ms = max(int(failover_seconds * 1000 / 3), 100)
+    def __init__(self, target: Target, uri: str, connect_seconds: float, silence_seconds_max: float) -> None:
+        if (monkey := sys.modules.get("gevent.monkey")) and monkey.is_module_patched("threading"):
+            _support_gevent()
+        address = target.address
+        third_ms = max(int(silence_seconds_max * 1000 / 3), 100)
         options: list[tuple[str, int | str]] = [
             # Pings detect a frozen member. By default they stop after two, and wait a minute for their response.
             ("grpc.keepalive_time_ms", third_ms),
@@ -28,7 +65,7 @@ class Endpoint:
             ("grpc.http2.ping_timeout_ms", 2 * third_ms),
             ("grpc.http2.max_pings_without_data", 0),
             # Despite its name, this is the timeout for connecting.
-            ("grpc.min_reconnect_backoff_ms", 3 * third_ms),
+            ("grpc.min_reconnect_backoff_ms", max(int(connect_seconds * 1000), 300)),
             ("grpc.initial_reconnect_backoff_ms", 100),
             ("grpc.max_reconnect_backoff_ms", 1000),
             # Otherwise a new client would inherit the backoff of another.
@@ -41,14 +78,49 @@ class Endpoint:
         if address.startswith("unix:"):
             # gRPC would send the escaped path, which is not a valid host. The certificate must have this name too.
             options.append(("grpc.default_authority", "localhost"))
+        elif uri != address:
+            # The certificate must still have the name, rather than one of its addresses.
+            options.append(("grpc.default_authority", address))
         self.address = address
-        self.channel = (
-            grpc.secure_channel(address, credentials, options)
-            if credentials
-            else grpc.insecure_channel(address, options)
+        self._channel = (
+            grpc.secure_channel(uri, target.certificates.load(), options)
+            if target.certificates
+            else grpc.insecure_channel(uri, options)
         )
-        self.methods = methods(self.channel)
+        _count_for_gevent("decrement")
+        self._core = _core_of(self._channel)
+        self.methods = methods(self._channel)
         self.features: dict[str, bool] = {}
+        # The timeout of the small reads that check the member.
+        self.probe_seconds = max(silence_seconds_max, 1)
+        # Held while one thread authenticates or checks the history for all.
+        self.preparing = threading.Lock()
+        self.opened_at = monotonic()
+        self.used_at = self.opened_at
+        self._has_responded = False
+        # The start of the first attempt that has timed out since the last response.
+        self.silent_since = math.inf
+        self.history_checked_at: float | None = None
+        self.has_failed = False
+
+    def close(self) -> None:
+        _count_for_gevent("increment")
+        self._channel.close()
+
+    def is_disconnected(self) -> bool:
+        if not self._has_responded or self._core is None:
+            return False
+        return bool(self._core.check_connectivity_state(False) != grpc.ChannelConnectivity.READY.value[0])
+
+    def on_response(self) -> None:
+        self._has_responded = True
+        self.silent_since = math.inf
+
+    def on_failure(self) -> None:
+        self.has_failed = True
+        # Until the endpoint is replaced, grpcio may connect it to another server.
+        self.features.clear()
+        self.history_checked_at = None
 
     def supports(self, key: str, token: Metadata, timeout: float | None) -> bool:
         """Whether the member reads this metadata key, as shown by its rejecting an invalid value."""
@@ -67,3 +139,27 @@ class Endpoint:
             supported = failure.code() == grpc.StatusCode.INVALID_ARGUMENT
         self.features[key] = supported
         return supported
+
+
+def _core_of(channel: Any) -> Any:
+    """The object that has the state of a channel, below any interceptors. The public `subscribe` polls in a thread."""
+    while channel is not None and not hasattr(channel, "check_connectivity_state"):
+        channel = getattr(channel, "_channel", None)
+    return channel
+
+
+@functools.cache
+def _support_gevent() -> None:
+    """Without this, a thread that waits in grpcio blocks all greenlets."""
+    importlib.import_module("grpc.experimental.gevent").init_gevent()
+
+
+def _count_for_gevent(change: Literal["increment", "decrement"]) -> None:
+    """Undoes grpcio's count of open channels.
+
+    While that is positive, a thread waits for callbacks, which this package does not use. A forked child would wait for
+    that thread forever when it exits.
+    """
+    core = sys.modules.get("grpc._cython.cygrpc")
+    if getattr(core, "g_gevent_activated", False) and (count := getattr(core, f"gevent_{change}_channel_count", None)):
+        count()

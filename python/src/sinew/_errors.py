@@ -62,6 +62,18 @@ class Conflict(Error):
     """A transaction conflicted with other writes until its timeout."""
 
 
+class CommitLost(Unavailable, Conflict):
+    """A commit got no response, and was not applied. Programs for release 0.5 catch it as a `Conflict`."""
+
+
+class TooLarge(Error):
+    """A request or its response exceeds a limit."""
+
+
+class TooManyOperations(TooLarge):
+    """A request has too many conditions or operations."""
+
+
 class AlreadyCommitted(Error):
     """A transaction with this ID was committed before, at `revision`."""
 
@@ -82,6 +94,25 @@ class Closed(Error):
 
 class Unreachable(Unavailable):
     """There is no connection to the member, so the request was never sent."""
+
+
+class Stalled(Unavailable):
+    """A ping got no response in time: the member is frozen, or the link is slow."""
+
+
+class HistoryChanged(Compacted):
+    """The revisions of a call belong to a history that the cluster no longer has."""
+
+    def __init__(
+        self,
+        message: str = "the cluster has a new history, as after a restore: read the keys again",
+        outcome: Outcome = Outcome.NOT_APPLIED,
+    ) -> None:
+        super().__init__(message, outcome)
+
+
+class FutureRevision(Error):
+    """The cluster has not reached the requested revision."""
 
 
 class Throttled(Unavailable):
@@ -107,10 +138,13 @@ _BY_TEXT: dict[str, type[Error]] = {
     "etcdserver: authentication failed": Denied,
     "etcdserver: permission denied": Denied,
     "etcdserver: mvcc: required revision has been compacted": Compacted,
+    "etcdserver: mvcc: required revision is a future revision": FutureRevision,
     "etcdserver: requested lease not found": LeaseLost,
     "etcdserver: rpc not supported for learner": Unavailable,
     "etcdserver: too many requests": Throttled,
-    "grpc: received message larger than max": Error,
+    "etcdserver: too many operations in txn request": TooManyOperations,
+    "etcdserver: request is too large": TooLarge,
+    "grpc: received message larger than max": TooLarge,
     # grpcio reports only in the text that it had no connection for a call.
     "failed to connect to all addresses": Unreachable,
     "DNS resolution failed": Unreachable,
@@ -141,11 +175,15 @@ def classify(status: StatusCode, text: str, code: str | None) -> tuple[type[Erro
         return FenceLost, Outcome.NOT_APPLIED
     if code in ("response-dropped", "unconfirmed") or text.startswith(_EXECUTED):
         return Error, Outcome.APPLIED
+    if code in ("read-too-large", "response-too-large"):
+        return TooLarge, Outcome.NOT_APPLIED
     if "Client sent an HTTP request to an HTTPS server" in text:
         return Unreachable, Outcome.NOT_APPLIED
     for prefix, kind in _BY_TEXT.items():
         if text.startswith(prefix):
             return kind, Outcome.NOT_APPLIED
+    if status == StatusCode.UNAVAILABLE and "ping timeout" in text:
+        return Stalled, Outcome.UNKNOWN
     kind, outcome = _BY_STATUS.get(status, (Unavailable, Outcome.UNKNOWN))
     # grpcio generates these two codes too.
     is_refusal = text.startswith(("etcdserver:", "sinew:")) and not text.startswith(_IN_DOUBT)
@@ -162,6 +200,10 @@ def from_call(address: str, failure: grpc.RpcError) -> Error:
     kind, outcome = classify(failure.code(), text, code)
     error = kind(f"{address}: {text}", outcome)
     error.status, error.code = failure.code().name, code
+    if limit := trailers.get("sinew-limit"):
+        error.message += f" (limit {limit}; see `sinew limit list`)"
+    if isinstance(error, Stalled):
+        error.message += "; if the link is slow, pass a higher failover to connect"
     if isinstance(error, Throttled) and (pushback := trailers.get("grpc-retry-pushback-ms", "")).isdecimal():
         error.backoff_seconds = int(pushback) / 1000
     return error

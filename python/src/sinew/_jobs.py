@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, NamedTuple, TypedDict
 
-from ._connection import Connection, Kind, after
+from ._connection import Connection, Kind, after, remaining
 from ._errors import JobFailed, Outcome, Timeout, Unavailable
 from ._keys import Data, encode
 from ._proto import Message, pb
@@ -32,7 +32,7 @@ class JobSettings(TypedDict, total=False):
     limit: int
     key_limit: int
     after: list[str]
-    after_any: bool
+    after_any: bool | list[str]
     share: int
     beside: str
     lanes: int
@@ -68,7 +68,12 @@ class Job:
         """Waits until the job has ended, with any outcome."""
         deadline = after(timeout)
         try:
-            return self._progress(True, timeout)
+            # Such a timeout may be too short for any response.
+            if timeout is not None and timeout < self._connection.failover_seconds:
+                progress = self._progress(False, self._connection.failover_seconds)
+                if progress.state == "ended":
+                    return progress
+            return self._progress(True, remaining(deadline))
         except Unavailable as error:
             if error.status == "DEADLINE_EXCEEDED" or after(0) >= deadline:
                 raise Timeout(f"the job {self.name} has not ended within {timeout} s") from error
@@ -112,13 +117,9 @@ class Job:
         self._change(action="ACTION_REMOVE")
 
     def _submit(self, tasks: Iterable[Data | NewTask], settings: JobSettings) -> None:
-        fields: dict[str, Any] = dict(settings)
-        if isinstance(tasks, str | bytes) or isinstance(fields.get("after"), str):
-            raise TypeError("tasks and after must be lists, not strings")
-        for duration in fields.keys() & {"pause", "timeout", "deadline", "keep"}:
-            # 0 would select the default.
-            fields[f"{duration}_ms"] = round(fields.pop(duration) * 1000) or 1
-        requests, size = [pb.SubmitRequest(job=pb.Definition(name=self.name, **fields))], 0
+        if isinstance(tasks, str | bytes):
+            raise TypeError("tasks must be a list, not a string")
+        requests, size = [pb.SubmitRequest(job=_definition(self.name, settings))], 0
         for given in tasks:
             if size > CHUNK_BYTES:
                 requests.append(pb.SubmitRequest())
@@ -131,10 +132,13 @@ class Job:
             lambda at, metadata, timeout: at.methods["Jobs/Submit"](iter(requests), timeout, metadata),
             after(self._timeout),
             kind=Kind.IDEMPOTENT_WRITE,
+            size=sum(request.ByteSize() for request in requests),
         )
 
     def _progress(self, wait: bool, timeout: float | None) -> Progress:
-        response = self._connection.call("Jobs/Progress", pb.ProgressRequest(job=self.name, wait=wait), after(timeout))
+        request = pb.ProgressRequest(job=self.name, wait=wait)
+        kind = Kind.WAIT if wait else Kind.READ
+        response = self._connection.call("Jobs/Progress", request, after(timeout), kind=kind)
         self._connection.observe(response.revision)
         return Progress(*(getattr(response, field) for field in Progress._fields))
 
@@ -148,3 +152,21 @@ class Job:
     def _change(self, **fields: object) -> None:
         request = pb.ChangeRequest(job=self.name, **fields)
         self._connection.call("Jobs/Change", request, after(self._timeout), kind=Kind.WRITE)
+
+
+def _definition(name: str, settings: JobSettings) -> Message:
+    fields: dict[str, Any] = dict(settings)
+    if isinstance(fields.get("after"), str) or isinstance(fields.get("after_any"), str):
+        raise TypeError("after and after_any must be lists of jobs, not strings")
+    if isinstance(fields.get("after_any"), Iterable):
+        if fields.get("after"):
+            raise ValueError("list the jobs either in after or in after_any")
+        fields["after"] = list(fields["after_any"])
+        fields["after_any"] = bool(fields["after"])
+    for duration in fields.keys() & {"pause", "timeout", "deadline", "keep"}:
+        # 0 would select the default.
+        fields[f"{duration}_ms"] = round(fields.pop(duration) * 1000) or 1
+    for setting in fields:
+        if setting not in pb.Definition.DESCRIPTOR.fields_by_name:
+            raise ValueError(f"a job has no setting {setting}: use {', '.join(JobSettings.__annotations__)}")
+    return pb.Definition(name=name, **fields)

@@ -1,10 +1,12 @@
 """Keys, prefixes and paged reads."""
 
+import sys
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeAlias
 
 from ._errors import Error
 from ._proto import Message, pb
+from ._spans import Span
 
 # A key or a value. Text is encoded as UTF-8.
 Data: TypeAlias = str | bytes
@@ -45,6 +47,16 @@ def span(key: Data, prefix: bool = True) -> dict[str, bytes]:
     return {"key": key or b"\0", "range_end": stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"}
 
 
+def between(start: Data, end: Data) -> Span:
+    """An empty start means the lowest key."""
+    return Span(encode(start) or b"\0", encode(end))
+
+
+def check_limit(limit: int | None) -> None:
+    if limit is not None and limit < 0:
+        raise ValueError(f"the limit must be a number of keys, or None for all, not {limit}")
+
+
 def is_created_at(key: bytes, revision: int) -> Message:
     return pb.Compare(key=key, target="CREATE", result="EQUAL", create_revision=revision)
 
@@ -57,18 +69,34 @@ def create(key: bytes, value: bytes, lease: int) -> Message:
     )
 
 
-def pages(read: Callable[[Message], Message], keys: dict[str, bytes], revision: int = 0) -> Iterator[Message]:
-    """The responses that list a `span`, all at the revision of the first."""
-    request = pb.RangeRequest(**keys, revision=revision, limit=PAGE_KEYS_MAX)
-    while True:
+def pages(
+    read: Callable[[Message], Message],
+    keys: dict[str, bytes],
+    revision: int = 0,
+    *,
+    limit: int | None = None,
+    reverse: bool = False,
+    keys_only: bool = False,
+) -> Iterator[Message]:
+    """The responses that list a range, all at the revision of the first."""
+    rest = Span(keys["key"], keys["range_end"])
+    keys_left = sys.maxsize if limit is None else limit
+    page_keys = PAGE_KEYS_MAX
+    while keys_left > 0 and not rest.is_empty():
+        page_keys = min(page_keys, keys_left)
+        request = pb.RangeRequest(**rest.fields(), revision=revision, limit=page_keys, keys_only=keys_only)
+        request.sort_order = request.DESCEND if reverse else request.NONE
         try:
             page = read(request)
         except Error as error:
-            if error.code != "response-too-large" or request.limit == 1:
+            if error.code != "response-too-large" or page_keys == 1:
                 raise
-            request.limit = max(request.limit // 4, 1)
+            page_keys = max(page_keys // 4, 1)
             continue
         yield page
         if not page.more:
             return
-        request.key, request.revision = page.kvs[-1].key + b"\0", request.revision or page.header.revision
+        last = page.kvs[-1].key
+        rest = rest.before(last) if reverse else Span(last + b"\0", rest.end)
+        keys_left -= len(page.kvs)
+        revision = revision or page.header.revision

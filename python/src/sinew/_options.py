@@ -7,6 +7,7 @@ from typing import Literal, TypeAlias, get_args
 
 from ._connection import REQUIRE_LEADER
 from ._endpoint import ACK, COMMIT, CONSISTENCY, FENCE, Metadata
+from ._history import Acquisition
 
 CommitProtocol: TypeAlias = Literal["parallel", "two-phase", "three-phase"]
 Ack: TypeAlias = Literal["majority", "all"]
@@ -21,8 +22,10 @@ class Options:
     ack: Ack = "majority"
     isolation: Isolation = "serializable"
     records: bytes = b"sinew-txn/"
+    has_explicit_records: bool = False
     settle: bool = True
     fences: tuple[tuple[bytes, int], ...] = ()
+    acquisitions: tuple[Acquisition, ...] = ()
 
     def __post_init__(self) -> None:
         if not 0 < self.timeout < math.inf:
@@ -46,3 +49,8 @@ class Options:
         if self.ack != "majority":
             metadata.append((ACK, self.ack))
         return metadata
+
+    @cached_property
+    def for_commit(self) -> Metadata:
+        # This option needs no probe: a server that ignores it rejects a large transaction.
+        return [*self.for_write, ("sinew-large-txn", "true")]

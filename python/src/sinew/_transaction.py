@@ -1,87 +1,108 @@
 """Transactions: reads at one revision, buffered writes, and a commit that guards the reads or the written keys."""
 
+import inspect
 import secrets
 import threading
 import time
-from collections.abc import Callable, Sequence
-from typing import SupportsInt, TypeVar
+import warnings
+from collections.abc import Callable, Generator
+from contextlib import closing
+from contextvars import ContextVar
+from typing import Concatenate, ParamSpec, SupportsInt, TypeVar
 
 from ._connection import Connection, after, backoff
-from ._errors import AlreadyCommitted, Closed, Compacted, Conflict, Denied, Error, LeaseLost, Outcome
-from ._keys import Data, KeyValue, encode, key_value, pages, span
+from ._errors import (
+    AlreadyCommitted,
+    Closed,
+    CommitLost,
+    Compacted,
+    Conflict,
+    Denied,
+    Error,
+    LeaseLost,
+    Outcome,
+    TooManyOperations,
+)
+from ._fork import reset_in_child
+from ._keys import Data, KeyValue, encode, span
 from ._options import Options
 from ._proto import Message, pb
+from ._reader import Reader
 from ._records import ID_RETENTION_SECONDS, NOT_DONE, Records, done
+from ._snapshot import Reads, Snapshot
+from ._spans import Span, Spans
+from ._writes import Writes, deleted_span
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
+# Every server accepts this many writes, also with the result of a task.
+WRITES_ALWAYS_ACCEPTED = 60
 
-class Transaction:
+# The transaction whose function is being called.
+running: ContextVar["Transaction | None"] = ContextVar("running", default=None)
+
+
+class Transaction(Reader):
     """One attempt of a transaction, for use by one thread. Reads see one revision, and the attempt's own writes."""
 
     def __init__(self, manager: "Transactions", options: Options, writer: bytes) -> None:
         self._manager, self._options = manager, options
         # No concurrent transaction has the same name. It selects the key of a counter.
         self._writer = writer
-        self._revision = 0
-        self._is_open, self._is_compacted = True, False
-        self._reads: dict[bytes, KeyValue | None] = {}
-        self._ranges: set[tuple[bytes, bytes]] = set()
-        self._writes: dict[bytes, KeyValue | None] = {}
+        self._is_open = True
+        self._committed_revision: int | None = None
+        self._guarded = Reads()
+        # The records of its IDs, which the deletion of a prefix must not undo.
+        self._id_records: dict[bytes, KeyValue | None] = {}
+        stored = Snapshot(manager.connection, options.timeout, manager.connection.epoch)
+        super().__init__(stored, Writes(), self._guarded)
 
-    def entry(self, key: Data) -> KeyValue | None:
-        """A key with its lease and revisions. The revisions of an uncommitted write are 0."""
-        key = encode(key)
-        return self._writes[key] if key in self._writes else self._read(key)
+    @property
+    def snapshot(self) -> Reader:
+        """Reads the same state, but a concurrent change of what it returns is not a conflict."""
+        return Reader(self._stored, self._writes, None)
 
-    def get(self, key: Data) -> bytes | None:
-        """The value of a key, or None."""
-        return entry.value if (entry := self.entry(key)) else None
+    @property
+    def committed_revision(self) -> int:
+        """The revision of the commit. Without writes, it is the one that was read, or 0 if nothing was."""
+        if self._committed_revision is None:
+            raise RuntimeError("this transaction is not committed: return tx from its function, and then read this")
+        return self._committed_revision
 
-    def list(self, prefix: Data) -> Sequence[KeyValue]:
-        """The keys with a prefix, in order. Adding one conflicts, like changing or deleting one."""
-        return self.range(*span(prefix).values())
-
-    def range(self, start: Data, end: Data) -> Sequence[KeyValue]:
-        """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
-        start, end = encode(start) or b"\0", encode(end)
-        # To the server, an empty end would mean the single key.
-        if not end:
-            return []
-        stored = {
-            kv.key: key_value(kv) for page in pages(self._range, {"key": start, "range_end": end}) for kv in page.kvs
-        }
-        self._reads.update(stored)
-        self._ranges.add((start, end))
-        own = {key: entry for key, entry in self._writes.items() if start <= key and (key < end or end == b"\0")}
-        return sorted(entry for entry in (stored | own).values() if entry)
+    def transact(self, function: Callable[Concatenate["Transaction", P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls `function(tx, ...)` as part of this transaction. An exception does not undo its writes."""
+        if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+            raise TypeError("a transaction cannot be a coroutine or a generator, which would run after the commit")
+        return function(self, *args, **kwargs)
 
     def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> None:
         """Writes a key at the commit. To keep its lease, pass the one from `entry`."""
-        self._write(encode(key), KeyValue(encode(key), encode(value), lease=int(lease)))
+        self._check_open()
+        self._writes.keys[encode(key)] = KeyValue(encode(key), encode(value), lease=int(lease))
 
     def delete(self, key: Data, *, prefix: bool = False) -> None:
-        """Deletes a key at the commit, or all keys with this prefix."""
-        for each in [entry.key for entry in self.list(key)] if prefix else [encode(key)]:
-            self._write(each, None)
+        """Deletes a key at the commit, or all keys that then have this prefix."""
+        self._check_open()
+        if prefix:
+            self._writes.clear(Span(*span(key).values()))
+            self._writes.keys |= self._id_records
+        else:
+            self._writes.delete(encode(key))
 
     def set_id(self, id: Data) -> None:
         """Names the transaction. Raises `AlreadyCommitted` if the ID was committed in the last ten minutes."""
         key = self._options.records + encode(id)
-        if record := self.entry(key):
-            if not record.create_revision:
-                return
+        if key in self._id_records:
+            return
+        if record := Reader(self._stored, Writes(), self._guarded).entry(key):
             if record.value == NOT_DONE:
                 raise Error(f"the outcome of {id!r} was reported as not committed: use a new ID")
             error = AlreadyCommitted(f"{id!r} was committed at revision {record.create_revision}", Outcome.APPLIED)
             error.revision = record.create_revision
             raise error
         self.put(key, done(), lease=self._manager.records.lease(ID_RETENTION_SECONDS, after(self._options.timeout)))
-
-    def __getitem__(self, key: Data) -> bytes:
-        if (value := self.get(key)) is None:
-            raise KeyError(key)
-        return value
+        self._id_records[key] = self._writes.keys[key]
 
     def __setitem__(self, key: Data, value: Data) -> None:
         self.put(key, value)
@@ -89,49 +110,76 @@ class Transaction:
     def __delitem__(self, key: Data) -> None:
         self.delete(key)
 
-    def __contains__(self, key: Data) -> bool:
-        return self.entry(key) is not None
-
-    def _read(self, key: bytes) -> KeyValue | None:
-        if key not in self._reads:
-            self._reads[key] = next(map(key_value, self._range(pb.RangeRequest(key=key)).kvs), None)
-        return self._reads[key]
-
-    def _write(self, key: bytes, entry: KeyValue | None) -> None:
+    def _check_open(self) -> None:
         if not self._is_open:
             raise Closed("the transaction has ended: write only inside its function")
-        self._writes[key] = entry
 
-    def _range(self, request: Message) -> Message:
-        """Reads the snapshot, without a guard."""
-        request.revision = self._revision
-        try:
-            response = self._manager.connection.call("KV/Range", request, after(self._options.timeout))
-        except Compacted:
-            self._is_compacted = True
-            raise
-        self._revision = self._revision or response.header.revision
-        return response
+    def _narrow_denied_deletes(self) -> bool:
+        """Deletes key by key in the ranges that the user may write only in part. Returns whether there are any."""
+        permitted = Spans()
+        denied = []
+        for cleared in self._writes.cleared:
+            if self._stored.may_delete(cleared):
+                permitted.add(cleared)
+            else:
+                denied.append(cleared)
+        self._writes.cleared = permitted
+        for cleared in denied:
+            for entry in self.range(cleared.start, cleared.end):
+                self._writes.keys.setdefault(entry.key, None)
+        return bool(denied)
 
     def _finish(self) -> Message:
         """Returns the request that commits the transaction."""
-        if self._options.isolation == "snapshot":
-            self._reads, self._ranges = {key: self._read(key) for key in self._writes}, set()
+        request = self._stored.run(self._request)
         self._is_open = False
-        if self._is_compacted:
-            raise Compacted("the snapshot of the transaction was compacted")
-        request = pb.TxnRequest()
-        # The guard of a range does not detect deletes, so each key has its own.
-        for key, entry in self._reads.items():
-            request.compare.add(key=key, target="MOD", result="EQUAL", mod_revision=entry.mod_revision if entry else 0)
-        for key, end in self._ranges:
-            request.compare.add(key=key, range_end=end, target="MOD", result="LESS", mod_revision=self._revision + 1)
-        for key, entry in self._writes.items():
-            if entry:
-                request.success.add(request_put={"key": key, "value": entry.value, "lease": entry.lease})
-            else:
-                request.success.add(request_delete_range={"key": key})
         return request
+
+    def _request(self) -> Message:
+        guarded = self._written_state() if self._options.isolation == "snapshot" else self._guarded
+        request = self._writes.request()
+        if len(request.success) > WRITES_ALWAYS_ACCEPTED:
+            request = self._without_empty_deletes(request, guarded)
+        request.compare.extend(guarded.guards(self._stored.revision))
+        return request
+
+    def _written_state(self) -> Reads:
+        """What the snapshot has for the written keys. Of a deleted range, it has only the keys that were read."""
+        known = self._stored.observed.keys
+        keys = self._stored.fetch([key for key in self._writes.keys if key not in known], keys_only=True)
+        keys |= {key: entry for key, entry in known.items() if self._writes.has(key)}
+        state = Reads()
+        state.add(keys, self._writes.cleared if self._stored.revision else [])
+        return state
+
+    def _without_empty_deletes(self, request: Message, guarded: Reads) -> Message:
+        """Refilling a deleted range needs a delete after each put. One guard replaces those that would find no key."""
+        written = sorted(self._writes.keys)
+        stored: list[bytes] = []
+        refilled = Spans()
+        for cleared in self._writes.cleared:
+            if cleared.has_any(written):
+                stored += self._stored.scan(cleared, keys_only=True)
+                refilled.add(cleared)
+        guarded.add({}, refilled)
+        shorter = pb.TxnRequest()
+        for operation in request.success:
+            gap = deleted_span(operation)
+            if not gap or not refilled.has(gap.start) or gap.has_any(stored):
+                shorter.success.append(operation)
+        return shorter
+
+
+def is_nested() -> bool:
+    """Whether the caller is inside the function of a transaction. A copy of its context may outlive that."""
+    tx = running.get()
+    return tx is not None and tx._is_open
+
+
+def warn_if_nested(stacklevel: int = 3) -> None:
+    if is_nested():
+        message = "a nested transaction commits alone, even if the outer one aborts or runs again: pass tx instead"
+        warnings.warn(message, RuntimeWarning, stacklevel=stacklevel)
 
 
 class Transactions:
@@ -141,6 +189,7 @@ class Transactions:
         self.connection, self.records = connection, Records(connection)
         self._lock = threading.Lock()
         self._idle_writers: list[bytes] = []
+        reset_in_child(self)
 
     def begin(self, options: Options) -> Transaction:
         # The name is taken before the snapshot, which therefore includes the last commit under that name.
@@ -153,34 +202,83 @@ class Transactions:
             self._idle_writers.append(tx._writer)
 
     def run(self, function: Callable[[Transaction], T], options: Options) -> T:
+        """Performs the steps of `attempts` in this thread."""
+        with closing(self.attempts(options)) as steps:
+            step = next(steps, None)
+            while step is not None:
+                if isinstance(step, Transaction):
+                    outer = running.set(step)
+                    try:
+                        result = function(step)
+                    except Error as error:
+                        step = steps.throw(error)
+                        continue
+                    finally:
+                        running.reset(outer)
+                else:
+                    time.sleep(step)
+                step = next(steps, None)
+        return result
+
+    def attempts(self, options: Options) -> Generator[Transaction | float, None, None]:
+        """The rules for retries. Yields a transaction to call the function with, or seconds to wait, until a commit.
+
+        The caller throws an `Error` of the function into the generator, and closes it after any other exception. Only
+        the step after a function has returned may block, because an event loop performs the others.
+        """
         deadline, attempts, has_new_leases = after(options.timeout), 0, False
         while True:
             tx = self.begin(options)
+            failure: Conflict = Conflict("it conflicts with other writes")
             try:
-                result = function(tx)
-                request = tx._finish()
-                if not request.success or self.records.commit(request, options):
-                    return result
-            except Compacted:
-                if not tx._is_compacted:
+                yield tx
+                tx._committed_revision = self._commit(tx, options)
+                if tx._committed_revision is not None:
+                    return
+            except Compacted as error:
+                if error.outcome is not Outcome.NOT_APPLIED or (tx._is_open and not tx._stored.loss):
                     raise
-            except (LeaseLost, Denied) as error:
+                failure = Conflict(error.message)
+            except CommitLost as error:
                 if tx._is_open:
                     raise
-                if has_new_leases:
-                    if isinstance(error, Denied) and options.settle:
-                        error.message += (
-                            "; a transaction needs permission for its own keys, and to read and write its record "
-                            f"under {options.records!r}; the option records sets another prefix"
-                        )
+                failure = error
+            except (LeaseLost, Denied):
+                if tx._is_open or has_new_leases:
                     raise
                 # The lease of a record may be revoked, or have a key that this user may no longer write.
                 self.records.forget_leases()
                 has_new_leases = True
                 continue
             finally:
+                tx._is_open = False
                 self.end(tx)
             attempts += 1
             if time.monotonic() >= deadline:
-                raise Conflict(f"the transaction did not commit in {attempts} attempts within {options.timeout} s")
-            time.sleep(backoff(attempts))
+                summary = f"the transaction did not commit in {attempts} attempts within {options.timeout} s"
+                raise type(failure)(f"{summary}: {failure.message}") from failure
+            yield backoff(attempts)
+
+    def _commit(self, tx: Transaction, options: Options) -> int | None:
+        """The revision, or None after a conflict."""
+        request = tx._finish()
+        if not request.success:
+            return tx._stored.revision
+        try:
+            return self.records.commit(request, options, tx._stored.epoch)
+        except Denied as error:
+            if error.outcome is Outcome.NOT_APPLIED and tx._narrow_denied_deletes():
+                return self._commit(tx, options)
+            raise
+        except TooManyOperations as error:
+            error.message += (
+                f"; the transaction needs {len(request.compare)} guards and {len(request.success)} writes, but a "
+                "request may have 16,384 in total, or --max-txn-ops of each (128 by default before Sinew 0.5 and in "
+                "etcd). Each key that was read needs a guard, also inside a range: pass a limit, read through "
+                "tx.snapshot, or write less"
+            )
+            raise
+
+    def _after_fork(self) -> None:
+        self._lock = threading.Lock()
+        self._idle_writers = []

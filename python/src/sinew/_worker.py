@@ -1,17 +1,22 @@
 """A worker: one thread reads the `Work` stream, and a pool of threads runs the tasks.
 
 Invariant: it requests only as many tasks as it has free threads. A run is listed in each new `Hello`, and its report is
-resent, until the server acknowledges or stops it.
+resent, until the server acknowledges or stops it. A lost fence or a missing permission for the job ends the worker,
+and is not charged to its tasks.
 """
 
+import inspect
+import math
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
-from ._connection import log
-from ._errors import Outcome, Unavailable
+from ._connection import after, log
+from ._ended import Ended
+from ._endpoint import Endpoint, Metadata
+from ._errors import Error, FenceLost, Outcome, Unavailable
 from ._keys import Data, encode, is_created_at
 from ._options import Options
 from ._proto import Message, pb
@@ -22,6 +27,7 @@ from ._transaction import Transaction, Transactions
 REPORT_BYTES_MAX = 1_400_000
 ERROR_CHARACTERS_MAX = 1000
 STOP_POLL_INTERVAL_SECONDS = 0.1
+REOPEN_DELAY_SECONDS = 0.2
 
 
 class PermanentFailure(Exception):
@@ -60,6 +66,8 @@ class Worker(Stream):
         parallel: int,
         stop: threading.Event,
     ) -> None:
+        if inspect.iscoroutinefunction(handler) or inspect.isgeneratorfunction(handler):
+            raise TypeError("a handler cannot be a coroutine or a generator: call asyncio.run in a plain function")
         super().__init__(transactions.connection, "Jobs/Work")
         self._transactions, self._options, self._job, self._handler = transactions, options, job, handler
         self._parallel, self._stop = parallel, stop
@@ -68,34 +76,105 @@ class Worker(Stream):
         self._busy = 0
         self._runs: dict[tuple[int, int], Task] = {}
         self._reports: dict[tuple[int, int], Message] = {}
+        self._epoch = self._connection.epoch
         self._has_ended = False
+        self._follows = False
+        # Whether a member has accepted the current stream, and whether this side has ended its requests.
+        self._is_open = False
+        self._is_half_closed = False
+        # What `work` raises after the running tasks are reported.
+        self._fault: BaseException | None = None
 
-    def work(self) -> None:
-        self._start()
+    def work(self, follow: bool) -> None:
+        if follow and self._created(f"sinew-jobs/-/cron/{self._job}"):
+            self._follows = not self._created(f"sinew-jobs/-/job/{self._job}")
         try:
-            with self._changed:
-                while not self._error and (self._busy or not self._stop.is_set()):
-                    self._changed.wait(STOP_POLL_INTERVAL_SECONDS)
-                if not self._changed.wait_for(lambda: self._error or not self._runs, self._options.timeout):
-                    raise Unavailable(f"{len(self._runs)} reports of the worker got no response", Outcome.UNKNOWN)
-                if self._error and not self._has_ended:
-                    raise self._error
+            self._start()
+            self._wait()
+        except (KeyboardInterrupt, SystemExit) as interrupt:
+            self._fault = interrupt
+            log.warning("waiting for %d running tasks; interrupt again to discard their results", self._busy)
+            try:
+                self._wait()
+            except Error as error:
+                raise interrupt from error
         finally:
             self.close()
             for task in self._runs.values():
                 task.stop.set()
             self._pool.shutdown()
+        if self._fault:
+            raise self._fault
+
+    def _wait(self) -> None:
+        with self._changed:
+            while not self._error and (self._busy or not self._is_stopping()):
+                self._changed.wait(STOP_POLL_INTERVAL_SECONDS)
+            if not self._changed.wait_for(self._try_to_leave, self._options.timeout) and self._reports:
+                raise Unavailable(f"{len(self._reports)} reports of the worker got no response", Outcome.UNKNOWN)
+            if self._error and not self._has_ended:
+                raise self._error
+
+    def _is_stopping(self) -> bool:
+        return self._stop.is_set() or self._fault is not None
+
+    def _try_to_leave(self) -> bool:
+        """Reads the stream to its end, because a task may be on its way. The next stream releases such a task."""
+        if self._is_open and not self._reports:
+            self._half_close()
+        return self._error is not None or not (self._is_open or self._reports)
+
+    def _half_close(self) -> None:
+        self._is_half_closed = True
+        self._requests.put(None)
+
+    def _follow(self, closed: Ended) -> None:
+        try:
+            while not closed.is_set():
+                self._connection.run(
+                    lambda at, sent, _: self._attempt(at, sent, closed), math.inf, self._options.for_write, stop=closed
+                )
+                closed.wait(REOPEN_DELAY_SECONDS)
+        except Error as error:
+            if self._follows and error.status == "NOT_FOUND":
+                self._has_ended = True
+            raise
+
+    def _attempt(self, endpoint: Endpoint, metadata: Metadata, closed: Ended) -> None:
+        try:
+            super()._attempt(endpoint, metadata, closed)
+        except Unavailable:
+            # An end that this side has requested is no reason to leave the member.
+            if not self._is_half_closed:
+                raise
+        finally:
+            with self._changed:
+                self._is_open = False
+                self._is_half_closed = False
+                self._changed.notify_all()
 
     def _opening(self) -> list[Message]:
-        held = [{"task": number, "token": token} for number, token in self._runs]
-        free = 0 if self._stop.is_set() else self._parallel - self._busy
-        hello = pb.WorkRequest(hello={"job": self._job, "held": held})
-        return [hello, *self._reports.values(), pb.WorkRequest(ready={"more": free})]
+        # In a new history, the same number and token can belong to another run.
+        if self._epoch != self._connection.epoch:
+            self._epoch = self._connection.epoch
+            self._forget_all()
+        return [pb.WorkRequest(hello={"job": self._job, "held": self._held()}), *self._reports.values()]
+
+    def _on_open(self, call: Any) -> None:
+        # For a schedule, this waits for its next job.
+        call.initial_metadata()
+        with self._changed:
+            self._is_open = True
+            self._request_tasks(self._parallel - self._busy)
+
+    def _request_tasks(self, count: int) -> None:
+        if self._is_open and not self._is_stopping():
+            self._requests.put(pb.WorkRequest(ready={"more": count}))
 
     def _receive(self, response: Message) -> None:
         match response.WhichOneof("is"):
-            case "task" if self._stop.is_set():
-                self._requests.put(pb.WorkRequest(release=response.task.run))
+            case "task" if self._is_stopping():
+                self._report(response.task.run, pb.WorkRequest(release=response.task.run))
             case "task":
                 given, tx = response.task, self._transactions.begin(self._options)
                 task = Task(given.id, given.run.task, given.run.token, given.tries + 1, given.payload, given.target, tx)
@@ -108,9 +187,23 @@ class Worker(Stream):
                 self._forget(response.outcome.run)
             case "stop":
                 self._forget(response.stop)
+            case "ended" if self._follows:
+                self._forget_all()
+                self._half_close()
             case "ended":
                 self._has_ended = True
                 self.close()
+
+    def _held(self) -> list[Message]:
+        return [pb.Run(task=number, token=token) for number, token in self._runs.keys() | self._reports.keys()]
+
+    def _report(self, run: Message, report: Message) -> None:
+        self._reports[run.task, run.token] = report
+        self._requests.put(report)
+
+    def _forget_all(self) -> None:
+        for run in self._held():
+            self._forget(run)
 
     def _forget(self, run: Message) -> None:
         self._reports.pop((run.task, run.token), None)
@@ -121,23 +214,53 @@ class Worker(Stream):
     def _execute(self, task: Task) -> None:
         run = pb.Run(task=task.number, token=task.token)
         try:
-            report = self._done(run, self._handler(task), task.tx)
-        except BaseException as error:
-            log.warning("task %s has failed", task.id, exc_info=True)
-            text = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
-            report = pb.WorkRequest(failed={"run": run, "error": text, "final": isinstance(error, PermanentFailure)})
+            self._check_fences()
+        except Error as error:
+            report = pb.WorkRequest(release=run)
+            if isinstance(error, Unavailable):
+                log.warning("task %s is released, because the fence cannot be checked: %s", task.id, error)
+            else:
+                self._fault = self._fault or error
+        else:
+            report = self._handle(run, task)
         with self._changed:
             self._busy -= 1
             if not task.stop.is_set():
-                self._reports[task.number, task.token] = report
-                self._requests.put(report)
-            if not self._stop.is_set():
-                self._requests.put(pb.WorkRequest(ready={"more": 1}))
+                self._report(run, report)
+            self._request_tasks(1)
+
+    def _check_fences(self) -> None:
+        """A member of release 0.5 ignores the fences of a stream, and keeps assigning tasks."""
+        for key, token in self._options.fences:
+            if self._created(key) != token:
+                error = FenceLost(f"the worker no longer holds the lock with the key {key!r}")
+                error.code = "fence-lost"
+                raise error
+
+    def _created(self, key: Data) -> int:
+        """The create revision of a key, or 0."""
+        request = pb.RangeRequest(key=encode(key), keys_only=True)
+        found = self._connection.call("KV/Range", request, after(self._options.timeout)).kvs
+        return int(found[0].create_revision) if found else 0
+
+    def _handle(self, run: Message, task: Task) -> Message:
+        try:
+            return self._done(run, self._handler(task), task.tx)
+        except BaseException as error:
+            log.warning("task %s has failed", task.id, exc_info=True)
+            text = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
+            return pb.WorkRequest(failed={"run": run, "error": text, "final": isinstance(error, PermanentFailure)})
 
     def _done(self, run: Message, result: Data | None, tx: Transaction) -> Message:
+        try:
+            result = b"" if result is None else encode(result)
+        except TypeError:
+            kind = type(result).__name__
+            raise PermanentFailure(f"the result of a handler must be str, bytes or None, not {kind}") from None
+        # A denied report would end the worker.
+        tx._narrow_denied_deletes()
         commit = tx._finish()
         conditions = [*commit.compare, *(is_created_at(*fence) for fence in self._options.fences)]
-        result = b"" if result is None else encode(result)
         done = pb.Done(run=run, result=result, conditions=conditions, changes=commit.success)
         if done.ByteSize() > REPORT_BYTES_MAX:
             raise PermanentFailure(f"the result and the changes exceed {REPORT_BYTES_MAX} bytes: store them elsewhere")

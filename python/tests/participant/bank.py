@@ -1,4 +1,4 @@
-"""A participant of test_shared_bank.py: python participant.py ROOT NAME JOB [--no-settle]
+"""A participant of test_shared_bank.py: python bank.py ROOT NAME JOB [--no-settle]
 
 SINEW_ENDPOINTS, SINEW_CACERT, SINEW_CERT, SINEW_KEY and SINEW_USER (NAME:PASSWORD) configure it. All keys below are
 under ROOT, and the records are in txn/. It does three things at once, and flushes each line of output:
