@@ -81,7 +81,7 @@ impl Data {
         let random = match self.compression {
             Compression::Twofold => length / 2,
             // Less than a tenth, because the key and the text also take some space.
-            Compression::Tenfold => (length / 16).next_multiple_of(4),
+            Compression::Tenfold => (length / 24).next_multiple_of(4),
         };
         let start = self.draw() as usize % (self.noise.len() - random);
         [&self.noise[start..start + random], &self.text[..length - random]].concat()
