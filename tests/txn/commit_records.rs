@@ -15,9 +15,12 @@ use tonic::{Code, IntoRequest, Status};
 use crate::support::auth::{Admin, sign_in, with};
 use crate::support::client::{Client, create_request, prefix_request, put, put_op, revision, with_metadata};
 use crate::support::cluster::Cluster;
+use crate::support::commands::exits;
+use crate::support::edge::{Edge, read};
 use crate::support::history_id::replace_data;
 use crate::support::leases::fenced;
 use crate::support::metrics::{committed, metrics};
+use crate::support::migrate::{migrate, standby_of};
 use crate::support::partitions::{ABSENT_REPLICAS, SIXTEEN, keys, partition, partition_of};
 use crate::support::scenario::{eventually, run, say};
 use crate::support::watch::{Stream, prefix, revisions};
@@ -106,6 +109,79 @@ fn outcomes_survive_splits_a_merge_and_a_restart_and_are_unknown_after_a_restore
         commit(&client, putting(&client, "a").await).await;
         assert_eq!(settle(&client, &known[0].1).await, UNKNOWN);
         assert_eq!(status_of(&client, &known[1].1).await, CommitStatus::StaleTicket);
+    });
+}
+
+#[test]
+fn a_replica_from_a_snapshot_has_the_records() {
+    run(async {
+        let mut cluster = Cluster::start_with(1, &ONE_PARTITION).await;
+        partition(&cluster, 0, &["split", "--at=m"]).await;
+        let client = cluster.client(0);
+        let early = putting(&client, "k").await;
+        let late = putting(&client, "k").await;
+        let outcome = commit(&client, early.clone()).await;
+        assert_eq!(settle(&client, &late).await, NOT_COMMITTED);
+
+        let new = cluster.join(&ONE_PARTITION).await;
+        eventually("both replicas serve", || async {
+            let output = cluster.output(new);
+            if output.matches("the new replica serves clients").count() >= 2 { Ok(()) } else { Err(output) }
+        })
+        .await;
+        let client = cluster.client(new);
+        // A replica without the records would apply these copies. Leaders may still be moving.
+        for request in [&early, &late] {
+            let copy = || async { send(&client, request.clone()).await.map_err(|status| status.to_string()) };
+            assert_eq!(eventually("a response", copy).await.status(), CommitStatus::Unknown);
+        }
+        assert_eq!(settle(&client, &early).await, outcome);
+        let found = eventually("a read", || async { client.get("k").await.map_err(|status| status.to_string()) }).await;
+        assert_eq!(found.kvs[0].version, 1);
+    });
+}
+
+#[test]
+fn a_promoted_standby_neither_repeats_nor_denies_a_commit_of_its_source() {
+    run(async {
+        let source = Cluster::start(1).await;
+        let client = source.client(0);
+        let saved = putting(&client, "k").await;
+        commit(&client, saved.clone()).await;
+        let target = standby_of(&source, 1, &[]).await;
+        let followed = putting(&client, "k").await;
+        commit(&client, followed.clone()).await;
+        let late = putting(&client, "k").await;
+        exits(0, &format!("{} --finish --fence-source", migrate(&source, &target))).await;
+        assert_eq!(send(&client, late.clone()).await.expect_err("a fence").code(), Code::FailedPrecondition);
+
+        let client = target.client(0);
+        for request in [saved, followed, late] {
+            assert_eq!(status_of(&client, &request).await, CommitStatus::StaleTicket);
+            assert_eq!(settle(&client, &request).await, UNKNOWN);
+        }
+        assert_eq!(client.get("k").await.expect("a get").kvs[0].version, 2);
+        let request = putting(&client, "k").await;
+        assert_eq!(commit(&client, request.clone()).await, settle(&client, &request).await);
+    });
+}
+
+#[test]
+fn an_edge_shows_a_commit_once_it_has_reported_it() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let member = cluster.client(0);
+        let late = putting(&member, "late").await;
+        let edge = Edge::start(&cluster.endpoints()[0], &[]).await;
+        let client = edge.client();
+        assert_eq!(settle(&client, &late).await, NOT_COMMITTED);
+        for (key, receiver) in [("forwarded", &client), ("direct", &member)] {
+            let request = putting(&client, key).await;
+            assert_eq!(commit(receiver, request.clone()).await, settle(&client, &request).await);
+            assert_eq!(read(&client, "eventual", key).await.expect("a read").value, "v");
+            assert_eq!(status_of(&client, &request).await, CommitStatus::Unknown);
+        }
+        assert_eq!(status_of(&client, &late).await, CommitStatus::Unknown);
     });
 }
 

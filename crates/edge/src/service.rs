@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::methods::{Effect, Method};
-use api::sinew::v1::CommitRequest;
+use api::sinew::v1::{CommitRequest, SettleRequest};
 use api_server::client_port::body::{RequestBody, ResponseBody};
 use api_server::client_port::call_options::{API_VERSION, CallOptions};
 use api_server::client_port::counted::{self, Received};
@@ -31,7 +31,7 @@ use member::request::{Fences, parse_option};
 use member::shared::clients::{Connection, ConnectionId};
 use member::shared::fair_queue::Permit;
 use member::shared::requester::Requester;
-use mvcc::{Command, Need};
+use mvcc::{Command, Need, Right, Span};
 use node::consistency::Recency;
 use prost::Message;
 use tokio::time::timeout;
@@ -198,6 +198,12 @@ impl EdgeService {
                 let needs = convert::txn_request(txn).map_err(Error::from)?.needs();
                 self.write(call, &needs).await
             }
+            Some(Method::CommitsSettle) => {
+                // Its response replaces that of a commit.
+                let call = self.receive(request).await?;
+                let key = call.decode::<SettleRequest>()?.record.unwrap_or_default().key;
+                self.forward_and_catch_up(call, Effect::Read, &[Need::Keys(Right::Write, Span::Key(key))]).await
+            }
             Some(Method::Watch) => self.watch(connection, request).await,
             Some(Method::ClusterMemberList) if !self.edge.config.advertise_client_urls.is_empty() => {
                 self.member_list(self.receive(request).await?).await
@@ -273,11 +279,15 @@ impl EdgeService {
         self.forward(call, Effect::Read).await
     }
 
-    /// Forwards a write. If it concerns the prefix, the response waits for the copy, so that the client reads its write
-    /// at any level, as on a member.
     async fn write(&self, call: Single, needs: &[Need]) -> Outcome {
+        self.forward_and_catch_up(call, Effect::Write, needs).await
+    }
+
+    /// Forwards a call. If it concerns the prefix, the response waits for the copy, so that the client reads its write
+    /// at any level, as on a member.
+    async fn forward_and_catch_up(&self, call: Single, effect: Effect, needs: &[Need]) -> Outcome {
         let concerns_copy = self.edge.prefix.overlaps_any(needs) && self.edge.standing().admits(call.caller());
-        let response = self.forward(call, Effect::Write).await?;
+        let response = self.forward(call, effect).await?;
         if !concerns_copy {
             return Ok(response);
         }
