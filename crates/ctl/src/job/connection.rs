@@ -110,13 +110,12 @@ impl Connection {
         }
     }
 
-    /// Reads a range, and returns it with the revision of the response.
-    pub(super) async fn range(&self, request: RangeRequest) -> Result<(Revision, RangeResult), Failure> {
-        let (revision, result) = self.send_with_retry(&txn::always(vec![Op::Range(request)])).await?;
-        Ok((revision, only_range(result)?))
+    /// Reads a range, and returns it with the revision of the response. It may end before its limit; see `more`.
+    pub(super) async fn range(&self, mut request: RangeRequest) -> Result<(Revision, RangeResult), Failure> {
+        self.page(&mut request).await
     }
 
-    /// Like [`Self::range`], but lowers the limit until the response fits the server's memory budget.
+    /// Reads a range, and lowers its limit until the response fits the server's memory budget.
     async fn page(&self, request: &mut RangeRequest) -> Result<(Revision, RangeResult), Failure> {
         let call = Call { is_persistent: true, ..self.options(Kind::Read) };
         loop {
