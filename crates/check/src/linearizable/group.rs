@@ -272,9 +272,12 @@ impl<'a> Group<'a> {
         !is_complete || there == ours.count()
     }
 
-    /// Whether nothing in `span` belongs to another group.
+    /// Whether nothing in `span` is ephemeral or belongs to another group.
     fn is_all_ours(&self, span: &Span<'_>, kvs: &[KeyValue]) -> bool {
-        matches!(span, Span::Key(_)) || (self.is_whole && kvs.iter().all(|pair| self.keys.contains(&pair.key)))
+        if let Span::Key(key) = span {
+            return self.keys.contains(key);
+        }
+        self.is_whole && kvs.iter().all(|pair| self.keys.contains(&pair.key))
     }
 
     fn run_put(&self, state: &mut State, put: &Put, response: Option<&Response>) -> bool {

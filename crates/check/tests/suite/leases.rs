@@ -1,10 +1,10 @@
 //! Histories of leases: one with each rule broken, and odd ones that leases may have. Times are in seconds here.
 
 use check::Property::{self, Lease as Leases};
-use check::history::{DeleteRange, Lease, Outcome, Put, Request, Response};
+use check::history::{DeleteRange, Lease, Op, Outcome, Put, Range, Request, Response, Txn};
 
 use crate::broken::broken;
-use crate::build::{Build, PUT, kv};
+use crate::build::{Build, PUT, kv, range};
 use crate::generate::put;
 use crate::legal::legal;
 
@@ -29,7 +29,28 @@ fn expire(h: &mut Build, at: u64, revision: i64) {
     h.expired(at * S..at * S, revision, &[7]);
 }
 
+/// One transaction reads a leased key and an ordinary one, and finds those that are named.
+fn read_both(h: &mut Build, found: &[&str]) {
+    h.grant(0..1, 7, 5);
+    h.leased_put(2..3, 2, "held", "1", 7);
+    h.put(4..5, 3, "a", "1");
+    let held = check::history::KeyValue { lease: 7, ..kv("held", "1", 2, 2, 1) };
+    let mut txn = Txn::default();
+    let mut responses = Vec::new();
+    for (key, pair) in [("held", held), ("a", kv("a", "1", 3, 3, 1))] {
+        txn.success.push(Op::Range(Range { key: key.into(), ..Range::default() }));
+        responses.push(range(found.contains(&key).then_some(pair).as_slice()));
+    }
+    h.done(6..7, 3, Request::Txn(txn), Response::Txn { succeeded: true, responses });
+}
+
 broken! {
+    a_transaction_misses_a_leased_key: Property::RevisionOrder, "a correct store returns", Build::dense(), |h| {
+        read_both(h, &["a"]);
+    }
+    a_transaction_misses_a_key_beside_a_leased_one: Property::Linearizable, "no order", Build::dense(), |h| {
+        read_both(h, &["held"]);
+    }
     a_lease_ends_before_its_time: Leases, "before its time", Build::dense(), |h| {
         h.grant(0..1, 7, 5);
         expire(h, 4, 1);
@@ -105,6 +126,9 @@ broken! {
 }
 
 legal! {
+    a_transaction_reads_a_leased_key_and_another: Build::dense(), |h| {
+        read_both(h, &["held", "a"]);
+    }
     a_lease_lives_and_ends: Build::dense(), |h| {
         h.grant(0..1, 7, 5);
         h.leased_put(2..3, 2, "a", "1", 7);
