@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import SERVE_UNPARTITIONED, TIMEOUT_SECONDS, USER, Cluster, wait_until
+from cluster import BINARY, SERVE_UNPARTITIONED, TIMEOUT_SECONDS, USER, Cluster, wait_until
 from relay import Relay
 
 import sinew
@@ -128,3 +129,36 @@ def test_result_of_a_lost_history_is_not_committed(tmp_path: Path, pool: ThreadP
             new.work("same", handle)
             assert job.results() == [b"new"]
         worker.result(TIMEOUT_SECONDS)
+
+
+def test_direct_worker_discards_the_run_of_a_lost_history(tmp_path: Path) -> None:
+    started = tmp_path / "started"
+    gate = tmp_path / "gate"
+    script = f"touch {started}; until [ -e {gate} ]; do sleep 0.05; done; cat"
+    command = [BINARY, "job", "work", "same", "--direct", "--", "sh", "-c", script]
+    log = tmp_path / "worker.log"
+
+    def handle(task: Task) -> bytes:
+        gate.touch()
+        relay.is_cut = False
+        wait_until(lambda: "new history" in log.read_text() or job.progress().committed)
+        return task.payload
+
+    with Cluster(tmp_path, command=SERVE_UNPARTITIONED) as server, closing(Relay(server.endpoints[0])) as relay:
+        with server.connect() as old:
+            old.submit("same", ["old"])
+        with log.open("w") as output:
+            worker = subprocess.Popen(command, env=server.environment(endpoints=relay.endpoint), stderr=output)
+        try:
+            wait_until(started.exists)
+            relay.cut()
+            with server.killed(0):
+                shutil.rmtree(tmp_path / "m0")
+            with server.connect() as new:
+                job = new.submit("same", ["new"])
+                new.work("same", handle)
+                assert job.results() == [b"new"]
+            assert worker.wait(TIMEOUT_SECONDS) == 0, log.read_text()
+        finally:
+            worker.terminate()
+            worker.wait()

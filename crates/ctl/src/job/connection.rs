@@ -16,6 +16,7 @@ use connect::{Client, Failure, Settings};
 use jobs::{StoreResponse, txn};
 use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult, Txn, TxnResult};
 use parking_lot::Mutex;
+use sinew_client::raw::history::{Dependency, Epoch};
 use sinew_client::raw::lease::KeptLease;
 use sinew_client::raw::{self, Call, CallError, Feature, Kind, RECEIVE_BYTES_DEFAULT, RETRY_BACKOFF, WatchStream};
 use tokio::time::{Instant, sleep};
@@ -23,23 +24,45 @@ use tonic::{Code, Status};
 
 use super::convert;
 
+/// How long a member may be silent on a pinned connection. Requests have their own timeout.
+const PINNED_FAILOVER: Duration = Duration::from_secs(30);
+
 /// A connection that is opened on first use and reopened after a failure.
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) client: Client,
     timeout: Duration,
     shared: raw::Connection,
+    /// See [`Self::pinned`].
+    epoch: Option<Epoch>,
     last_error: Arc<Mutex<String>>,
 }
 
 impl Connection {
     pub(super) fn new(settings: &Settings) -> Self {
         let (client, timeout) = (Client::new(settings), settings.command_timeout);
-        Self { shared: raw::Connection::new(&client), client, timeout, last_error: Arc::default() }
+        Self { shared: raw::Connection::new(&client), client, timeout, epoch: None, last_error: Arc::default() }
+    }
+
+    /// Another connection, which sends nothing once the cluster has a new history.
+    pub(super) fn pinned(&self) -> Self {
+        let config = raw::Config { failover: Some(PINNED_FAILOVER), ..raw::Config::clone(&self.client.config) };
+        let connector = raw::Connector::new(config);
+        Self { shared: raw::Connection::new(&connector), epoch: Some(connector.epoch()), ..self.clone() }
+    }
+
+    /// Whether a pinned connection has found a new history.
+    pub(super) fn has_new_history(&self) -> bool {
+        self.epoch.is_some_and(|epoch| epoch != self.shared.connector.epoch())
     }
 
     fn options(&self, kind: Kind) -> Call {
-        Call { receive_bytes_max: usize::MAX, ..self.client.call_options(kind) }
+        Call {
+            reads_history: self.epoch.is_some(),
+            dependency: self.epoch.map(Dependency::Revisions),
+            receive_bytes_max: usize::MAX,
+            ..self.client.call_options(kind)
+        }
     }
 
     /// Why the last failed request got no response.

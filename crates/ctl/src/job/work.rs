@@ -113,6 +113,13 @@ enum Event {
     Woken(usize),
 }
 
+/// Why the event loop has ended.
+#[derive(PartialEq, Eq)]
+enum Exit {
+    Finished,
+    NewHistory,
+}
+
 /// A task that a worker holds.
 struct Running {
     place: LaneKeys,
@@ -196,7 +203,7 @@ async fn work_for(
     };
     let result = match by_service {
         Some(result) => result,
-        None => by_transactions(arguments, connection.clone(), jobs, options, &mut tally, streams).await,
+        None => by_transactions(arguments, connection, jobs, options, &mut tally, streams).await,
     };
     writeln!(streams.err, "{tally}")?;
     result
@@ -223,12 +230,30 @@ async fn find(connection: &Connection, names: &str) -> Result<Vec<JobRecord>, Fa
 /// Claims tasks and commits results with ordinary transactions.
 async fn by_transactions(
     arguments: &WorkArgs,
-    connection: Connection,
+    connection: &Connection,
     jobs: &[JobRecord],
     options: &RunOptions,
     tally: &mut Tally,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
+    let names = jobs.iter().map(|known| known.name.as_str()).collect::<Vec<_>>().join(",");
+    let mut jobs = jobs.to_vec();
+    while in_one_history(arguments, connection.pinned(), &jobs, options, tally, streams).await? == Exit::NewHistory {
+        writeln!(streams.err, "{names}: the cluster has a new history, as after a restore; starting again")?;
+        jobs = find(connection, &names).await?;
+    }
+    Ok(())
+}
+
+/// Discards its runs in a new history, where the same task and token can belong to another run.
+async fn in_one_history(
+    arguments: &WorkArgs,
+    connection: Connection,
+    jobs: &[JobRecord],
+    options: &RunOptions,
+    tally: &mut Tally,
+    streams: &mut Streams<'_>,
+) -> Result<Exit, Failure> {
     let (events, queue) = mpsc::unbounded_channel();
     let finished = events.clone();
     let tasks = worker::start(options, arguments.parallel, move |index, token, end| {
@@ -252,7 +277,7 @@ async fn by_transactions(
         sessions: BTreeMap::new(),
         watches: BTreeMap::new(),
         hint,
-        tally: Tally::default(),
+        tally: *tally,
         ended: None,
         fatal_error: None,
         is_dismissed: false,
@@ -293,10 +318,16 @@ impl Work {
         &mut self,
         mut queue: mpsc::UnboundedReceiver<Event>,
         streams: &mut Streams<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Exit, Failure> {
         let mut stopped = std::pin::pin!(stop());
         let mut deadline: Option<Instant> = None;
         loop {
+            if self.connection.has_new_history() {
+                for running in self.running.values() {
+                    running.stop.now(End::Released);
+                }
+                return Ok(if deadline.is_some() { Exit::Finished } else { Exit::NewHistory });
+            }
             self.crews.set_wall_clock(now_ms().wrapping_sub(monotonic_ms()).cast_signed());
             let effects = self.crews.poll(monotonic_ms());
             effects.into_iter().for_each(|(pool, effect)| self.execute(pool, effect));
@@ -306,7 +337,7 @@ impl Work {
             if let Some(reason) = self.ended.take() {
                 let names: BTreeSet<_> = self.crews.lane_keys().map(LaneKeys::job).collect();
                 writeln!(streams.err, "{}: {reason}", names.into_iter().collect::<Vec<_>>().join(", "))?;
-                return Ok(());
+                return Ok(Exit::Finished);
             }
             if self.fatal_error.is_some() && deadline.is_none() {
                 deadline = Some(Instant::now() + SHUTDOWN_TIMEOUT);
@@ -314,7 +345,7 @@ impl Work {
                 continue;
             }
             if deadline.is_some_and(|deadline| self.crews.is_done() || Instant::now() >= deadline) {
-                return Ok(());
+                return Ok(Exit::Finished);
             }
             self.watch_when_idle();
             self.stop_timed_out();

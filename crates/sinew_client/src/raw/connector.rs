@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Extensions, Request, Status};
 
 use super::errors::{TLS_REQUIRED, is_closed_with, is_connect_error, not_connected, requires_tls, root_cause};
-use super::history::History;
+use super::history::{Epoch, History};
 use super::security::Security;
 use super::server_error::ServerError;
 use super::token::token_value;
@@ -82,6 +82,11 @@ impl Connector {
     pub fn only(&self, endpoint: &str) -> Self {
         let config = Config { endpoints: vec![endpoint.to_owned()], ..Config::clone(&self.config) };
         Self { config: Arc::new(config), token: self.token.with_own_renewals(), ..self.separate() }
+    }
+
+    /// The epoch of the history that its connections have seen last.
+    pub fn epoch(&self) -> Epoch {
+        self.history.epoch()
     }
 
     /// A copy for concurrent use, which does not report the TLS errors of this one.
