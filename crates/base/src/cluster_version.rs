@@ -106,6 +106,10 @@ impl ClusterVersion {
     pub const RUNNING_TIME: Self = Self(6);
     /// A partition keeps the records of commits beside its keys.
     pub const COMMIT_RECORDS: Self = Self(6);
+    /// Jobs can be queues, and a member's read can skip the count of its range.
+    pub const QUEUES: Self = Self(6);
+    /// Every node compresses the snapshots that it receives, and reports the size of its replicas on disk.
+    pub const DISK_SIZES: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -298,6 +298,10 @@ defects! {
     MissingCopyEnded = "K20",
     /// A worker pool adopts the runs that it remembers, although their workers have moved to another pool.
     StaleAdoption = "K30",
+    /// A task of a queue that is to be retried does not get the key by which workers find it.
+    RetryNotQueued = "K31",
+    /// The result of a queue's task is committed although its run has ended.
+    CommitWithoutToken = "K32",
     /// A partition rule is decided without being announced to the partitions.
     RuleNotAnnounced = "R1",
     /// A remote write whose outcome is unknown is reported as not applied.
