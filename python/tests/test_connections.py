@@ -69,7 +69,32 @@ def test_large_write_outlasts_the_failover_time(server: Cluster, relay: Relay) -
         db.put("slow-link", bytes(600_000))
 
 
-def test_restore_ends_the_locks_and_leases_that_it_brings_back(other: Cluster, tmp_path: Path) -> None:
+def test_cache_notices_a_disk_that_is_reverted_before_its_watch_begins(
+    other: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with other.killed(0):
+        shutil.copytree(tmp_path / "m0", tmp_path / "disk")
+    with other.connect() as db:
+        db.put("flag", "bad")
+        with monkeypatch.context() as delayed:
+            delayed.setattr("sinew._watch.Follower.resume", lambda _: None)
+            cache = db.cache("flag")
+        with other.killed(0):
+            shutil.rmtree(tmp_path / "m0")
+            shutil.move(tmp_path / "disk", tmp_path / "m0")
+        other.cli("put", "flag", "fixed")
+        assert db.get("flag") == b"fixed"
+        cache.wait_for(db.put("flag too", ""))
+        assert cache["flag"] == b"fixed"
+
+
+@pytest.mark.parametrize("has_private_state", [True, False])
+def test_restore_ends_the_locks_and_leases_that_it_brings_back(
+    other: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_private_state: bool
+) -> None:
+    if not has_private_state:
+        monkeypatch.setattr("sinew._endpoint._core_of", lambda _: None)
+        monkeypatch.setattr("sinew._dialer.IDLE_SECONDS", 0)
     with other.connect() as db, db.lock("restored", ttl=600) as held, db.lease(600) as lease:
         other.cli("snapshot", "save", str(tmp_path / "snapshot"))
         with other.killed(0):

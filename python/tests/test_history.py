@@ -17,7 +17,12 @@ from sinew._history import History
     ],
 )
 def test_only_an_unrelated_id_starts_an_epoch(known: tuple[int, int], reported: tuple[int, int], epoch: int) -> None:
-    assert History(0, *known).with_id(*reported).epoch == epoch
+    history = History(0, *known)
+    assert history.with_id(*reported, history).epoch == epoch
+
+
+def test_late_response_without_an_id_is_ignored() -> None:
+    assert History(id=7).with_id(0, 0, History()) == History(id=7)
 
 
 def test_only_a_decrease_of_the_latest_revision_starts_an_epoch() -> None:
@@ -28,8 +33,13 @@ def test_only_a_decrease_of_the_latest_revision_starts_an_epoch() -> None:
     reverted = known.with_revision(6, known, is_latest=True, is_session=True)
     assert reverted == History(epoch=1, session_revision=6, revision_max=6)
     assert reverted.with_revision(10, known, is_latest=True, is_session=True) == reverted
+    assert reverted.with_revision(7, known, is_latest=True, is_session=True) == History(1, 0, 0, 7, 7)
 
 
-def test_standby_may_be_behind_its_source() -> None:
-    standby = History(id=7, session_revision=9, revision_max=9).with_id(8, 7)
-    assert standby.with_revision(6, standby, is_latest=True, is_session=True) == History(0, 8, 7, 9, 6)
+@pytest.mark.parametrize(("source_id", "is_paired"), [(7, False), (0, True)])
+def test_standby_may_be_behind_its_source(source_id: int, is_paired: bool) -> None:
+    known = History(id=source_id, session_revision=9, revision_max=9)
+    known = known.with_id(8, source_id, known, is_paired=is_paired)
+    # A watch is still at the source.
+    known = known.with_revision(10, known, is_latest=False, is_session=True)
+    assert known.with_revision(6, known, is_latest=True, is_session=True) == History(0, 8, source_id, 10, 10, True)

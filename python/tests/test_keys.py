@@ -1,14 +1,17 @@
 """Keys, lists, read options and leases."""
 
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster import SERVE, TIMEOUT_SECONDS, Cluster, wait_until
+from cluster import BINARY, SERVE, SERVE_UNPARTITIONED, TIMEOUT_SECONDS, Cluster, run, wait_until
 from relay import Relay
 
 import sinew
 from sinew import Client
+from sinew._connection import after
+from sinew._proto import pb
 
 
 def test_put_get_and_delete(db: Client) -> None:
@@ -49,14 +52,32 @@ def test_options_reach_the_server(db: Client) -> None:
         db.options(commit="wrong").transact(lambda tx: tx.put("levels", "b"))  # type: ignore[arg-type]
 
 
+def follow_briefly(source: Cluster, standby: Cluster) -> None:
+    """Copies until the standby has recorded the history ID of its source."""
+    command = [BINARY, "migrate", "--from", source.endpoints[0]]
+    request = pb.ReplicationStatusRequest()
+    deadline = after(TIMEOUT_SECONDS)
+    with standby.connect() as db, subprocess.Popen(command, env=standby.environment()) as copying:
+        try:
+            wait_until(lambda: db._connection.call("Replication/Status", request, deadline).source_history_id)
+        finally:
+            copying.kill()
+
+
 def test_session_does_not_go_back(server: Cluster, relay: Relay, tmp_path: Path) -> None:
-    with Cluster(tmp_path) as empty, server.connect(endpoints=[relay.endpoint, *empty.endpoints]) as client:
+    standby = Cluster(tmp_path, command=SERVE_UNPARTITIONED)
+    server.cli("snapshot", "save", str(tmp_path / "snapshot"))
+    run(BINARY, "snapshot", "restore", tmp_path / "snapshot", "--standby", *standby.identity(0))
+    with standby, server.connect(endpoints=[relay.endpoint, *standby.endpoints]) as client:
+        follow_briefly(server, standby)
         for _ in range(20):
             client.put("session", "a")
         relay.cut()
         assert client.options(consistency="eventual").get("session") is None
-        with pytest.raises(sinew.Error, match="future revision"):
-            client.options(consistency="session").get("session")
+        # The first failure must not start the session again.
+        for _ in range(2):
+            with pytest.raises(sinew.Error, match="future revision"):
+                client.options(consistency="session").get("session")
 
 
 def test_lease_lasts_while_it_can_be_renewed(db: Client, relayed: Client, relay: Relay) -> None:

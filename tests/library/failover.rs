@@ -106,6 +106,7 @@ fn a_disconnected_cache_reports_its_age_and_reloads_after_a_compaction() {
         compact(&cluster.client(0), revision).await;
         lease.lost().await;
         assert!(killed.elapsed() <= cache.age() && cache.get("config/old").is_some());
+        cache.wait_for(cache.revision()).await.expect("a revision that the copy has");
 
         cluster.kill(0);
         (cluster.nodes[0].client_port, cluster.nodes[0].flags) = (port, flags);

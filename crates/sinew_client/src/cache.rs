@@ -54,11 +54,12 @@ impl Client {
         let (client, prefix) = (self.with_consistency(Consistency::Strong), owned(prefix));
         // The age depends on progress notifications, which may overtake events in some releases of etcd.
         client.require(Feature::Consistency).await?;
-        let (sender, state) = watch::channel(load(&client, &prefix).await?);
+        let (loaded, feed) = Box::pin(load(&client, &prefix)).await?;
+        let (sender, state) = watch::channel(loaded);
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
-                () = maintain(&client, &prefix, &sender) => {}
+                () = maintain(&client, &prefix, &sender, feed) => {}
             }
         });
         Ok(Cache { state, history: self.history().clone(), timeout: self.timeout() })
@@ -110,10 +111,10 @@ impl Cache {
         Ok(read(&state.pairs))
     }
 
-    /// The revision of a copy that must be loaded again may belong to another history.
+    /// The revision of a copy from an earlier history does not count.
     async fn reaches(&self, revision: i64) -> bool {
         let mut state = self.state.clone();
-        let is_valid = |state: &State| state.error.is_none() && state.epoch == self.history.epoch();
+        let is_valid = |state: &State| state.epoch == self.history.epoch();
         state.wait_for(|state| is_valid(state) && state.revision >= revision).await.is_ok()
     }
 }
@@ -128,29 +129,32 @@ fn insert(pairs: &mut Pairs, pair: &KeyValue) {
     pairs.insert(key.clone(), KeyValue { key, value: owned(&pair.value), ..*pair });
 }
 
-async fn load(client: &Client, prefix: &Bytes) -> Result<State, Error> {
+/// Also returns the later changes. Their connection is older than the list, so no restart in between goes unnoticed.
+async fn load(client: &Client, prefix: &Bytes) -> Result<(State, Feed), Error> {
     client.read_history().await?;
     let epoch = client.history().epoch();
+    let mut feed = Feed::new(client, prefix_range(prefix), epoch, 0, true);
+    feed.connect(client.timeout()).await?;
     let confirmed = Instant::now();
     let (listed, revision) = client.list_with_revision(prefix.clone()).await?;
+    feed.start_after(revision);
     let mut pairs = Pairs::new();
     for pair in listed {
         insert(&mut pairs, &pair);
     }
-    Ok(State { pairs, version: 0, epoch, revision, confirmed, error: None })
+    Ok((State { pairs, version: 0, epoch, revision, confirmed, error: None }, feed))
 }
 
 /// Follows the prefix, and loads it again after any error, such as a compaction.
-async fn maintain(client: &Client, prefix: &Bytes, state: &watch::Sender<State>) {
+async fn maintain(client: &Client, prefix: &Bytes, state: &watch::Sender<State>, mut feed: Feed) {
     let mut loadable = Instant::now();
     loop {
         let (complete, reached) = watch::channel(state.borrow().revision);
-        let Err(mut error) =
-            tokio::try_join!(follow(client, prefix, state, complete), confirm(client, prefix, state, reached));
-        let mut loaded = loop {
+        let Err(mut error) = tokio::try_join!(follow(feed, state, complete), confirm(client, prefix, state, reached));
+        let (mut loaded, next_feed) = loop {
             state.send_modify(|state| state.error = Some(error));
             sleep_until(loadable).await;
-            let result = load(client, prefix).await;
+            let result = Box::pin(load(client, prefix)).await;
             loadable = Instant::now() + POLL_INTERVAL;
             match result {
                 Ok(loaded) => break loaded,
@@ -160,18 +164,16 @@ async fn maintain(client: &Client, prefix: &Bytes, state: &watch::Sender<State>)
         let has_changed = state.borrow().pairs != loaded.pairs;
         loaded.version = state.borrow().version + u64::from(has_changed);
         state.send_replace(loaded);
+        feed = next_feed;
     }
 }
 
 /// Applies changes. `complete` repeats the revision, because a receiver of `state` would keep the task alive.
 async fn follow(
-    client: &Client,
-    prefix: &Bytes,
+    mut feed: Feed,
     state: &watch::Sender<State>,
     complete: watch::Sender<i64>,
 ) -> Result<Infallible, Error> {
-    let epoch = state.borrow().epoch;
-    let mut feed = Feed::new(client, prefix_range(prefix), epoch, *complete.borrow(), true);
     loop {
         let (events, revision) = match feed.next().await {
             Ok(changes) => changes,

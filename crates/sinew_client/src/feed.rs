@@ -35,6 +35,8 @@ pub(crate) struct Feed {
     source: Source,
     progress_interval: Duration,
     link: Option<Link>,
+    /// The session from [`Feed::connect`], until the stream has been opened.
+    expected: Option<Arc<Session>>,
 }
 
 /// Why a feed has returned no changes.
@@ -68,7 +70,21 @@ impl Feed {
         let connection = Connection::new(&client.connection().connector);
         let source = Source { connection, range, epoch, complete: after, last_event: None };
         let progress_interval = if has_progress { PROGRESS_INTERVAL } else { Duration::MAX };
-        Self { source, progress_interval, link: None }
+        Self { source, progress_interval, link: None, expected: None }
+    }
+
+    /// Connects now, so that a connection that is lost before the stream is open counts as an interruption too.
+    pub(crate) async fn connect(&mut self, limit: Duration) -> Result<(), Error> {
+        let call = Call::persistent(Kind::Read, Some(limit));
+        let connection = &self.source.connection;
+        let session = connection.run::<Arc<Session>>(&call, &|session| Box::pin(async move { Ok(session) })).await;
+        self.expected = Some(session.map_err(Error::of_read)?);
+        Ok(())
+    }
+
+    /// Replaces the revision after which it starts, before any changes are awaited.
+    pub(crate) const fn start_after(&mut self, revision: i64) {
+        self.source.complete = revision;
     }
 
     /// The events of zero or more whole revisions, and the revision up to which all have been returned.
@@ -91,8 +107,11 @@ impl Feed {
             return Err(Interruption::Ended(AttemptError::Refused(watch_cancellation(&response.cancel_reason)).into()));
         }
         let complete = complete_revision(&response);
-        history.on_received(complete);
-        self.source.complete = self.source.complete.max(complete);
+        // The start of a watch may be in the future, so progress up to there proves nothing about the cluster.
+        if complete > self.source.complete {
+            history.on_received(complete);
+            self.source.complete = complete;
+        }
         if let Some(last) = response.events.last() {
             self.source.last_event = Some(last.clone());
         }
@@ -102,6 +121,10 @@ impl Feed {
     async fn receive(&mut self) -> Result<WatchResponse, AttemptError> {
         let Some(link) = &mut self.link else {
             let (link, created) = self.source.open().await?;
+            let expected = self.expected.take();
+            if expected.is_some_and(|session| !Arc::ptr_eq(&session, &link.session)) {
+                return Err(AttemptError::Unreachable("the connection was lost before the watch began".to_owned()));
+            }
             self.link = Some(link);
             return Ok(created);
         };

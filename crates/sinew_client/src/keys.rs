@@ -119,9 +119,12 @@ impl Client {
     }
 
     async fn send_put(&self, key: Bytes, value: Bytes, lease: i64) -> Result<i64, Error> {
+        let before = self.history().known();
         let response =
             self.connection().call(&self.write_call(), PutRequest { key, value, lease, ..Default::default() }).await;
-        Ok(self.on_response(response.map_err(Error::of_write)?.header))
+        let written = revision(response.map_err(Error::of_write)?.header);
+        self.history().on_current(before, written);
+        Ok(written)
     }
 
     async fn send_delete(&self, (key, range_end): (Bytes, Bytes)) -> Result<u64, Error> {

@@ -227,6 +227,7 @@ class Connection:
             if (endpoint.history_checked_at or -math.inf) > since:
                 return
             request = pb.ReplicationStatusRequest(linearizable=True)
+            sent_in = self._history
             try:
                 status = endpoint.methods["Replication/Status"](request, remaining(deadline), metadata)
             except grpc.RpcError as failure:
@@ -236,7 +237,9 @@ class Connection:
                 # This is etcd, or an edge that serves anonymous reads. Another attempt would fail too.
                 endpoint.history_checked_at = math.inf
             else:
-                self._update(lambda history: history.with_id(status.history_id, status.source_history_id))
+                ids = (status.history_id, status.source_history_id)
+                is_paired = status.HasField("standby") or status.fenced_for != 0
+                self._update(lambda history: history.with_id(*ids, sent_in, is_paired=is_paired))
                 endpoint.history_checked_at = monotonic()
             endpoint.on_response()
 

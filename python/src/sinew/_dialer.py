@@ -96,8 +96,9 @@ class Dialer:
         # Connecting detects in the usual time that the member has frozen meanwhile.
         if is_idle and lane is Lane.SLOW:
             return None
-        # grpcio would reconnect unnoticed: with the old certificate, and perhaps to another history.
-        if endpoint.is_disconnected():
+        # grpcio would reconnect unnoticed: with the old certificate, and perhaps to another history. If the state is
+        # unknown, a busy connection is kept, because its calls fail when it breaks.
+        if endpoint.is_disconnected(if_unknown=is_idle):
             # An idle connection may have been closed for that reason alone.
             if not is_idle:
                 self._leave(endpoint)

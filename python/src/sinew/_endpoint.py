@@ -107,9 +107,11 @@ class Endpoint:
         _count_for_gevent("increment")
         self._channel.close()
 
-    def is_disconnected(self) -> bool:
-        if not self._has_responded or self._core is None:
+    def is_disconnected(self, *, if_unknown: bool) -> bool:
+        if not self._has_responded:
             return False
+        if self._core is None:
+            return if_unknown
         return bool(self._core.check_connectivity_state(False) != grpc.ChannelConnectivity.READY.value[0])
 
     def on_response(self) -> None:
@@ -142,10 +144,18 @@ class Endpoint:
 
 
 def _core_of(channel: Any) -> Any:
-    """The object that has the state of a channel, below any interceptors. The public `subscribe` polls in a thread."""
+    """The private object that has the state of a new channel, below any interceptors; None if grpcio has changed it.
+
+    The public `subscribe` polls in a thread, so it reports too late.
+    """
     while channel is not None and not hasattr(channel, "check_connectivity_state"):
         channel = getattr(channel, "_channel", None)
-    return channel
+    try:
+        state = channel.check_connectivity_state(False)
+    except (AttributeError, TypeError) as error:
+        log.debug("cannot read the state of a connection, so an idle one is replaced: %s", error)
+        return None
+    return channel if state == grpc.ChannelConnectivity.IDLE.value[0] else None
 
 
 @functools.cache
@@ -158,8 +168,9 @@ def _count_for_gevent(change: Literal["increment", "decrement"]) -> None:
     """Undoes grpcio's count of open channels.
 
     While that is positive, a thread waits for callbacks, which this package does not use. A forked child would wait for
-    that thread forever when it exits.
+    that thread forever when it exits. The functions are private: unless both exist, the count is left alone.
     """
     core = sys.modules.get("grpc._cython.cygrpc")
-    if getattr(core, "g_gevent_activated", False) and (count := getattr(core, f"gevent_{change}_channel_count", None)):
-        count()
+    names = ("g_gevent_activated", "gevent_increment_channel_count", "gevent_decrement_channel_count")
+    if all(getattr(core, name, None) for name in names):
+        getattr(core, f"gevent_{change}_channel_count")()

@@ -24,23 +24,29 @@ class History(NamedTuple):
     session_revision: int = 0
     # The same, including the responses to background requests.
     revision_max: int = 0
+    # Whether responses may come from both a source and its standby. Either may be behind the other, so a lower revision
+    # then proves nothing.
+    has_two_clusters: bool = False
 
-    def with_id(self, id: int, source_id: int) -> "History":
-        """After a member has reported these IDs. A standby continues the history of its source."""
+    def with_id(self, id: int, source_id: int, sent_in: "History", *, is_paired: bool = False) -> "History":
+        """After a member has reported these IDs. A cluster `is_paired` if it is a standby, or is fenced for one."""
+        # A concurrent response with the first ID of the cluster may have overtaken this one.
+        if id == 0 and sent_in.id != self.id:
+            return self
         if self.id in (0, id):
-            return self._replace(id=id, source_id=source_id)
+            return self._replace(id=id, source_id=source_id, has_two_clusters=self.has_two_clusters or is_paired)
+        # A standby continues the history of its source.
         if self.id == source_id or (id != 0 and id == self.source_id):
-            # Either of the two may be behind the other.
-            return self._replace(id=id, source_id=source_id, revision_max=0)
-        return History(self.epoch + 1, id, source_id)
+            return self._replace(id=id, source_id=source_id, has_two_clusters=True)
+        return History(self.epoch + 1, id, source_id, has_two_clusters=is_paired)
 
     def with_revision(self, revision: int, sent_in: "History", *, is_latest: bool, is_session: bool) -> "History":
         """After a response. If it `is_latest`, its revision cannot be below one that was known when it was sent."""
-        if sent_in.epoch != self.epoch:
+        has_decreased = is_latest and not self.has_two_clusters and 0 < revision < sent_in.revision_max
+        if sent_in.epoch == self.epoch and has_decreased:
+            return History(self.epoch + 1, self.id, self.source_id, revision, revision)
+        # Only a decrease proves that the response to a request of an earlier epoch is from the new history.
+        if sent_in.epoch != self.epoch and not has_decreased:
             return self
         session_revision = max(self.session_revision, revision) if is_session else self.session_revision
-        if sent_in.id != self.id:
-            return self._replace(session_revision=session_revision)
-        if is_latest and revision < sent_in.revision_max:
-            return History(self.epoch + 1, self.id, self.source_id, revision, revision)
-        return History(self.epoch, self.id, self.source_id, session_revision, max(self.revision_max, revision))
+        return self._replace(session_revision=session_revision, revision_max=max(self.revision_max, revision))

@@ -71,6 +71,7 @@ class Follower(Stream):
         self._epoch = connection.epoch
         self._trusts_progress = False
         self._is_first_attempt = True
+        self._created_at = monotonic()
         _fork.reset_in_child(self)
 
     def resume(self) -> None:
@@ -90,7 +91,8 @@ class Follower(Stream):
         self._is_first_attempt = False
 
     def _attempt(self, endpoint: Endpoint, metadata: Metadata, closed: Ended) -> None:
-        if not self._is_first_attempt:
+        # The connection may have been lost even before the first attempt.
+        if not self._is_first_attempt or endpoint.has_failed or endpoint.opened_at > self._created_at:
             self._on_reconnect(endpoint, metadata, closed)
         self._is_first_attempt = False
         self._connection.require_epoch(self._epoch)

@@ -43,6 +43,9 @@ pub(crate) struct Known {
     received: i64,
     /// The highest revision from the application, which proves nothing about the cluster.
     required: i64,
+    /// Whether responses may come from both a source and its standby. Either may be behind the other, so a lower
+    /// revision then proves nothing.
+    has_two_clusters: bool,
 }
 
 /// The history IDs of a cluster and, if it is or was a standby, of its source; 0 for none.
@@ -92,7 +95,7 @@ impl History {
         self.update(|known| known.received = known.received.max(revision));
     }
 
-    /// Takes the revision of a linearizable read, and what was known before it was sent.
+    /// Takes the revision of a linearizable read or a put, and what was known before it was sent.
     pub(crate) fn on_current(&self, before: Known, revision: i64) {
         self.update(|known| known.on_current(before, revision));
     }
@@ -116,23 +119,26 @@ impl History {
 }
 
 impl Known {
-    fn on_ids(&mut self, ids: Ids) {
+    /// `is_paired` means that the cluster is a standby, or is fenced for one.
+    fn on_ids(&mut self, before: Self, ids: Ids, is_paired: bool) {
+        // A concurrent response with the first ID of the cluster may have overtaken this one.
+        if ids.own == 0 && before.ids.own != self.ids.own {
+            return;
+        }
         // An upgraded cluster gets its first ID, and a standby continues the revisions of its source.
         let continues = [0, ids.own, ids.source].contains(&self.ids.own);
         let is_source = ids.own != 0 && ids.own == self.ids.source;
         if !continues && !is_source {
             self.end(self.epoch);
         } else if self.ids.own != 0 && self.ids.own != ids.own {
-            // A standby or a fenced source may be behind the other, which does not mean that it has gone back.
-            self.required = self.required.max(self.received);
-            self.received = 0;
+            self.has_two_clusters = true;
         }
+        self.has_two_clusters |= is_paired;
         self.ids = ids;
     }
 
     fn on_current(&mut self, before: Self, revision: i64) {
-        let is_same_cluster = [0, self.ids.own].contains(&before.ids.own);
-        if is_same_cluster && (FIRST_REVISION..before.received).contains(&revision) {
+        if !self.has_two_clusters && (FIRST_REVISION..before.received).contains(&revision) {
             self.end(before.epoch);
         }
         self.received = self.received.max(revision);
@@ -140,7 +146,7 @@ impl Known {
 
     fn end(&mut self, epoch: Epoch) {
         if epoch == self.epoch {
-            *self = Self { epoch: Epoch(epoch.0 + 1), ids: self.ids, received: 0, required: 0 };
+            *self = Self { epoch: Epoch(epoch.0 + 1), ids: self.ids, ..Self::default() };
         }
     }
 }
@@ -148,10 +154,12 @@ impl Known {
 impl Session {
     /// Compares the history ID of the cluster with the known one.
     pub(crate) async fn read_history(&self) -> Result<(), Status> {
+        let before = self.connector.history.known();
         match self.call(ReplicationStatusRequest { linearizable: true }, RECEIVE_BYTES_DEFAULT).await {
             Ok(response) => {
                 let ids = Ids { own: response.history_id, source: response.source_history_id };
-                self.connector.history.update(|known| known.on_ids(ids));
+                let is_paired = response.standby.is_some() || response.fenced_for != 0;
+                self.connector.history.update(|known| known.on_ids(before, ids, is_paired));
             }
             Err(status) if is_transient(&status) || self.token.is_rejected_by(&status) => return Err(status),
             // etcd has no ID, and an anonymous reader of an edge may not read it.
@@ -174,7 +182,7 @@ mod tests {
     fn check(reports: &[(u64, u64)]) -> u64 {
         let mut known = Known::default();
         for &(own, source) in reports {
-            known.on_ids(Ids { own, source });
+            known.on_ids(known, Ids { own, source }, false);
         }
         known.epoch.0
     }
@@ -192,10 +200,27 @@ mod tests {
     fn a_standby_may_be_behind_its_source() {
         let mut known = Known { ids: Ids { own: 7, source: 0 }, received: 50, ..Known::default() };
         let before = known;
-        known.on_ids(Ids { own: 8, source: 7 });
+        known.on_ids(before, Ids { own: 8, source: 7 }, false);
         known.on_current(before, 40);
+        // Another connection is still at the source.
+        known.on_current(known, 60);
         known.on_current(known, 41);
-        assert_eq!((known.epoch, known.required), (Epoch(0), 50));
+        assert_eq!((known.epoch, known.received), (Epoch(0), 60));
+    }
+
+    #[test]
+    fn a_standby_may_be_behind_a_source_without_an_id() {
+        let mut known = Known { received: 50, ..Known::default() };
+        known.on_ids(known, Ids { own: 8, source: 0 }, true);
+        known.on_current(known, 40);
+        assert_eq!((known.epoch, known.received), (Epoch(0), 50));
+    }
+
+    #[test]
+    fn a_late_response_without_an_id_is_ignored() {
+        let mut known = Known { ids: Ids { own: 7, source: 0 }, ..Known::default() };
+        known.on_ids(Known::default(), Ids::default(), false);
+        assert_eq!((known.epoch, known.ids.own), (Epoch(0), 7));
     }
 
     #[test]
