@@ -168,6 +168,17 @@ def test_large_writes_cross_a_slow_link(server: Cluster, db: Client, relay: Rela
         drivers.each(write)
 
 
+def test_large_task_crosses_a_slow_link(server: Cluster, db: Client, relay: Relay) -> None:
+    def work(driver: Driver) -> None:
+        job = db.submit(f"large-{driver.language}", [bytes(999_000)], tries=1)
+        driver.expect({"work large-{} 1": "ok"})
+        assert job.progress().committed == 1, job.errors()
+
+    relay.bytes_per_second = 200_000
+    with connected(server.environment(endpoints=relay.endpoint)) as drivers:
+        drivers.each(work)
+
+
 def test_paused_holder_knows_at_once_that_its_lock_is_lost(server: Cluster, db: Client) -> None:
     def pause(driver: Driver) -> None:
         with paused(driver.process):

@@ -24,6 +24,7 @@ COMMIT = "sinew-commit"
 ACK = "sinew-ack"
 # The options that a server could ignore unnoticed.
 FEATURES = {FENCE: "fences", CONSISTENCY: "consistency levels", COMMIT: "commit protocols", ACK: "the option ack"}
+STREAM_WINDOW_BYTES = 4 * 1024 * 1024
 
 log = logging.getLogger("sinew")
 
@@ -64,6 +65,9 @@ class Endpoint:
             ("grpc.keepalive_timeout_ms", 2 * third_ms),
             ("grpc.http2.ping_timeout_ms", 2 * third_ms),
             ("grpc.http2.max_pings_without_data", 0),
+            # The pings that size the window would time out behind a large response, so the window is fixed.
+            ("grpc.http2.bdp_probe", 0),
+            ("grpc.http2.lookahead_bytes", STREAM_WINDOW_BYTES),
             # Despite its name, this is the timeout for connecting.
             ("grpc.min_reconnect_backoff_ms", max(int(connect_seconds * 1000), 300)),
             ("grpc.initial_reconnect_backoff_ms", 100),

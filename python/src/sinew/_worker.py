@@ -257,7 +257,7 @@ class Worker(Stream):
         except TypeError:
             kind = type(result).__name__
             raise PermanentFailure(f"the result of a handler must be str, bytes or None, not {kind}") from None
-        # A denied report would end the worker.
+        # A denied report would fail the attempt.
         tx._narrow_denied_deletes()
         commit = tx._finish()
         conditions = [*commit.compare, *(is_created_at(*fence) for fence in self._options.fences)]
