@@ -3,10 +3,12 @@
 use std::fs::{self, File};
 use std::time::Duration;
 
+use api::sinew::v1::JoinTokenRequest;
+use api::sinew::v1::nodes_client::NodesClient;
 use test_machine::{BadDisk, SmallDisk};
 
 use crate::support::client::put;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, peer_url};
 use crate::support::damage::{files, find, flip, invert};
 use crate::support::repairs::{
     REPAIRED, SMALL_CACHE, engine, fill, flush, flush_all, has_all, has_error, key, reports, started, stop,
@@ -103,13 +105,61 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_repair_of_compressed_data_begins_only_if_the_uncompressed_copy_fits() {
+    fn a_node_joins_with_disk_space_for_the_compressed_data() {
+        run(async {
+            let mut cluster = started(1, &SINGLE).await;
+            let client = cluster.client(0);
+            let token = NodesClient::new(client.channel()).token(JoinTokenRequest { ttl_ms: 0 }).await;
+            let token = token.expect("a token").into_inner().token;
+            let address = peer_url(&cluster, 0);
+            let new = cluster.prepare_node(&["--join", &address, "--join-token", &token]);
+            let Some(_disk) = SmallDisk::with_size(&cluster.nodes[new].data_dir, "200m") else { return };
+            for number in 0..800 {
+                put(&client, &key(number), vec![7; 120_000]).await;
+            }
+            flush(&cluster, 0).await;
+            cluster.restart(new);
+            eventually("the new node", || {
+                // The reported size follows a compaction with a delay.
+                if cluster.exited(new).is_some() {
+                    cluster.restart(new);
+                }
+                let log = cluster.output(new);
+                std::future::ready(if log.contains("ready to serve client requests") { Ok(()) } else { Err(log) })
+            })
+            .await;
+            cluster.kill(new);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repair_needs_disk_space_only_for_the_compressed_copy() {
         run(async {
             let Some((cluster, disk)) = with_small_disk().await else { return };
             for number in 0..1000 {
                 put(&cluster.client(0), &format!("json/{number}"), format!("{{\"n\":{number}}}").repeat(4000)).await;
             }
             let pairs = fill(&cluster, 0..10, 2000, &mut seed(846)).await;
+            flush_all(&cluster).await;
+            leave_free(&disk, 55 << 20);
+            flip(&engine(&cluster, 2), &pairs[&key(5)]);
+            cluster.command(2, &["scrub"]).await;
+            write_until(&cluster, "the repair", || cluster.output(2).contains(REPAIRED)).await;
+            has_all(&cluster, 2, &pairs).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repair_begins_only_if_the_copy_fits() {
+        run(async {
+            let Some((cluster, disk)) = with_small_disk().await else { return };
+            let mut prng = seed(846);
+            for number in 0..35 {
+                put(&cluster.client(0), &format!("blob/{number}"), random_value(&mut prng, 1_000_000)).await;
+            }
+            let pairs = fill(&cluster, 0..10, 2000, &mut prng).await;
             flush_all(&cluster).await;
             leave_free(&disk, 55 << 20);
             flip(&engine(&cluster, 2), &pairs[&key(5)]);

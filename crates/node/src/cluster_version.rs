@@ -196,6 +196,9 @@ impl PeerMessage {
             Self::SnapshotRequest { .. } => ClusterVersion::REPAIRS,
             Self::Links { .. } => ClusterVersion::REACH_OF_ALL,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
+            Self::Report(report) if report.measures.as_ref().is_some_and(|it| !it.disk_bytes.is_empty()) => {
+                ClusterVersion::DISK_SIZES
+            }
             Self::Report(report) if report.measures.as_ref().is_some_and(|it| !it.halvings.is_empty()) => {
                 ClusterVersion::SEVERAL_BOUNDS
             }

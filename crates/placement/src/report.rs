@@ -47,6 +47,8 @@ pub struct Measures {
     /// How the largest partitions in `data` would be divided further. Empty below
     /// [`base::ClusterVersion::SEVERAL_BOUNDS`].
     pub halvings: BTreeMap<GroupId, Vec<Halving>>,
+    /// An estimate of the size of each replica on disk. Empty below [`base::ClusterVersion::DISK_SIZES`].
+    pub disk_bytes: BTreeMap<GroupId, u64>,
 }
 
 /// The data or the load of one partition.
@@ -91,6 +93,13 @@ impl Report {
         self.weight == 0
     }
 
+    /// The size of one of its replicas on disk, or without compression if that is not reported.
+    #[must_use]
+    pub fn disk_bytes(&self, replica: &ReplicaReport) -> u64 {
+        let measured = self.measures.as_ref().and_then(|measures| measures.disk_bytes.get(&replica.partition));
+        measured.copied().unwrap_or(replica.bytes)
+    }
+
     /// Updates the record of the node that sent this report.
     pub(crate) fn update(&self, record: &mut NodeRecord) {
         if !self.is_placeholder() {
@@ -124,12 +133,15 @@ impl Code for Report {
     }
 }
 
-/// The measures end their report, so that they can end before the halvings.
+/// The measures end their report, so that they can end before the halvings or the sizes on disk.
 impl Code for Measures {
     fn put(&self, out: &mut Vec<u8>) {
         put!(out, self.data, self.load, self.unused, self.copy_bytes_per_second);
-        if !self.halvings.is_empty() {
+        if !self.halvings.is_empty() || !self.disk_bytes.is_empty() {
             self.halvings.put(out);
+        }
+        if !self.disk_bytes.is_empty() {
+            self.disk_bytes.put(out);
         }
     }
 
@@ -140,6 +152,7 @@ impl Code for Measures {
             unused: reader.read("unused")?,
             copy_bytes_per_second: reader.read("copy rate")?,
             halvings: if reader.remaining() > 0 { reader.read("halvings")? } else { BTreeMap::new() },
+            disk_bytes: if reader.remaining() > 0 { reader.read("sizes on disk")? } else { BTreeMap::new() },
         })
     }
 }

@@ -182,6 +182,12 @@ impl SnapshotWriter {
         (self.next, self.builder.last().cloned())
     }
 
+    /// See [`EngineBuilder::disk_bytes`].
+    #[must_use]
+    pub fn disk_bytes(&self) -> u64 {
+        self.builder.disk_bytes()
+    }
+
     /// The filled builder, once the last chunk was taken.
     ///
     /// # Errors

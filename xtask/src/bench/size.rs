@@ -21,7 +21,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::scenario::{Run, report};
 use crate::cluster::clear;
-use data::Data;
+use data::{Compression, Data};
 pub(super) use meter::{MEMBERS, list_files};
 pub(super) use operations::OPERATIONS;
 use operations::{Operation, Store};
@@ -83,7 +83,11 @@ fn select(names: &[String]) -> Result<Vec<&'static Operation>, String> {
 }
 
 fn disk_bytes(selected: &[&Operation], data_bytes: u64) -> u64 {
-    selected.iter().map(|operation| operation.disk_factor).max().unwrap_or(0) * data_bytes + FIXED_DISK_BYTES
+    let needed = selected.iter().map(|operation| match operation.compression {
+        Compression::Twofold => operation.disk_factor * data_bytes,
+        Compression::Tenfold => operation.disk_factor * data_bytes / 5,
+    });
+    needed.max().unwrap_or(0) + FIXED_DISK_BYTES
 }
 
 /// Removes `folder`, but moves the members' logs to `logs`.
@@ -150,6 +154,7 @@ mod tests {
     #[test]
     fn the_largest_selected_operation_determines_the_disk_space() {
         assert_eq!(disk_bytes(&check("load").unwrap(), 1000), FIXED_DISK_BYTES + 2000);
+        assert_eq!(disk_bytes(&check("join").unwrap(), 1000), FIXED_DISK_BYTES + 400);
         assert_eq!(disk_bytes(&check("load,split,defrag").unwrap(), 1000), FIXED_DISK_BYTES + 5000);
     }
 }

@@ -222,9 +222,9 @@ impl Repair {
     fn check_space(&self, own: &AppliedIndexes, health: &BTreeMap<NodeId, Health>) -> Result<(), Obstacle> {
         let engine = self.state.stores.engine();
         let sizes = engine.group_sizes();
-        // After a start, the own estimate is at first the compressed size.
+        // After a start, the own estimate is at first missing for partitions.
         let size = |group: &GroupId| {
-            let here = Space::of(*group).ok().and_then(|space| sizes.get(&space)).map(|size| size.bytes());
+            let here = Space::of(*group).ok().and_then(|space| sizes.get(&space)).map(|size| size.disk_bytes);
             let elsewhere = health.values().filter_map(|health| Some(health.undamaged.get(&group.0)?.bytes));
             elsewhere.chain(here).max().unwrap_or(0)
         };

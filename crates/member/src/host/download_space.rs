@@ -1,6 +1,6 @@
 //! Keeps the snapshots of a repair from using the disk space without which the whole cluster would refuse writes.
 //!
-//! It counts the received bytes, since the free space does not show those that are still in memory.
+//! It counts their sizes, since the free space does not show the rows that are still in memory.
 
 use std::collections::BTreeMap;
 
@@ -11,29 +11,30 @@ use base::GroupId;
 pub(crate) struct DownloadSpace {
     /// What was usable when the first of them began.
     usable: u64,
-    /// What they have taken of that.
-    taken: u64,
+    /// What each has taken of that.
+    taken: BTreeMap<GroupId, u64>,
     /// The least that each group is known to need. A snapshot does not begin again without that.
     needed: BTreeMap<GroupId, u64>,
 }
 
 impl DownloadSpace {
     /// Starts counting, while no snapshot is being received.
-    pub(crate) const fn measured(&mut self, usable: u64) {
-        (self.usable, self.taken) = (usable, 0);
+    pub(crate) fn measured(&mut self, usable: u64) {
+        self.usable = usable;
+        self.taken.clear();
     }
 
-    /// Takes the space for a chunk, after which the snapshot has `received` bytes. Returns whether it fits. A snapshot
+    /// Takes the space for a chunk, after which the snapshot has `disk_bytes`. Returns whether it fits. A snapshot
     /// that `is_copied` at its installation needs its size twice.
-    pub(crate) fn take(&mut self, group: GroupId, chunk: u64, received: u64, is_copied: bool) -> bool {
-        let copy = if is_copied { received } else { 0 };
+    pub(crate) fn take(&mut self, group: GroupId, disk_bytes: u64, is_copied: bool) -> bool {
+        let copy = if is_copied { disk_bytes } else { 0 };
         let needed = self.needed.entry(group).or_default();
         if *needed > self.usable {
             return false;
         }
-        self.taken += chunk;
-        *needed = (*needed).max(received + copy);
-        self.taken + copy <= self.usable
+        self.taken.insert(group, disk_bytes);
+        *needed = (*needed).max(disk_bytes + copy);
+        self.taken.values().sum::<u64>() + copy <= self.usable
     }
 }
 
@@ -44,7 +45,7 @@ mod tests {
     /// The number of chunks of 10 bytes that fit, of eight.
     fn chunks(space: &mut DownloadSpace, usable: u64, is_copied: bool) -> usize {
         space.measured(usable);
-        (1..=8).take_while(|number| space.take(GroupId(1), 10, 10 * number, is_copied)).count()
+        (1..=8).take_while(|number| space.take(GroupId(1), 10 * number, is_copied)).count()
     }
 
     #[test]

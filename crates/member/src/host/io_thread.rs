@@ -153,7 +153,7 @@ impl IoThread {
             let builder = self.engine.builder(Space::of(group)?)?;
             self.incoming.insert(id, (group, SnapshotWriter::new(builder)));
         }
-        if self.incoming.contains_key(&id) && !self.take_space(group, chunk.len() as u64) {
+        if !self.take_space(group, id, chunk.len() as u64) {
             self.forget_incoming(group);
             self.notify(Event::SnapshotFailed { id });
         }
@@ -169,13 +169,14 @@ impl IoThread {
     }
 
     /// Counts the bytes of a chunk. Returns false if it belongs to a repair, and must not be written.
-    fn take_space(&mut self, group: GroupId, bytes: u64) -> bool {
-        let received = *self.received.lock().entry(group).and_modify(|sum| *sum += bytes).or_insert(bytes);
+    fn take_space(&mut self, group: GroupId, id: SnapshotId, bytes: u64) -> bool {
+        let Some((_, incoming)) = self.incoming.get(&id) else { return true };
+        *self.received.lock().entry(group).or_default() += bytes;
         if !self.damage.lacks(group) {
             return true;
         }
         let is_copied = group != GroupId::META || !self.engine.groups().is_empty();
-        let fits = self.space.take(group, bytes, received, is_copied);
+        let fits = self.space.take(group, incoming.disk_bytes() + bytes, is_copied);
         if self.damage.set_lacks_space(!fits) && !fits {
             warn!(%group, "the disk has no space for the snapshot that repairs this replica; free space or enlarge it");
         }

@@ -12,6 +12,7 @@ use node::{Event, Usage};
 use parking_lot::Mutex;
 use placement::{Measures, Role};
 use storage::FreeSpace;
+use storage::engine::GroupSize;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::debug;
 
@@ -59,15 +60,18 @@ impl UsageMeter {
             return;
         }
         self.measured_at = Some(now);
-        let measured = self.measure_replicas().and_then(|bytes| Ok((bytes, self.measure_partitions()?)));
-        let (mut replica_bytes, measures) = match measured {
+        let measured = self.measure_replicas().and_then(|sizes| Ok((sizes, self.measure_partitions()?)));
+        let (sizes, mut measures) = match measured {
             Ok(measured) => measured,
             // Sizes are only hints, and a read of the same table would report damage.
             Err(fault) => return debug!(%fault, "cannot measure the size of the replicas"),
         };
-        for (group, bytes) in &mut replica_bytes {
+        let mut replica_bytes = BTreeMap::new();
+        for (group, size) in sizes {
             // A snapshot replaces the rows that the replica has.
-            *bytes = self.received.lock().get(group).map_or(*bytes, |received| *received.max(bytes));
+            let received_bytes = self.received.lock().get(&group).copied().unwrap_or(0);
+            replica_bytes.insert(group, size.bytes().max(received_bytes));
+            measures.disk_bytes.insert(group, size.disk_bytes);
         }
         let quota_bytes = self.quota.quota_bytes.unwrap_or(0);
         let [free_bytes, log_free_bytes] = [self.stores.engine().root(), log_path].map(|path| {
@@ -97,10 +101,9 @@ impl UsageMeter {
         self.meter.measure(crate::clock::now(), (&topology, routing.map()), replicas, requests)
     }
 
-    /// What each replica counts towards the quota.
-    fn measure_replicas(&self) -> Result<BTreeMap<GroupId, u64>, Fault> {
+    fn measure_replicas(&self) -> Result<BTreeMap<GroupId, GroupSize>, Fault> {
         let sizes = self.stores.engine().group_sizes();
-        let size = |group| Ok((group, sizes.get(&Space::of(group)?).map_or(0, |size| size.bytes())));
+        let size = |group| Ok((group, sizes.get(&Space::of(group)?).copied().unwrap_or_default()));
         self.stores.each().into_keys().map(size).collect()
     }
 }

@@ -61,7 +61,7 @@ pub struct Description {
     /// Whether the partitions may have changed since.
     #[prost(bool, tag = "3")]
     pub has_grown: bool,
-    /// The size of the only partition, which every node receives; absent if there are several.
+    /// The size on disk of the only partition, which every node receives; absent if there are several.
     #[prost(uint64, optional, tag = "4")]
     pub single_partition_bytes: Option<u64>,
     /// The wall clock of the responding member.
@@ -149,7 +149,7 @@ pub(super) fn describe(shared: &Shared) -> Bytes {
     let report = shared.node_status.report();
     let single_partition = report.replicas.iter().find(|replica| replica.partition == GroupId::META);
     let description = Description {
-        single_partition_bytes: single_partition.map(|replica| replica.bytes),
+        single_partition_bytes: single_partition.map(|replica| report.disk_bytes(replica)),
         protocol: shared.own.protocol.into(),
         partitioning: shared.own.partitioning.clone(),
         has_grown: has_grown(&shared.topology.get()),

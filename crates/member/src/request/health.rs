@@ -57,7 +57,7 @@ pub struct UndamagedReplica {
     /// Whether the caller may rely on it.
     #[prost(bool, tag = "1")]
     pub is_verified: bool,
-    /// Its size without compression.
+    /// An estimate of its size on disk.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
 }
@@ -79,7 +79,7 @@ impl Health {
             if !is_verified {
                 maintenance.scrubs.verify(group);
             }
-            let bytes = Space::of(group).ok().and_then(|space| sizes.get(&space)).map_or(0, |size| size.bytes());
+            let bytes = Space::of(group).ok().and_then(|space| sizes.get(&space)).map_or(0, |size| size.disk_bytes);
             undamaged.insert(group.0, UndamagedReplica { is_verified, bytes });
         }
         Self {

@@ -84,6 +84,9 @@ impl Reporter {
         if turn.groups.supported() < ClusterVersion::SEVERAL_BOUNDS {
             measures.halvings.clear();
         }
+        if turn.groups.supported() < ClusterVersion::DISK_SIZES {
+            measures.disk_bytes.clear();
+        }
         measures
     }
 }

@@ -53,7 +53,7 @@ pub(super) struct Node {
     pub(super) bytes: i128,
     /// The disk space that it can take before it refuses writes, if that is known.
     pub(super) free_bytes: Option<u64>,
-    /// The size of the replicas that it has yet to receive. Those that it gives up free their space only later.
+    /// The size on disk of the replicas that it has yet to receive. Those that it gives up free their space only later.
     pub(super) incoming_bytes: u64,
     /// The partitions whose targets name it, without retired ones: those are empty and idle.
     pub(super) partitions: Vec<usize>,
@@ -62,6 +62,7 @@ pub(super) struct Node {
 pub(super) struct Partition {
     pub(super) id: GroupId,
     pub(super) bytes: u64,
+    pub(super) disk_bytes: u64,
     pub(super) is_retired: bool,
     /// Its part of the cluster's data and load; see `measured`.
     pub(super) share: [f64; 2],
@@ -74,16 +75,16 @@ pub(super) struct Partition {
 }
 
 impl Limit {
-    /// The free disk space that a node needs to receive this many bytes.
+    /// The free disk space that a node needs to receive replicas of this size on disk.
     pub(super) const fn disk_bytes(self, incoming_bytes: u64) -> u64 {
         incoming_bytes.saturating_mul(DISK_BYTES_PER_BYTE).saturating_add(self.spare_disk_bytes)
     }
 }
 
 impl Partition {
-    /// What a node must receive to become a voter.
+    /// The size on disk of what a node must receive to become a voter.
     fn bytes_to_copy(&self, node: usize) -> u64 {
-        if self.voters.contains(&node) { 0 } else { self.bytes }
+        if self.voters.contains(&node) { 0 } else { self.disk_bytes }
     }
 }
 

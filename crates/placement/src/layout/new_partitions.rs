@@ -13,6 +13,9 @@ use super::{Observed, is_serving, marginal_cost, replica_count};
 use crate::partition::PartitionId;
 use crate::topology::{NodeRecord, Topology};
 
+/// The allowance for the newest part of a copy, which is not compressed until the engine has compacted it.
+const UNCOMPRESSED_BYTES_MAX: u64 = 1 << 30;
+
 /// Why a partition cannot be split or merged now.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Obstacle {
@@ -144,8 +147,10 @@ fn shortage(observed: &Observed, node: NodeId, sources: &[PartitionId]) -> Optio
     if report.quota_bytes > 0 && available_bytes < added_bytes {
         return Some(Obstacle::Quota { node, partition, needed_bytes: added_bytes, available_bytes });
     }
+    let disk_bytes = sources.iter().map(|source| observed.disk_bytes(source.group())).fold(0, u64::saturating_add);
+    let uncompressed_bytes = bytes.saturating_sub(disk_bytes).min(UNCOMPRESSED_BYTES_MAX);
     // The copy passes through the log, which also allocates its segments ahead.
-    let needed_bytes = REPAIR.disk_bytes(bytes);
+    let needed_bytes = REPAIR.disk_bytes(disk_bytes.saturating_add(uncompressed_bytes));
     match report.free_bytes.filter(|free_bytes| *free_bytes < needed_bytes) {
         Some(available_bytes) => Some(Obstacle::Disk { node, partition, needed_bytes, available_bytes }),
         None => (!report.is_healthy).then_some(Obstacle::Unhealthy(node)),

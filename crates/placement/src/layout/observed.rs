@@ -26,6 +26,7 @@ pub(crate) struct Leader<'a> {
 #[derive(Default, Debug)]
 struct Partition<'a> {
     bytes: u64,
+    disk_bytes: u64,
     leader: Option<Leader<'a>>,
 }
 
@@ -40,6 +41,7 @@ impl<'a> Observed<'a> {
             for replica in &report.replicas {
                 let partition = partitions.entry(replica.partition).or_default();
                 partition.bytes = partition.bytes.max(replica.bytes);
+                partition.disk_bytes = partition.disk_bytes.max(report.disk_bytes(replica));
                 // A deposed leader may not have noticed yet, but its successor's log is more advanced.
                 if let Some(report) = &replica.leadership
                     && partition.leader.is_none_or(|other| other.last < replica.last)
@@ -72,6 +74,11 @@ impl<'a> Observed<'a> {
     /// The size of the largest replica of a partition.
     pub(crate) fn bytes(&self, partition: GroupId) -> u64 {
         self.partitions.get(&partition).map_or(0, |partition| partition.bytes)
+    }
+
+    /// The most disk space that a replica of a partition takes.
+    pub(crate) fn disk_bytes(&self, partition: GroupId) -> u64 {
+        self.partitions.get(&partition).map_or(0, |partition| partition.disk_bytes)
     }
 
     /// Combines one kind of measure from all reports.

@@ -20,7 +20,7 @@ pub(crate) struct Shortages {
     pub(crate) node: Option<NodeId>,
 }
 
-/// The free disk space that a node needs to receive a replica of this size.
+/// The free disk space that a node needs to receive a replica of this size on disk.
 #[must_use]
 pub const fn disk_bytes_needed(replica_bytes: u64) -> u64 {
     REPAIR.disk_bytes(replica_bytes)
@@ -105,6 +105,7 @@ fn read(topology: &Topology, observed: &Observed) -> Layout {
             id: *id,
             // The rows of a retired group are about to be discarded, and count against no quota.
             bytes: if topology.role(*id) == Role::Live { observed.bytes(*id) } else { 0 },
+            disk_bytes: if topology.role(*id) == Role::Live { observed.disk_bytes(*id) } else { 0 },
             is_retired: topology.role(*id) == Role::Retired,
             share: [0.0; 2],
             live_voters: voters.iter().filter(|node| layout.nodes[**node].is_live).count(),

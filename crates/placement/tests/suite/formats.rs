@@ -72,7 +72,7 @@ fn measured_report() -> (Report, Vec<u8>) {
     let measure = |amount, cut| [(GroupId(3), Measure { amount, cut })].into();
     let (data, load) = (measure(9, Cut::At("m".into())), measure(5, Cut::Appends));
     let measures =
-        Some(Measures { data, load, unused: vec![GroupId(2)], copy_bytes_per_second: 7, halvings: [].into() });
+        Some(Measures { data, load, unused: vec![GroupId(2)], copy_bytes_per_second: 7, ..Measures::default() });
     let report = Report { measures, ..encoded_report().0 };
     let mut bytes = Vec::new();
     report.put(&mut bytes);
@@ -179,6 +179,18 @@ fn the_measures_of_a_report_have_golden_bytes() {
 fn halvings_follow_the_other_measures() {
     let (report, bytes) = report_with_halvings();
     assert_eq!(bytes, [&measured_report().1[..], &[1, 3, 2, 9, 1, b'm', 5, 1, b't']].concat());
+    assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
+}
+
+#[test]
+fn sizes_on_disk_have_golden_bytes() {
+    let (mut report, earlier) = measured_report();
+    assert_eq!(report.disk_bytes(&report.replicas[0]), 20);
+    report.measures.as_mut().unwrap().disk_bytes.insert(GroupId(3), 2);
+    assert_eq!(report.disk_bytes(&report.replicas[0]), 2);
+    let mut bytes = Vec::new();
+    report.put(&mut bytes);
+    assert_eq!(bytes, [&earlier[..], &[0, 1, 3, 2]].concat());
     assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base::{GroupId, Index, NodeId, Prng, ReplicaId};
 use placement::admin::{Refusal, Waiting};
-use placement::{Factor, Intent, PartitionCount, Planner, Replica, Row, Topology, WEIGHT};
+use placement::{Factor, Intent, Measures, PartitionCount, Planner, Replica, Row, Topology, WEIGHT};
 
 use crate::fake::{Fake, MIB, TIMING, spread};
 
@@ -203,6 +203,21 @@ fn no_move_fills_a_disk() {
     fake.node(4).disk_bytes = Some(1000 * MIB);
     fake.settle();
     assert_eq!((fake.counts(), fake.cluster().waiting()), (vec![24; 4], None));
+}
+
+#[test]
+fn a_move_needs_disk_space_for_the_compressed_size_of_its_partition() {
+    let mut fake = Fake::settled(&[""; 3], 8, Factor::Three);
+    fake.set_bytes(100 * MIB);
+    let node = fake.join("", WEIGHT);
+    fake.node(4).free_bytes = Some(200 * MIB);
+    fake.settle();
+    assert_eq!(fake.counts()[3], 0);
+    let disk_bytes = [(GroupId(2), 10 * MIB), (GroupId(3), 90 * MIB)].into();
+    fake.measures = Some(Measures { disk_bytes, ..Measures::default() });
+    fake.settle();
+    let held: Vec<GroupId> = fake.topology.replicas_on(node).map(|(group, _)| group).collect();
+    assert_eq!(held, [GroupId(2)]);
 }
 
 #[test]

@@ -137,6 +137,12 @@ impl EngineBuilder {
         store.fill(NewTables { tables, blobs: Update::new(&store.blobs) })
     }
 
+    /// The disk space that the rows so far take. Those that are not written yet count in full.
+    #[must_use]
+    pub fn disk_bytes(&self) -> u64 {
+        self.writer.disk_bytes() + self.store.blobs.bytes() + self.batch_bytes as u64
+    }
+
     /// The last key received, after which an interrupted transfer resumes.
     #[must_use]
     pub const fn last(&self) -> Option<&Bytes> {

@@ -99,8 +99,7 @@ pub use survey::{GroupSize, GroupSizes};
 /// see [`Space::placed`].
 pub const MARK_KEY: &[u8] = b"mmark";
 
-/// The size of files, which are compressed. A copy of their rows, and the quota, may need many times as much; see
-/// [`GroupSize`] for that.
+/// The size of files, which are compressed. The quota may count many times as much; see [`GroupSize`] for that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskBytes(pub u64);
 

@@ -18,7 +18,7 @@ use super::internals::{Change, Levels, Swap, TableFile, rewrite};
 use super::key_ranges::KeyRange;
 use super::slices::{Effort, Goal, Slice, garbage_bytes_min, whole, worthwhile};
 use super::store::Store;
-use super::survey::Sample;
+use super::survey::{GroupSize, Sample};
 use crate::disk::is_full;
 use crate::free_space::no_space;
 
@@ -59,7 +59,9 @@ impl Store {
         let is_complete = survey.update(&levels, table_bytes, &|error| drop(self.fault("read", error)));
         if is_complete {
             let mut sizes = survey.sizes();
-            blob_bytes.into_iter().for_each(|(space, bytes)| sizes.entry(space).or_default().key_bytes += bytes);
+            for (space, bytes) in blob_bytes {
+                *sizes.entry(space).or_default() += GroupSize { key_bytes: bytes, other_bytes: 0, disk_bytes: bytes };
+            }
             self.ledger.lock().surveyed(sizes, flushed_buffers);
         }
         is_complete

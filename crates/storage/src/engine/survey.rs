@@ -21,13 +21,15 @@ const TABLES_PER_STEP: usize = 32;
 /// More pairs of a write buffer and a group than can be in memory at once.
 const LEDGER_ENTRIES_MAX: usize = 16_384;
 
-/// What a group counts towards the quota; see [`mvcc::quota`].
+/// What a group counts towards the [quota](mvcc::quota), and what it takes on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GroupSize {
     /// Current keys and their history.
     pub key_bytes: u64,
     /// Leases, users and the like, which a retired group keeps.
     pub other_bytes: u64,
+    /// The disk space for a copy of all these rows. Those that are not compressed yet count in full.
+    pub disk_bytes: u64,
 }
 
 impl GroupSize {
@@ -37,7 +39,8 @@ impl GroupSize {
         self.key_bytes + self.other_bytes
     }
 
-    fn add(&mut self, key: &[u8], bytes: u64) {
+    fn add(&mut self, key: &[u8], bytes: u64, disk_bytes: u64) {
+        self.disk_bytes += disk_bytes;
         *(if mvcc::is_key_row(key) { &mut self.key_bytes } else { &mut self.other_bytes }) += bytes;
     }
 }
@@ -46,6 +49,7 @@ impl AddAssign for GroupSize {
     fn add_assign(&mut self, other: Self) {
         self.key_bytes += other.key_bytes;
         self.other_bytes += other.other_bytes;
+        self.disk_bytes += other.disk_bytes;
     }
 }
 
@@ -135,7 +139,7 @@ impl Survey {
     pub(super) fn sizes(&self) -> GroupSizes {
         let mut sizes = GroupSizes::new();
         for sample in self.live_samples().filter(|sample| sample.quota_bytes > 0) {
-            sizes.entry(Space::with(&sample.key)).or_default().add(&sample.key, sample.quota_bytes);
+            sizes.entry(Space::with(&sample.key)).or_default().add(&sample.key, sample.quota_bytes, sample.disk_bytes);
         }
         sizes
     }
@@ -189,13 +193,14 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Until the first survey, all of `disk_bytes` counts for the first group.
     pub(super) fn new(disk_bytes: u64) -> Self {
-        let surveyed = GroupSizes::from([(Space::FIRST, GroupSize { key_bytes: 0, other_bytes: disk_bytes })]);
+        let surveyed =
+            GroupSizes::from([(Space::FIRST, GroupSize { key_bytes: 0, other_bytes: disk_bytes, disk_bytes })]);
         Self { surveyed, ..Self::default() }
     }
 
     pub(super) fn written(&mut self, buffer: u64, batch: &Batch) {
         for (key, bytes) in mvcc::quota::added_rows(batch) {
-            self.added.entry((buffer, Space::with(key))).or_default().add(key, bytes);
+            self.added.entry((buffer, Space::with(key))).or_default().add(key, bytes, bytes);
         }
         // An edge never surveys its tree.
         while self.added.len() > LEDGER_ENTRIES_MAX

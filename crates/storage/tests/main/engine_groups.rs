@@ -328,6 +328,42 @@ fn the_first_group_keeps_its_rows_byte_for_byte() {
 }
 
 #[test]
+fn the_size_on_disk_of_each_group_is_that_of_its_copy() {
+    const BYTES: u64 = 2_000_000;
+    let root = tempfile::tempdir().expect("dir");
+    let options = storage::EngineOptions { memtable_bytes: 32 << 20, ..storage::EngineOptions::default() };
+    let engine = Arc::new(LsmEngine::open(root.path(), options).expect("open"));
+    engine.raise_format(base::ClusterVersion::LATEST);
+    let mut prng = Prng::new(1);
+    // Values that compress, random ones, and blobs, which are never compressed.
+    let groups = [
+        (1, 1000, 1, 1..BYTES / 5),
+        (2, 1000, 255, BYTES * 9 / 10..BYTES * 12 / 10),
+        (3, 200_000, 2, BYTES * 9 / 10..BYTES * 12 / 10),
+    ];
+    for (group, value_bytes, symbols, _) in &groups {
+        let row = |key| {
+            let value: Bytes = (0..*value_bytes).map(|_| prng.below(*symbols) as u8).collect();
+            (Bytes::from(format!("c{key:05}")), Some(value))
+        };
+        let rows = (0..BYTES / *value_bytes).map(row).chain([mark_row(&mark(1, 1))]).collect();
+        store(&engine, *group).write(Batch { rows }).expect("write");
+        assert!(engine.group_sizes()[&space(*group)].disk_bytes > BYTES * 9 / 10, "buffers count in full");
+    }
+    engine.reclaim_all(Effort::Thorough).expect("compact");
+    assert!(engine.survey());
+    for (group, _, _, expected) in groups {
+        let estimate = engine.group_sizes()[&space(group)].disk_bytes;
+        assert!(expected.contains(&estimate), "group {group}: {estimate}");
+        let mut builder = engine.builder(space(group)).expect("a builder");
+        builder.ingest(rows(&*engine.stream_view(space(group)))).expect("rows");
+        // Up to half of the rows are still in memory.
+        let copied = builder.disk_bytes();
+        assert!((expected.start..expected.end + BYTES / 2).contains(&copied), "group {group}: {copied}");
+    }
+}
+
+#[test]
 fn the_size_of_each_group_is_estimated_until_its_rows_are_deleted() {
     const VALUE_BYTES: u64 = 1000;
     let root = tempfile::tempdir().expect("dir");

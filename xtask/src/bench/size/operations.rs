@@ -49,7 +49,7 @@ const SPLIT_SHARE: f64 = (512 << 20) as f64 / 4e9;
 
 pub(in crate::bench) struct Operation {
     pub(in crate::bench) name: &'static str,
-    /// The disk space that it needs, as a multiple of the data.
+    /// The disk space that it needs, as a multiple of data that compresses twofold.
     pub(super) disk_factor: u64,
     /// The operation that must run just before.
     pub(super) follows: Option<&'static str>,
@@ -76,7 +76,7 @@ pub(in crate::bench) const OPERATIONS: &[Operation] = &[
     Operation::new("delete", 3, delete),
     Operation::new("split", 5, split),
     Operation { members: 3, ..Operation::new("catch-up", 7, catch_up) },
-    Operation { compression: Compression::Tenfold, ..Operation::new("join", 1, join) },
+    Operation { compression: Compression::Tenfold, ..Operation::new("join", 2, join) },
 ];
 
 /// A running cluster that holds the data. Requests go to its first member.

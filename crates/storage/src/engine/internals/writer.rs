@@ -36,6 +36,7 @@ pub(in crate::engine) struct TableWriter {
 
 struct Unfinished {
     writer: Writer,
+    number: u64,
     row_bytes: u64,
     last_key: Slice,
 }
@@ -74,6 +75,14 @@ impl TableWriter {
         Ok(std::mem::take(&mut self.finished))
     }
 
+    /// The size of the files since the last [`Self::finish`].
+    pub(in crate::engine) fn disk_bytes(&self) -> u64 {
+        let finished_bytes: u64 = self.finished.iter().map(TableFile::bytes).sum();
+        let Some(table) = &self.unfinished else { return finished_bytes };
+        // The size without compression errs on the safe side.
+        finished_bytes + std::fs::metadata(self.path(table.number)).map_or(table.row_bytes, |file| file.len())
+    }
+
     /// Writes a [`placeholder`] for rows that were not newer than `seqno`.
     pub(super) fn write_placeholder(&self, range: &KeyRange, seqno: SeqNo) -> lsm_tree::Result<TableFile> {
         let number = self.tree.table_id_counter.next();
@@ -94,7 +103,7 @@ impl TableWriter {
         };
         let filter = BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_ROW);
         let writer = writer.use_data_block_size(BLOCK_BYTES).use_bloom_policy(filter);
-        Ok(Unfinished { writer, row_bytes: 0, last_key: Slice::new(&[]) })
+        Ok(Unfinished { writer, number, row_bytes: 0, last_key: Slice::new(&[]) })
     }
 
     fn finish_table(&mut self) -> lsm_tree::Result<()> {
