@@ -84,6 +84,7 @@ pub fn range_request(request: pb::RangeRequest) -> RangeRequest {
         serializable: request.serializable,
         keys_only: request.keys_only,
         count_only: request.count_only,
+        skips_count: false,
         min_mod_revision: Revision(request.min_mod_revision),
         max_mod_revision: Revision(request.max_mod_revision),
         min_create_revision: Revision(request.min_create_revision),

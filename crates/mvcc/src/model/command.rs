@@ -559,6 +559,9 @@ pub struct RangeRequest {
     pub keys_only: bool,
     /// Only count.
     pub count_only: bool,
+    /// Stop reading at the limit, and leave the count unspecified. Clients cannot set this. Members do so only in
+    /// read-only requests, from [`ClusterVersion::QUEUES`] on.
+    pub skips_count: bool,
     /// Leave out pairs modified before; 0 switches the filter off.
     pub min_mod_revision: Revision,
     /// Leave out pairs modified after; 0 switches the filter off.

@@ -327,17 +327,18 @@ codec!(struct DeleteRange { prev_kv, key, range_end });
 
 impl Code for RangeRequest {
     fn put(&self, out: &mut Vec<u8>) {
-        put!(out, [self.serializable, self.keys_only, self.count_only], self.key, self.range_end);
+        put!(out, [self.serializable, self.keys_only, self.count_only, self.skips_count], self.key, self.range_end);
         put!(out, self.limit, self.revision, self.sort_order, self.sort_target);
         put!(out, self.min_mod_revision, self.max_mod_revision, self.min_create_revision, self.max_create_revision);
     }
 
     fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
-        let [serializable, keys_only, count_only] = reader.read("range flags")?;
+        let [serializable, keys_only, count_only, skips_count] = reader.read("range flags")?;
         Ok(Self {
             serializable,
             keys_only,
             count_only,
+            skips_count,
             key: reader.read("range key")?,
             range_end: reader.read("range end")?,
             limit: reader.read("range limit")?,

@@ -133,6 +133,7 @@ impl Rest {
 fn is_page(request: &RangeRequest) -> bool {
     request.limit > 0
         && !request.count_only
+        && !request.skips_count
         && RangeStream::supports(request)
         && Span::new(&request.key, &request.range_end).contains(&request.key)
 }

@@ -169,7 +169,8 @@ fn page(view: &dyn View, request: &RangeRequest, counts: bool, bytes_max: usize)
     let span = if counts { tally.skip_to_last_keys(view, &state, at, request)?.unwrap_or(span) } else { span };
     scan::visit(view, &span, at, &mut |key, row| {
         if builder.is_full() {
-            return Ok(if known_count.is_some() { ControlFlow::Break(()) } else { tally.pass(key, &row) });
+            let is_enough = known_count.is_some() || (request.skips_count && !request.count_only);
+            return Ok(if is_enough { ControlFlow::Break(()) } else { tally.pass(key, &row) });
         }
         tally.count += 1;
         if let Some(kv) = selected(request, key, &row)? {

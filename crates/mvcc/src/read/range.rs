@@ -125,7 +125,7 @@ pub(super) fn collect(
                 }
                 return Ok(ControlFlow::Continue(()));
             }
-            let enough = known_count.is_some() || (whole && collector.stopped_at.is_some());
+            let enough = known_count.is_some() || request.skips_count || (whole && collector.stopped_at.is_some());
             Ok(if enough { ControlFlow::Break(()) } else { tally.pass(key, &row) })
         })?;
     }

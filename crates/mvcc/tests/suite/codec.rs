@@ -296,6 +296,7 @@ fn transactions_have_these_bytes() {
         serializable: true,
         keys_only: false,
         count_only: true,
+        skips_count: false,
         min_mod_revision: Revision(1),
         max_mod_revision: Revision(2),
         min_create_revision: Revision(3),

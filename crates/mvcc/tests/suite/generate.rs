@@ -141,6 +141,7 @@ pub(crate) fn range() -> impl Strategy<Value = RangeRequest> {
                     serializable,
                     keys_only,
                     count_only,
+                    skips_count: false,
                     min_mod_revision: f.0,
                     max_mod_revision: f.1,
                     min_create_revision: f.2,
