@@ -7,6 +7,9 @@ use thiserror::Error;
 
 /// Bytes before the body.
 pub(crate) const HEADER_BYTES: usize = 8;
+/// A smaller body is copied out of the read buffer. Caches count only the length of a log entry, so a slice of a few
+/// bytes in a rarely written log would keep the whole buffer alive, with the traffic of all other groups.
+const SHARED_BYTES_MIN: usize = 16 * 1024;
 
 /// A malformed frame.
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -44,7 +47,7 @@ pub(crate) fn take(input: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
         return Ok(None);
     }
     input.advance(HEADER_BYTES);
-    let body = input.split_to(length).freeze();
+    let body = take_body(input, length);
     if crc32c::crc32c_append(crc32c::crc32c(&length_bytes), &body) != crc {
         return Err(FrameError::Checksum(length));
     }
@@ -58,6 +61,15 @@ pub(crate) fn missing_bytes(input: &[u8]) -> usize {
         None => 0,
     };
     (HEADER_BYTES + length).saturating_sub(input.len())
+}
+
+fn take_body(input: &mut BytesMut, length: usize) -> Bytes {
+    if length >= SHARED_BYTES_MIN {
+        return input.split_to(length).freeze();
+    }
+    let body = Bytes::copy_from_slice(&input[..length]);
+    input.advance(length);
+    body
 }
 
 #[cfg(test)]
@@ -87,6 +99,19 @@ mod tests {
             }
         }
         assert_eq!(bodies, [&b"first"[..], b"", &[7; 5000]]);
+    }
+
+    #[test]
+    fn only_a_large_body_keeps_the_read_buffer_alive() {
+        for (length, is_shared) in [(1, false), (SHARED_BYTES_MIN - 1, false), (SHARED_BYTES_MIN, true)] {
+            let stream = [framed(&vec![7; length]), framed(b"next")].concat();
+            let mut input = BytesMut::from(&stream[..]);
+            let buffer = input.as_ptr_range();
+            let body = take(&mut input).unwrap().unwrap();
+            assert_eq!(body, vec![7; length]);
+            assert_eq!(buffer.contains(&body.as_ptr()), is_shared, "{length} bytes");
+            assert_eq!(take(&mut input), Ok(Some("next".into())));
+        }
     }
 
     #[test]

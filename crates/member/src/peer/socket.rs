@@ -202,7 +202,7 @@ pub(crate) async fn read_rest(
 }
 
 pub(crate) async fn read_more(stream: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> Result<usize, String> {
-    // Payloads stay slices of this buffer: a fresh buffer for every small read would keep many times their size alive.
+    // Large frames stay slices of this buffer: a fresh buffer for every read would keep several times their size alive.
     if input.capacity() - input.len() < READ_BYTES_MIN {
         input.reserve(READ_BYTES);
     }
