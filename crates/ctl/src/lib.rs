@@ -44,6 +44,7 @@ mod verify;
 mod watch;
 
 use std::io;
+use std::time::Duration;
 
 use connect::server_error::ServerError;
 use connect::{Failure, Globals};
@@ -61,6 +62,10 @@ pub use status::command::StatusArgs;
 pub use streams::Streams;
 pub use top::TopArgs;
 pub use verify::VerifyArgs;
+
+/// Blocking threads take turns, and the allocator keeps the freed buffers of each until it exits. With the default of
+/// ten seconds, the regular writes of a backup would keep them alive, with several megabytes each.
+const THREAD_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Runs a client subcommand on the standard streams.
 ///
@@ -142,6 +147,27 @@ pub fn verify(arguments: &VerifyArgs, globals: Globals) -> Result<(), Failure> {
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
+        .thread_keep_alive(THREAD_IDLE_TIMEOUT)
         .build()
         .map_err(|error| Failure::Request(format!("cannot start the client: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn occasional_work_does_not_keep_a_blocking_thread_alive() {
+        runtime().unwrap().block_on(async {
+            let thread = || tokio::task::spawn_blocking(|| std::thread::current().id());
+            let first = thread().await.unwrap();
+            for _ in 0..100 {
+                tokio::time::sleep(2 * THREAD_IDLE_TIMEOUT).await;
+                if thread().await.unwrap() != first {
+                    return;
+                }
+            }
+            panic!("the first thread still runs");
+        });
+    }
 }
