@@ -1,6 +1,7 @@
 """Addresses, TLS, users, and servers that lack a feature."""
 
 import os
+import socket
 import time
 from pathlib import Path
 
@@ -28,6 +29,19 @@ def test_wrong_settings_fail_with_their_cause(cluster: Cluster, tmp_path: Path) 
         with pytest.raises(kind, match=cause) as raised:
             cluster.connect(**settings)
         assert time.monotonic() - started < 10, raised.value
+
+
+def test_outage_error_is_public_and_short() -> None:
+    endpoints = [next(ADDRESSES), next(ADDRESSES)]
+    with pytest.raises(sinew.Unavailable, match="Connection refused") as raised:
+        sinew.connect(endpoints)
+    assert raised.type is sinew.Unavailable and raised.value.status == "UNAVAILABLE"
+    assert [str(raised.value).count(endpoint) for endpoint in endpoints] == [1, 1]
+
+
+def test_timeout_that_prevents_failover_is_explained(server: Cluster) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(sinew.Unavailable, match="set failover"):
+        server.connect(endpoints=[f"127.0.0.1:{silent.getsockname()[1]}", *server.endpoints], timeout=0.2)
 
 
 def test_dead_endpoint_proxy_and_needless_user_are_ignored(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from time import monotonic
 
 import pytest
 from cluster import TIMEOUT_SECONDS, Cluster, wait_until
@@ -53,6 +54,32 @@ def test_contender_without_a_lease_is_reported(db: Client, caplog: pytest.LogCap
     with pytest.raises(sinew.Timeout, match="crowded/1.* has no lease"):
         db.lock("crowded", timeout=0)
     assert "has no lease" in caplog.text
+
+
+def test_wait_that_ends_in_an_outage_is_unavailable(
+    db: Client, relayed: Client, relay: Relay, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def time_out(contender: object, *_: object) -> bool:
+        relay.is_cut = is_outage
+        monkeypatch.setattr(contender, "_request_deadline", lambda: monotonic() + request_seconds)
+        return False
+
+    monkeypatch.setattr("sinew._lock.Contender._wait_for_change", time_out)
+    with db.lock("outage"):
+        for is_outage in False, True:
+            request_seconds = 0.2 if is_outage else TIMEOUT_SECONDS
+            with pytest.raises(sinew.Timeout) as raised:
+                relayed.lock("outage", timeout=TIMEOUT_SECONDS)
+            assert isinstance(raised.value, sinew.Unavailable) == is_outage
+
+
+def test_close_in_a_new_history_frees_only_its_own_lock(db: Client) -> None:
+    with db.lock("restored", ttl=300), db.lock("reused", ttl=300) as reused:
+        db.delete(reused.key)
+        db.put(reused.key, "another client", lease=reused._lease.id)
+        db._connection._update(lambda history: history._replace(epoch=history.epoch + 1))
+    assert db.leader("restored") is None
+    assert db.get(reused.key) == b"another client"
 
 
 def test_lost_response_keeps_the_token(db: Client, relayed: Client, relay: Relay) -> None:

@@ -9,7 +9,7 @@ from ._client import Client
 from ._connection import Connection, after
 from ._dialer import Dialer
 from ._endpoint import Certificates, Target
-from ._errors import Denied, Unreachable
+from ._errors import Denied, Unavailable
 from ._options import Options
 from ._transaction import Transactions
 
@@ -48,8 +48,8 @@ def connect(
         connection.open(after(timeout))
     except BaseException as error:
         connection.close()
-        if isinstance(error, Unreachable):
-            error.message += "; check the endpoints, and whether they require TLS (cacert) or a certificate (cert, key)"
+        if isinstance(error, Unavailable) and len(members) > 1 and timeout <= failover:
+            error.message += f"; to skip an unresponsive member, set failover ({failover} s) below timeout"
         if isinstance(error, Denied) and any(text.endswith(("\r", "\n")) for text in credentials or ()):
             error.message += "; the user name or password ends with a line break"
         raise

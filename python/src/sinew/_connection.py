@@ -35,6 +35,7 @@ from ._errors import (
     Unavailable,
     Unreachable,
     Unsupported,
+    for_caller,
     from_call,
 )
 from ._history import Acquisition, History
@@ -50,6 +51,7 @@ BACKOFF_SECONDS_MAX = 0.5
 # A call takes the slow lane if its request has this size, or after it has stalled this many connections in a row.
 SLOW_LANE_BYTES_MIN = 256 * 1024
 SLOW_LANE_STALLS_MIN = 2
+UNREACHABLE_HINT = "; check the endpoints, and whether they require TLS (cacert) or a certificate (cert, key)"
 
 log = logging.getLogger("sinew")
 
@@ -194,7 +196,7 @@ class Connection:
                 self._on_timeout(endpoint, started)
             is_transient = isinstance(error, Unavailable) or (isinstance(error, StaleToken) and self._credentials)
             if not is_transient or (in_doubt and kind is Kind.WRITE):
-                raise error
+                raise for_caller(error)
             causes[endpoint.address] = error
             # These counts start again after a stream or a call that has lasted.
             lasted = monotonic() - started
@@ -207,7 +209,9 @@ class Connection:
             is_isolated = all(isinstance(causes.get(other.address), Unreachable) for other in self._dialer.targets)
             if monotonic() + pause >= deadline or (is_isolated and not waits):
                 error.message = "; ".join(cause.message for cause in causes.values())
-                raise error
+                if isinstance(error, Unreachable) and not waits:
+                    error.message += UNREACHABLE_HINT
+                raise for_caller(error)
             log.info("retrying after %s", error)
             if (stop or self.closed).wait(pause):
                 raise Closed("the client is closed", error.outcome)

@@ -4,6 +4,7 @@ Invariant: an error that is not recognized has an unknown outcome.
 """
 
 import enum
+import re
 from collections.abc import Iterable
 from typing import cast
 
@@ -82,6 +83,10 @@ class AlreadyCommitted(Error):
 
 class Timeout(Error):
     """A wait for a lock, a job or a revision has timed out."""
+
+
+class UnavailableAtTimeout(Unavailable, Timeout):
+    """The wait for a lock has ended in an outage. Programs for release 0.5 catch it as a `Timeout`."""
 
 
 class JobFailed(Error):
@@ -166,6 +171,10 @@ _BY_STATUS: dict[StatusCode, tuple[type[Error], Outcome]] = {
 _EXECUTED = ("the request was executed at revision", "sinew: the request was executed at revision")
 # Unlike Sinew, etcd sends these as `Unavailable` although the write may be applied.
 _IN_DOUBT = ("etcdserver: request timed out", "etcdserver: server stopped")
+# What grpcio puts before the cause of a failed connection.
+_CONNECT_PREAMBLE = re.compile(
+    r"failed to connect to all addresses; last error: \w+: (ipv[46]:)?|Failed to connect to remote host: "
+)
 
 
 def classify(status: StatusCode, text: str, code: str | None) -> tuple[type[Error], Outcome]:
@@ -207,6 +216,15 @@ def from_call(address: str, failure: grpc.RpcError) -> Error:
     if isinstance(error, Throttled) and (pushback := trailers.get("grpc-retry-pushback-ms", "")).isdecimal():
         error.backoff_seconds = int(pushback) / 1000
     return error
+
+
+def for_caller(error: Error) -> Error:
+    """Replaces the types that only failover needs by the documented one."""
+    if not isinstance(error, Unreachable | Stalled):
+        return error
+    public = Unavailable(error.message, error.outcome)
+    public.status, public.code = error.status, error.code
+    return public
 
 
 def from_cancelled_watch(reason: str) -> Error:

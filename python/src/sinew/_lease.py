@@ -33,6 +33,8 @@ class Lease:
         self._connection, self._timeout = connection, timeout
         # Called with a deadline after each renewal. It ends the renewals by raising `LeaseLost`.
         self._check: Callable[[float], object] | None = None
+        # A transaction that succeeds only if the lease in a new history is a restored copy of this one.
+        self._proof: Message | None = None
         deadline = min(deadline, after(timeout))
         # If the epoch changes meanwhile, the lease may belong to either history.
         while True:
@@ -52,11 +54,15 @@ class Lease:
         if self._ended.is_inherited:
             return
         self.detach()
-        request = pb.LeaseRevokeRequest(ID=self.id)
         deadline = after(self._timeout)
-        # In another history, the ID may belong to another client.
         with suppress(LeaseLost, HistoryChanged):
-            self._connection.call("Lease/LeaseRevoke", request, deadline, kind=Kind.IDEMPOTENT_WRITE, epoch=self._epoch)
+            try:
+                self._revoke_in(self._epoch, deadline)
+            except HistoryChanged:
+                # In another history, the ID may belong to another client.
+                epoch = self._connection.epoch
+                if self._proof and self._connection.call("KV/Txn", self._proof, deadline, epoch=epoch).succeeded:
+                    self._revoke_in(epoch, deadline)
 
     def detach(self) -> None:
         """Stops renewing the lease, so that it expires after its TTL."""
@@ -75,6 +81,10 @@ class Lease:
             self.revoke()
         except Error as error:
             log.warning("lease %x is left to expire: %s", self.id, error)
+
+    def _revoke_in(self, epoch: int, deadline: float) -> None:
+        request = pb.LeaseRevokeRequest(ID=self.id)
+        self._connection.call("Lease/LeaseRevoke", request, deadline, kind=Kind.IDEMPOTENT_WRITE, epoch=epoch)
 
     def _loss(self) -> str | None:
         """Why the lease is lost, if that is known without a request."""

@@ -12,7 +12,7 @@ from time import monotonic
 
 from ._connection import Connection, Kind, after, log
 from ._endpoint import FENCE
-from ._errors import Closed, Compacted, HistoryChanged, LeaseLost, Timeout, Unavailable
+from ._errors import Closed, Compacted, HistoryChanged, LeaseLost, Timeout, Unavailable, UnavailableAtTimeout
 from ._history import Acquisition
 from ._keys import Data, create, encode, is_created_at, span
 from ._lease import Lease
@@ -88,6 +88,8 @@ class Contender:
         # etcd's API treats a transaction without a linearizable range as serializable.
         own = pb.RangeRequest(key=self.key, keys_only=True)
         self.lease._check = lambda deadline: self._read_if_queued(own, deadline, self.lease.lost)
+        # The key contains the random ID of the lease, so with its token it identifies this acquisition in any history.
+        self.lease._proof = self._if_queued(own)
 
     def _wait(self) -> None:
         previous = first(self._name)
@@ -104,7 +106,21 @@ class Contender:
                     log.warning("%s", obstacle)
                     has_warned = True
             if not self._wait_for_change(ahead[0].key, response.header.revision):
+                self._require_cluster()
                 raise Timeout(obstacle)
+
+    def _require_cluster(self) -> None:
+        """A watch is silent in an outage too, so only a read shows why a wait has timed out."""
+        # With a timeout of 0, the queue has just been read.
+        if self._requests_deadline == math.inf:
+            return
+        request = pb.RangeRequest(key=self.key, count_only=True)
+        try:
+            self._connection.call("KV/Range", request, self._request_deadline(), stop=self._stop)
+        except Unavailable as cause:
+            error = UnavailableAtTimeout(f"cannot check whether the lock {self._name!r} is free: {cause.message}")
+            error.status, error.code = cause.status, cause.code
+            raise error from None
 
     def _wait_for_change(self, key: bytes, revision: int) -> bool:
         """Returns False at the deadline, and True if the queue must be read again."""
@@ -118,9 +134,11 @@ class Contender:
                     break
         return True
 
+    def _if_queued(self, read: Message) -> Message:
+        return pb.TxnRequest(compare=[is_created_at(self.key, self.token)], success=[{"request_range": read}])
+
     def _read_if_queued(self, read: Message, deadline: float, stop: threading.Event) -> Message:
-        request = pb.TxnRequest(compare=[is_created_at(self.key, self.token)], success=[{"request_range": read}])
-        response = self._send(request, deadline, Kind.READ, stop)
+        response = self._send(self._if_queued(read), deadline, Kind.READ, stop)
         if not response.succeeded or self.lease.lost.is_set():
             raise LeaseLost(f"the key {self.key!r} has left the queue of its lock")
         return response
