@@ -149,7 +149,9 @@ mod slow {
             let start_worker = |job: &str, flags: &[&str]| {
                 let submitted = command(&["job", "submit", job, "--from-keys", "a"]).run();
                 assert!(submitted.status.success(), "{}", submitted.output);
-                command(&["job", "work", job]).args(flags).args(["--", "sh", "-c", script]).arg(&gate).spawn()
+                // A direct worker reports a failure to connect only after the dial timeout.
+                let worker = command(&["job", "work", job]).env("ETCDCTL_DIAL_TIMEOUT", "5s");
+                worker.args(flags).args(["--", "sh", "-c", script]).arg(&gate).spawn()
             };
             // With a free slot, the second worker keeps reading while its task runs.
             let workers = [start_worker("one", &[]), start_worker("two", &["--direct", "--parallel=2", "--ttl=3600"])];
