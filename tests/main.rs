@@ -21,6 +21,7 @@ mod members;
 mod migration;
 mod operations;
 mod partitions;
+mod queues;
 mod remote;
 mod repository;
 mod support;

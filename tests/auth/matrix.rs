@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 49] = [
+const LAXER: [(&str, &str); 55] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -166,6 +166,12 @@ const LAXER: [(&str, &str); 49] = [
     ("sinew.v1.Partitions/Locate", "uuuuuu"),
     ("sinew.v1.Partitions/Resolve", "uuuuuu"),
     ("sinew.v1.Partitions/Transactions", "uuuuuu"),
+    ("sinew.v1.Queues/Open", "uuuuuu"),
+    ("sinew.v1.Queues/Backlog", "uuuuuu"),
+    ("sinew.v1.Queues/GetTask", "uuuuuu"),
+    ("sinew.v1.Queues/CancelTask", "uuuuuu"),
+    ("sinew.v1.Queues/RetryTask", "uuuuuu"),
+    ("sinew.v1.Queues/ListFailed", "uuuuuu"),
 ];
 
 /// The letters that must come, that of the certificate included.
@@ -302,6 +308,19 @@ fn of_members() -> Vec<Row> {
     ]
 }
 
+/// Only root has a permission for the lanes of this queue.
+fn of_queues() -> Vec<Row> {
+    let queue = || "mail".to_owned();
+    vec![
+        row("sinew.v1.Queues/Open", sinew::OpenQueueRequest { queue: queue(), ..Default::default() }, ROOT),
+        row("sinew.v1.Queues/Backlog", sinew::BacklogRequest { queue: queue() }, ROOT),
+        row("sinew.v1.Queues/GetTask", sinew::GetTaskRequest { queue: queue(), ..Default::default() }, ROOT),
+        row("sinew.v1.Queues/CancelTask", sinew::CancelTaskRequest { queue: queue(), ..Default::default() }, ROOT),
+        row("sinew.v1.Queues/RetryTask", sinew::RetryTaskRequest { queue: queue(), ..Default::default() }, ROOT),
+        row("sinew.v1.Queues/ListFailed", sinew::ListFailedRequest { queue: queue(), ..Default::default() }, ROOT),
+    ]
+}
+
 fn of_users() -> Vec<Row> {
     let name = || "someone".to_owned();
     let perm = Some(Permission { key: "x".into(), ..Default::default() });
@@ -362,7 +381,7 @@ fn every_call_admits_the_users_that_its_row_lists() {
 }
 
 fn check_rows(size: usize, flags: &[&str]) {
-    let rows: Vec<Row> = [of_keys(), of_members(), of_users()].into_iter().flatten().collect();
+    let rows: Vec<Row> = [of_keys(), of_members(), of_queues(), of_users()].into_iter().flatten().collect();
     assert_eq!(rows.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), described(), "each call has a row");
     run_also_on_etcd(async {
         let certificates = Certificates::new();

@@ -95,6 +95,18 @@ check("jobs show their schedules, and the errors of failed tasks", async (tab) =
   await shows(card(tab, "Failed tasks of broken"), /(<b>no route<\/b>.*){4}/s);
 });
 
+check("a queue shows its backlog, and the IDs of failed tasks", async (tab) => {
+  await cluster.run("queue", "create", "mail", "--tries=1");
+  await cluster.run("queue", "add", "mail", "hello", "--id=order-7");
+  await cluster.run("queue", "add", "mail", "later", "--delay=1h");
+  await open(tab, "jobs");
+  await shows(card(tab, "Queues"), /mail\s+Open\s+1\s+\S+ m?s\s+1\s+0\s+0/);
+  const worker = cluster.spawn("queue", "work", "mail", "--", "sh", "-c", "echo 'no mailbox' >&2; exit 1");
+  await click(tab, "1 error");
+  await shows(card(tab, "Failed tasks of mail"), /order-7\s+1\s.*no mailbox/s);
+  await cluster.kill(worker);
+});
+
 check("an election shows the value of its leader", async (tab) => {
   const candidate = cluster.spawn("elect", "/elections/scheduler", "host-7");
   await eventually(async () => assert.match(await cluster.run("get", "--prefix", "/elections/"), /host-7/));

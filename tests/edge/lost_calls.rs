@@ -22,7 +22,7 @@ const READ: (Code, &str) = (Code::Unavailable, "sinew: the edge has lost the con
 const WRITE: (Code, &str) = (Code::Internal, "etcdserver: request timed out, possibly due to connection lost");
 
 /// The methods that are safe to repeat with the request of [`plain_request`], by service.
-const READS: [(&str, &[&str]); 16] = [
+const READS: [(&str, &[&str]); 17] = [
     ("KV", &["Range", "RangeStream", "Txn"]),
     ("Watch", &["Watch"]),
     ("Lease", &["LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"]),
@@ -38,6 +38,7 @@ const READS: [(&str, &[&str]); 16] = [
     ("Limits", &["List"]),
     ("Nodes", &["List", "Availability", "Advise"]),
     ("Partitions", &["List", "Locate", "Transactions"]),
+    ("Queues", &["Open", "Backlog", "GetTask", "ListFailed"]),
     ("Replication", &["Status"]),
 ];
 

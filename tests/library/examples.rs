@@ -6,6 +6,8 @@ mod cache;
 mod elected_service;
 #[path = "../../examples/rust/job.rs"]
 mod job;
+#[path = "../../examples/rust/orders.rs"]
+mod orders;
 #[path = "../../examples/rust/transfer.rs"]
 mod transfer;
 
@@ -23,7 +25,8 @@ fn the_examples_can_be_run_twice() {
         transfer::main().expect("transfer");
         elected_service::main().expect("elected_service");
         cache::main().expect("cache");
-        return job::main().expect("job");
+        job::main().expect("job");
+        return orders::main().expect("orders");
     }
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
@@ -35,6 +38,8 @@ fn the_examples_can_be_run_twice() {
             for line in ["ann has 70 left", "planned round 3", "the color is blue", "two words: 2\nand three more: 3"] {
                 assert!(output.contains(line), "{output}");
             }
+            let shipped = "shipped a parcel for ann\nno order for bob: out of stock\nshipped a parcel for eve";
+            assert!(output.contains(shipped), "{output}");
         }
     });
 }

@@ -6,6 +6,7 @@ mod examples;
 mod failover;
 mod features;
 mod history;
+mod queues;
 mod release_0_4;
 mod release_0_5;
 mod security;

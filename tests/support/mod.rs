@@ -38,6 +38,7 @@ pub(crate) mod placement;
 pub(crate) mod pods;
 pub(crate) mod ports;
 pub(crate) mod proxy;
+pub(crate) mod queues;
 pub(crate) mod raw_grpc;
 pub(crate) mod releases;
 pub(crate) mod repairs;

@@ -4,6 +4,7 @@ mod batches;
 mod distant;
 mod jobs;
 mod older_releases;
+mod queues;
 mod repairs;
 mod rolling;
 mod stored_clusters;

@@ -18,6 +18,7 @@ mod kubernetes;
 mod leases;
 mod limits;
 mod options;
+mod queues;
 mod ranges;
 mod recovery;
 mod scale_out;

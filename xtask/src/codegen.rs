@@ -14,7 +14,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
 /// Every proto file, relative to `proto/`.
-const PROTOS: [&str; 21] = [
+const PROTOS: [&str; 22] = [
     "authpb/auth.proto",
     "etcdserverpb/auth.proto",
     "etcdserverpb/cluster.proto",
@@ -33,6 +33,7 @@ const PROTOS: [&str; 21] = [
     "sinew/members.proto",
     "sinew/nodes.proto",
     "sinew/partitions.proto",
+    "sinew/queues.proto",
     "sinew/replication.proto",
     "v3electionpb/election.proto",
     "v3lockpb/lock.proto",
@@ -43,13 +44,14 @@ const DESCRIPTOR_FILE: &str = "descriptor.bin";
 
 /// The descriptor set that the Python package loads, and the files that it has, besides their imports.
 const PYTHON_DESCRIPTORS: &str = "python/src/sinew/descriptor.bin";
-const PYTHON_PROTOS: [&str; 7] = [
+const PYTHON_PROTOS: [&str; 8] = [
     "etcdserverpb/auth.proto",
     "etcdserverpb/kv.proto",
     "etcdserverpb/lease.proto",
     "etcdserverpb/watch.proto",
     "sinew/commits.proto",
     "sinew/jobs.proto",
+    "sinew/queues.proto",
     "sinew/replication.proto",
 ];
 

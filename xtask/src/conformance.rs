@@ -20,7 +20,7 @@ mod python;
 mod s3;
 mod scenarios;
 mod security;
-mod tools;
+pub(crate) mod tools;
 
 use std::ffi::OsString;
 use std::fs;

@@ -279,6 +279,16 @@ interface Job {
   repeated: number;
 }
 
+interface Queue {
+  name: string;
+  state: string;
+  ready: number;
+  delayed: number;
+  running: number;
+  failed: number;
+  oldest_age_ms: number;
+}
+
 interface Schedule {
   name: string;
   cron: string;
@@ -317,9 +327,9 @@ interface Responses {
   limits: Limits;
   leases: { count: number; next: Id | null; leases: Lease[]; locks: LockQueue[] };
   transactions: { silent: Id[]; transactions: Transaction[] };
-  jobs: { jobs: Job[] };
+  jobs: { jobs: Job[]; queues: Queue[] };
   schedules: { schedules: Schedule[]; more: boolean };
-  failures: { failures: { task: number; attempts: number; error: string }[] };
+  failures: { failures: { task: number | string; attempts: number; error: string }[] };
 }
 
 /** The gateway omits fields that have their default value. */

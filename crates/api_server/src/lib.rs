@@ -7,8 +7,8 @@
 //! | `console` | the web console: its files, and the read-only requests of its pages |
 //! | [`gateway`] | the JSON gateway: transcodes HTTP and WebSocket requests to gRPC calls |
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
-//! | `jobs` | the `Jobs` service: assigns tasks to workers, and does the housekeeping of jobs |
-//! | [`grpc`] | one file for each other gRPC service: converts wire types and delegates |
+//! | [`grpc`] | one file for each gRPC service but those of `jobs`: converts wire types and delegates |
+//! | `jobs` | the `Jobs` and `Queues` services: adds tasks, assigns them to workers, and does the housekeeping |
 //! | `pieces` | cuts a large response, so that its memory is freed while it is sent |
 //! | `recorder` | an hour of this member's counters and busiest clients, and its last slow calls |
 //!

@@ -41,6 +41,8 @@ pub enum Command {
     Elect(lock::ElectArgs),
     /// Distribute tasks to workers and commit each result exactly once
     Job(job::JobArgs),
+    /// Add tasks to a queue at any time, work on them, and follow them
+    Queue(job::queue::QueueArgs),
     /// Show the health, status or data hash of each endpoint
     Endpoint(endpoint::EndpointArgs),
     /// List what has happened to the cluster: elections, silent nodes, moves, alarms and more
@@ -73,6 +75,17 @@ pub enum Command {
     MoveLeader(admin::MoveLeaderArgs),
     /// Print the version of this program and of the API
     Version,
+}
+
+impl Command {
+    /// Whether it runs a command for each task.
+    pub(crate) fn is_worker(&self) -> bool {
+        match self {
+            Self::Job(arguments) => arguments.is_worker(),
+            Self::Queue(arguments) => arguments.is_worker(),
+            _ => false,
+        }
+    }
 }
 
 /// Runs a subcommand.
@@ -161,6 +174,7 @@ pub(crate) async fn run(
         Command::Lock(arguments) => lock::lock(&arguments, &settings, streams).await,
         Command::Elect(arguments) => lock::elect(&arguments, &settings, streams).await,
         Command::Job(arguments) => job::run(arguments, &settings, streams).await,
+        Command::Queue(arguments) => job::queue::run(&arguments, &settings, streams).await,
         Command::Endpoint(arguments) => endpoint::run(&arguments, settings, streams).await,
         Command::Events(arguments) => events::run(&arguments, &settings, streams).await,
         Command::Member(arguments) => member::run(&arguments, &settings, streams).await,

@@ -72,7 +72,7 @@ const THREAD_IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// # Errors
 /// The flags are invalid, or the subcommand failed.
 pub fn run(command: Command, globals: Globals, snapshots: &'static dyn SnapshotFiles) -> Result<(), Failure> {
-    if matches!(&command, Command::Job(job) if job.needs_init()) {
+    if command.is_worker() && job::adopts_orphans() {
         return runtime()?.block_on(job::run_as_init());
     }
     let settings = globals.settings()?;

@@ -180,7 +180,7 @@ pub fn grouped(parts: Vec<Txn>) -> Txn {
 }
 
 /// Parts of one group of [`grouped`].
-const GROUP_PARTS: usize = 50;
+pub(crate) const GROUP_PARTS: usize = 50;
 /// Parts of one request of [`grouped`].
 pub const GROUPED_MAX: usize = 1000;
 /// Maximum operations per part of [`grouped`].

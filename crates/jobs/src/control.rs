@@ -36,8 +36,15 @@ impl Control {
     pub fn step(&self, record: &JobRecord, now_ms: u64) -> Result<Txn, String> {
         use JobState::{Cancelling, Ended, Loading, Open, Paused, Removing, Retrying, Waiting};
         let state = record.job.state;
-        let refuse = |done: &str| Err(format!("the job {:?} is {state}, so it cannot be {done}", record.name));
+        let is_queue = record.job.is_queue();
+        let kind = if is_queue { "queue" } else { "job" };
+        let refuse = |done: &str| Err(format!("the {kind} {:?} is {state}, so it cannot be {done}", record.name));
         match (self, state) {
+            (Self::Cancel { .. }, _) if is_queue => {
+                Err(format!("{:?} is a queue: cancel single tasks, or pause and remove it", record.name))
+            }
+            (Self::Remove, Paused | Removing) if is_queue => Ok(job::remove(record, now_ms)),
+            (Self::Remove, _) if is_queue => refuse("removed: pause it first"),
             (Self::Pause, Open | Paused) => Ok(job::pause(record, now_ms)),
             (Self::Pause, _) => refuse("paused"),
             (Self::Resume, Open | Paused) => Ok(job::open(record, now_ms)),

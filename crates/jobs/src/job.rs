@@ -99,7 +99,7 @@ impl Loaded {
 }
 
 /// Changes a job, unless it has changed since it was read.
-fn change(record: &JobRecord, job: &Job, mut more: Vec<Op>) -> Txn {
+pub(crate) fn change(record: &JobRecord, job: &Job, mut more: Vec<Op>) -> Txn {
     let key = keys::job(&record.name);
     more.push(txn::put(key.clone(), encode(job)));
     Txn { compares: vec![txn::is_changed_at(key, record.changed)], success: more, failure: Vec::new() }
@@ -185,7 +185,11 @@ pub fn end(record: &JobRecord, counts: Counts, now_ms: u64) -> Txn {
 /// Starts deleting the job's keys. A [`crate::reaper`] completes the removal.
 #[must_use]
 pub fn remove(record: &JobRecord, now_ms: u64) -> Txn {
-    close(record, &enter(record, JobState::Removing, now_ms))
+    let mut step = close(record, &enter(record, JobState::Removing, now_ms));
+    if record.job.is_queue() {
+        step.success.extend(record.lane_keys().iter().map(|lane| txn::delete(lane.lane_count())));
+    }
+    step
 }
 
 /// Deletes the definition once all other keys of the job are gone.

@@ -13,11 +13,20 @@
 //! sinew-jobs/LANE/J/e/I/TOKEN  l/I/TOKEN                           a run that was repeated, see [`Repeated`]
 //! sinew-jobs/LANE/~/s/ID      session of a worker              sinew-jobs/LANE/~/k/KEY/N slot N of KEY
 //! ```
+//!
+//! A queue shares `open`, `r/I` and the sessions with that layout. Its other keys name a task by its ID:
+//!
+//! ```text
+//! sinew-jobs/Q:N/Q/lanes      tasks may be added
+//! sinew-jobs/Q:N/Q/t/ID       the payload                      sinew-jobs/Q:N/Q/s/ID     its status and result
+//! sinew-jobs/Q:N/Q/q/MS/ID  w/MS/ID  r/I  c/REV/ID  f/REV/ID  x/REV/ID                   its state
+//! ```
 
 use std::fmt::Display;
 
 use base::Revision;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 /// The prefix of all job keys.
 pub const ROOT: &str = "sinew-jobs/";
@@ -26,6 +35,8 @@ pub const ROOT: &str = "sinew-jobs/";
 pub const NAME_MAX: usize = 100;
 /// Maximum size of the key that tasks may share.
 pub const SHARED_KEY_BYTES_MAX: usize = 512;
+/// Maximum size of the ID of a task in a queue.
+pub const ID_BYTES_MAX: usize = 128;
 /// Lanes that jobs are spread over by their names.
 const LANES: u32 = 64;
 
@@ -60,7 +71,8 @@ pub enum State {
 }
 
 /// A state without its details: the first letter of the key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Group {
     /// May be claimed.
     Ready,
@@ -84,6 +96,20 @@ impl Group {
         [Self::Ready, Self::Blocked, Self::Delayed, Self::Running, Self::Committed, Self::Failed, Self::Cancelled];
     /// The states that are not final.
     pub const OPEN: [Self; 4] = [Self::Ready, Self::Blocked, Self::Delayed, Self::Running];
+
+    /// Its name in responses.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Blocked => "blocked",
+            Self::Delayed => "delayed",
+            Self::Running => "running",
+            Self::Committed => "committed",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+        }
+    }
 
     fn letter(self) -> char {
         match self {
@@ -329,6 +355,93 @@ impl LaneKeys {
         let id = std::str::from_utf8(session.strip_prefix(&self.sessions()[..])?).ok()?;
         Some(id.to_owned())
     }
+}
+
+/// The keys that only queues have.
+impl LaneKeys {
+    /// Whether this is a lane of a queue.
+    #[must_use]
+    pub fn is_queue(&self) -> bool {
+        self.lane.strip_prefix(self.job.as_str()).is_some_and(|rest| rest.starts_with(':'))
+    }
+
+    /// The number of the queue's lanes. It exists while tasks may be added.
+    #[must_use]
+    pub fn lane_count(&self) -> Bytes {
+        self.key("lanes")
+    }
+
+    /// The payload of a task.
+    #[must_use]
+    pub fn payload(&self, id: &str) -> Bytes {
+        self.key(format_args!("t/{id}"))
+    }
+
+    /// The last state of a task other than running, and its result.
+    #[must_use]
+    pub fn status(&self, id: &str) -> Bytes {
+        self.key(format_args!("s/{id}"))
+    }
+
+    /// A key that never exists.
+    pub(crate) fn absent(&self, id: &str) -> Bytes {
+        self.key(format_args!("absent/{id}"))
+    }
+
+    /// A task in a state other than running. With an empty ID, it is the prefix of all tasks at this position.
+    #[must_use]
+    pub fn queued(&self, group: Group, position: u64, id: &str) -> Bytes {
+        self.key(format_args!("{}/{position:016x}/{id}", group.letter()))
+    }
+
+    /// Parses a key from [`Self::queued`].
+    #[must_use]
+    pub fn read_queued(&self, key: &[u8]) -> Option<(Group, u64, String)> {
+        const GROUPS: [Group; 5] = [Group::Ready, Group::Delayed, Group::Committed, Group::Failed, Group::Cancelled];
+        let rest = std::str::from_utf8(key.strip_prefix(&self.all()[..])?).ok()?;
+        let (kind, rest) = rest.split_once('/')?;
+        let group = GROUPS.into_iter().find(|group| kind.starts_with(group.letter()))?;
+        let (position, id) = rest.split_once('/')?;
+        let position = u64::from_str_radix(position, 16).ok()?;
+        (is_id(id) && self.queued(group, position, id) == key).then(|| (group, position, id.to_owned()))
+    }
+}
+
+/// The prefix of all lanes of a queue.
+#[must_use]
+pub fn queue_prefix(queue: &str) -> Bytes {
+    Bytes::from(format!("{ROOT}{queue}:"))
+}
+
+/// Whether a key is in a lane of a queue, and is not a payload. Only an addition writes a payload.
+#[must_use]
+pub fn is_queue_state(key: &[u8]) -> bool {
+    let Some(rest) = key.strip_prefix(ROOT.as_bytes()) else { return false };
+    let mut parts = rest.split(|byte| *byte == b'/');
+    let is_queue = parts.next().is_some_and(|lane| lane.contains(&b':') && !lane.starts_with(b"@"));
+    is_queue && parts.nth(1).is_some_and(|kind| kind != b"t")
+}
+
+/// The name of a lane of a queue.
+pub(crate) fn queue_lane(queue: &str, at: usize) -> String {
+    format!("{queue}:{at}")
+}
+
+/// The key of the put with which a client adds a task. It is never stored.
+#[must_use]
+pub fn addition(queue: &str, id: &str) -> Bytes {
+    Bytes::from(format!("{ROOT}{}/add/{id}", queue_lane(queue, 0)))
+}
+
+/// The number of a task in a queue. Tasks that share one cannot run at the same time.
+#[must_use]
+pub fn number_of(id: &str) -> u32 {
+    crc32c::crc32c(id.as_bytes())
+}
+
+/// Whether a task of a queue may have this ID.
+pub(crate) fn is_id(id: &str) -> bool {
+    (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control)
 }
 
 fn read_numbered(rest: &str) -> Option<Entry> {

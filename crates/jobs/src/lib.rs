@@ -12,7 +12,8 @@
 //! | [`job`], [`task`] | every step as a transaction |
 //! | [`control`] | pause, resume, cancel, retry, remove; and in which state each is allowed |
 //! | [`batch`] | many steps as one request |
-//! | [`queue`] | which task is claimed next |
+//! | [`candidates`] | which task of a job is claimed next |
+//! | [`queue`] | jobs that stay open, and whose tasks have IDs |
 //! | [`worker_pool`] | workers that share a session: what they claim, read and write |
 //! | [`pool_set`], [`fair_share`] | pools for several lanes or jobs, and which job gets the next free worker |
 //! | [`run_status`] | whether the result of a run counts that another pool may hold |
@@ -27,6 +28,7 @@
 
 pub mod agenda;
 pub mod batch;
+pub mod candidates;
 pub mod clock;
 pub mod control;
 pub mod count;

@@ -193,9 +193,11 @@ impl PoolSet {
         while self.idle > 0
             && let Some(job) = self.fair_share.next(&mut jobs)
         {
-            // Balance the lanes of a job.
+            // Balance the lanes of a job. Those of a queue may never be empty, so a tie must not always favour one.
             let lanes = self.pools[ranges[job].clone()].iter_mut().filter(|pool| pool.waiting() > pool.free());
-            let Some(pool) = lanes.min_by_key(|pool| pool.busy() + pool.free()) else { break };
+            let Some(pool) = lanes.min_by_key(|pool| (pool.busy() + pool.free(), pool.waiting_since_ms())) else {
+                break;
+            };
             pool.add_workers(1);
             self.idle -= 1;
         }

@@ -1,5 +1,5 @@
 //! Housekeeping that no worker does: reclaims the runs of lost workers, completes cancellations and retries, ends jobs,
-//! starts jobs whose dependencies have ended, and completes removals.
+//! starts jobs whose dependencies have ended, and completes removals. A queue never ends, so it is not counted.
 //!
 //! Invariant: a reaper is stateless. The store rejects each of its steps if the data that it read is stale, so any
 //! number of reapers may run, and each may stop at any time.
@@ -16,6 +16,7 @@ use crate::clock::AHEAD_MS_MAX;
 use crate::count::{self, Counts};
 use crate::job;
 use crate::keys::{Entry, Group, LaneKeys, State};
+use crate::queue::expiry;
 use crate::record::{Damaged, JobRecord, JobState, TaskHistory};
 use crate::task::{self, IdleTask, Run};
 use crate::txn;
@@ -24,11 +25,15 @@ use crate::txn;
 const STOP_MS: u64 = 10_000;
 /// Added to a run's timeout, because its worker normally enforces the timeout and clocks differ.
 const TIMEOUT_GRACE_MS: u64 = 30_000;
-/// Runs examined per round.
-const RUNS: usize = 1000;
+/// Runs examined per round, in each of the [`RUN_READS`].
+const RUNS: usize = 500;
+/// A scan reads the runs from some task on, and those before it.
+const RUN_READS: usize = 2;
+/// Failed tasks of a queue that one scan reads. Each may have a traceback.
+const RETRIED: usize = 512;
 /// Sessions of a lane.
 const SESSIONS_MAX: usize = 10_000;
-/// Keys of a removed job that are deleted by one request.
+/// Keys of a removed job that one scan reads.
 const REMOVED: usize = 1000;
 
 /// Jobs by name, as they were read.
@@ -104,49 +109,71 @@ fn scan_lane(record: &JobRecord, lane: &LaneKeys, tasks: &Range<u32>, prng: &mut
     // Sometimes start at a random task: there may be more runs than one scan returns.
     let skipped = prng.below(2) * prng.below(u64::from(tasks.end.saturating_sub(tasks.start).max(1)));
     let from = tasks.start.saturating_add(u32::try_from(skipped).unwrap_or(0));
-    let mut reads: Vec<_> = count::ops(lane).collect();
-    let running = lane.state(&State::Running, from);
-    reads.push(Op::Range(txn::first(running, txn::end_of(&lane.group(Group::Running)), RUNS)));
-    reads.push(Op::Range(RangeRequest { keys_only: true, ..txn::first_of(lane.sessions(), SESSIONS_MAX) }));
-    reads.extend(moved.iter().map(|&group| Op::Range(txn::first_of(lane.group(group), GROUPED_MAX))));
+    let split = lane.state(&State::Running, from);
+    let running = lane.group(Group::Running);
+    let is_queue = record.job.is_queue();
+    let first = if is_queue { txn::uncounted } else { txn::first };
+    let first_of = |prefix: Bytes, limit: usize| RangeRequest { skips_count: is_queue, ..txn::first_of(prefix, limit) };
+    let moved_max = if is_queue { RETRIED.div_ceil(record.job.more_lanes.len() + 1) } else { GROUPED_MAX };
+    let mut reads: Vec<_> = count::ops(lane).take(count_reads(record)).collect();
+    reads.push(Op::Range(first(split.clone(), txn::end_of(&running), RUNS)));
+    reads.push(Op::Range(first(running, split, RUNS)));
+    reads.push(Op::Range(RangeRequest { keys_only: true, ..first_of(lane.sessions(), SESSIONS_MAX) }));
+    reads.extend(moved.iter().map(|&group| Op::Range(first_of(lane.group(group), moved_max))));
     if record.job.state == JobState::Removing {
-        reads.push(Op::Range(RangeRequest { keys_only: true, ..txn::first_of(lane.all(), REMOVED) }));
+        reads.push(Op::Range(RangeRequest { keys_only: true, ..first_of(lane.all(), REMOVED) }));
     }
     txn::always(reads)
+}
+
+/// The number of counts with which the scan of a lane begins.
+fn count_reads(record: &JobRecord) -> usize {
+    if record.job.is_queue() { 0 } else { count::READS }
+}
+
+/// Whether the response to a [`scan`] shows a running task.
+#[must_use]
+pub fn has_runs(record: &JobRecord, result: &TxnResult) -> bool {
+    result.responses.iter().any(|response| {
+        let OpResult::Txn(lane) = &response.result else { return false };
+        task::ranges(lane).skip(count_reads(record)).take(RUN_READS).any(|first| first.is_some())
+    })
 }
 
 /// What was read of one lane.
 struct LaneScan {
     lane: LaneKeys,
+    /// All zero for a queue.
     counts: Counts,
     runs: Vec<Run>,
+    /// A run that cannot be parsed.
+    damaged: Option<Damaged>,
     sessions: BTreeSet<String>,
     /// Tasks to move, or keys to delete.
     rest: Vec<KeyValue>,
 }
 
-fn read(lane: LaneKeys, result: TxnResult) -> Result<LaneScan, Damaged> {
-    let counts = count::read_lane(&result);
-    let ranges = result.responses.into_iter().skip(count::READS).map(|response| match response.result {
-        OpResult::Range(range) => range.kvs,
-        OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => Vec::new(),
-    });
-    let mut ranges = ranges.into_iter();
+fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult) -> LaneScan {
+    let counts = if record.job.is_queue() { Counts::default() } else { count::read_lane(&result) };
+    let mut ranges = txn::ranges(result).skip(count_reads(record)).map(|range| range.kvs);
     let mut runs = Vec::new();
-    for kv in ranges.next().unwrap_or_default() {
-        if let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) {
-            runs.push(Run::read(index, &kv)?);
+    let mut damaged = None;
+    for kv in ranges.by_ref().take(RUN_READS).flatten() {
+        let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) else { continue };
+        match Run::read(index, &kv) {
+            Ok(run) => runs.push(run),
+            Err(error) => damaged = Some(error),
         }
     }
     let sessions = ranges.next().unwrap_or_default();
     let sessions = sessions.iter().filter_map(|kv| lane.read_session(&kv.key)).collect();
-    Ok(LaneScan { lane, counts, runs, sessions, rest: ranges.flatten().collect() })
+    LaneScan { lane, counts, runs, damaged, sessions, rest: ranges.flatten().collect() }
 }
 
 /// The steps to take. If there are any, scan again at once. `jobs` holds the [`dependencies`] that exist.
 ///
 /// # Errors
-/// A value is damaged. The job cannot make progress until it is repaired.
+/// A value is damaged. A damaged run is reported only if there is no step, so that it does not block other tasks.
 pub fn steps(
     record: &JobRecord,
     jobs: &Jobs,
@@ -154,17 +181,20 @@ pub fn steps(
     now_ms: u64,
     prng: &mut Prng,
 ) -> Result<Vec<Txn>, Damaged> {
-    let lanes = record.lane_keys().into_iter().zip(batch::results(result)).map(|(lane, result)| read(lane, result));
-    let lanes = lanes.collect::<Result<Vec<LaneScan>, _>>()?;
+    let lanes = record.lane_keys().into_iter().zip(batch::results(result));
+    let lanes: Vec<LaneScan> = lanes.map(|(lane, result)| read(record, lane, result)).collect();
+    let is_queue = record.job.is_queue();
     let mut counts = Counts::default();
-    lanes.iter().for_each(|scanned| counts.add(&scanned.counts));
-    Ok(match record.job.state {
+    for scanned in &lanes {
+        counts.add(&scanned.counts);
+    }
+    let due = match record.job.state {
         JobState::Loading | JobState::Ended => Vec::new(),
         JobState::Waiting | JobState::Open | JobState::Paused if is_late(record, now_ms) => {
             vec![job::cancel(record, "its deadline has passed", false, now_ms)]
         }
         JobState::Waiting => begin(record, jobs, now_ms).into_iter().collect(),
-        JobState::Open | JobState::Paused | JobState::Cancelling if counts.left() == 0 => {
+        JobState::Open | JobState::Paused | JobState::Cancelling if !is_queue && counts.left() == 0 => {
             vec![job::end(record, counts, now_ms)]
         }
         JobState::Open | JobState::Paused => {
@@ -176,16 +206,21 @@ pub fn steps(
             steps
         }
         JobState::Retrying if lanes.iter().all(|scanned| scanned.rest.is_empty()) => vec![job::retried(record, now_ms)],
+        JobState::Retrying if is_queue => lanes.iter().flat_map(|scanned| requeue(record, scanned, now_ms)).collect(),
         JobState::Retrying => moves(record, &lanes, &|past| State::Ready { priority: past.priority })?,
         JobState::Removing => {
-            let ends = |scanned: &LaneScan| Some((scanned.rest.first()?.key.clone(), scanned.rest.last()?.key.clone()));
-            let found: Vec<_> = lanes.iter().filter_map(ends).collect();
+            let chunks = lanes.iter().flat_map(|scanned| scanned.rest.chunks(expiry::DELETED_KEYS_MAX));
+            let found: Vec<_> = chunks.filter_map(|kvs| Some((&kvs.first()?.key, &kvs.last()?.key))).collect();
             match found.is_empty() {
                 true => vec![job::removed(record)],
                 false => found.iter().map(|(first, last)| delete_between(record, first, last)).collect(),
             }
         }
-    })
+    };
+    match lanes.into_iter().find_map(|scanned| scanned.damaged) {
+        Some(damaged) if due.is_empty() => Err(damaged),
+        _ => Ok(due),
+    }
 }
 
 /// Opens a job whose dependencies have ended, or cancels it if they cannot be met.
@@ -201,6 +236,10 @@ fn begin(record: &JobRecord, jobs: &Jobs, now_ms: u64) -> Option<Txn> {
             let reason = format!("it was to begin after {name}, which is gone");
             return Some(job::cancel(record, &reason, false, now_ms));
         };
+        if other.job.is_queue() {
+            let reason = format!("it was to begin after {name}, which is a queue and never ends");
+            return Some(job::cancel(record, &reason, false, now_ms));
+        }
         let report = other.job.report.filter(|_| other.job.state == JobState::Ended);
         match report {
             None => return None,
@@ -222,12 +261,12 @@ fn lost_runs(record: &JobRecord, scanned: &LaneScan, now_ms: u64, prng: &mut Prn
     let mut parts = Vec::new();
     for run in &scanned.runs {
         let is_lost = !scanned.sessions.contains(&run.holder.session);
-        let is_late = run.holder.since_ms + rules.timeout_ms + TIMEOUT_GRACE_MS <= now_ms;
+        let is_late = now_ms.saturating_sub(run.holder.since_ms) >= rules.timeout_ms.saturating_add(TIMEOUT_GRACE_MS);
         if !is_lost && !is_late {
             continue;
         }
         let mut past = run.holder.past.clone();
-        past.losses += 1;
+        past.losses = past.losses.saturating_add(1);
         past.error = if is_lost { task::LOST } else { "no result in time" }.to_owned();
         let to = task::after_failure(&past, rules.tries, rules.pause_ms, now_ms, prng.next_u64());
         parts.push(match is_lost {
@@ -287,9 +326,30 @@ fn moves(record: &JobRecord, lanes: &[LaneScan], to: &dyn Fn(&TaskHistory) -> St
             };
             parts.push(task::shift(lane, &idle, &to, &past));
         }
-        requests.extend(parts.chunks(GROUPED_MAX).map(request));
+        // A part has three keys, and a value that may include a long error.
+        let part_bytes = rest.iter().map(|kv| 3 * kv.key.len() + kv.value.len()).max().unwrap_or(1);
+        let parts_max = (batch::BYTES_MAX / part_bytes).clamp(1, GROUPED_MAX);
+        requests.extend(parts.chunks(parts_max).map(request));
     }
     Ok(requests)
+}
+
+/// Makes the failed tasks of a queue ready, behind those that wait already.
+fn requeue(record: &JobRecord, scanned: &LaneScan, now_ms: u64) -> Vec<Txn> {
+    let lane = &scanned.lane;
+    let part = |kv: &KeyValue| match IdleTask::read_queued(lane, kv) {
+        Some(idle) => {
+            let past = TaskHistory { errors: 0, losses: 0, ..idle.past.at(now_ms) };
+            task::shift(lane, &idle, &State::Ready { priority: 0 }, &past)
+        }
+        // This key names no task, and would keep the queue closed.
+        None => expiry::delete(lane, kv),
+    };
+    let mut requests = batches(scanned.rest.iter().map(part).collect());
+    for request in &mut requests {
+        request.compares.push(txn::is_changed_at(crate::keys::job(&record.name), record.changed));
+    }
+    requests
 }
 
 fn delete_between(record: &JobRecord, first: &Bytes, last: &Bytes) -> Txn {

@@ -10,7 +10,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::count::Counts;
+use crate::keys::Group;
 pub use crate::rules::Rules;
+
+/// The [`Job::tasks`] of a queue, whose lanes divide all numbers among them.
+pub(crate) const QUEUE_TASKS: u32 = u32::MAX;
 
 /// A value that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,8 +93,12 @@ pub struct Job {
     /// The other lanes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_lanes: Vec<Lane>,
-    /// How many tasks it has.
+    /// How many tasks it has. A queue omits the field, so that release 0.5 cannot parse it and treat it as a job.
+    #[serde(default = "queue_tasks", skip_serializing_if = "is_queue_tasks")]
     pub tasks: u32,
+    /// How many tasks may wait, if it is a queue.
+    #[serde(default, skip_serializing_if = "is_usual")]
+    pub capacity: u64,
     /// The fingerprint of the task list: a submission can be resumed only with the same list.
     pub list: String,
     /// Priorities that its tasks have, in order.
@@ -142,6 +150,7 @@ impl Job {
             lane: lanes.next().expect("a job has a lane").name,
             more_lanes: lanes.collect(),
             tasks: 0,
+            capacity: 0,
             list: String::new(),
             priorities: Vec::new(),
             has_keys: false,
@@ -155,6 +164,12 @@ impl Job {
             schedule: None,
             report: None,
         }
+    }
+
+    /// Whether it is a [queue](crate::queue).
+    #[must_use]
+    pub fn is_queue(&self) -> bool {
+        self.tasks == QUEUE_TASKS
     }
 
     /// Whether both were submitted with the same rules, at whatever times.
@@ -207,6 +222,9 @@ impl Task {
     /// # Errors
     /// The value is malformed.
     pub fn decode(kv: &KeyValue, past: &TaskHistory) -> Result<Self, Damaged> {
+        if past.queued.is_some() {
+            return Ok(Self { payload: kv.value.clone(), ..Self::default() });
+        }
         let (head, payload) = split_body::<TaskHead>(kv)?;
         Ok(Self { payload, target: head.target, key: past.key.clone(), priority: past.priority })
     }
@@ -231,9 +249,44 @@ pub struct TaskHistory {
     /// 0 to 9, 0 first.
     #[serde(skip_serializing_if = "is_first")]
     pub priority: u8,
+    /// Set for the tasks of queues.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queued: Option<Queued>,
+}
+
+/// What the key of a task in a queue consists of.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Queued {
+    /// The task's ID.
+    pub id: String,
+    /// When it is due, in milliseconds since 1970; once it has finished, a revision before that.
+    pub position: u64,
+}
+
+/// Leads from the ID of a task in a queue to the key of its state. A claim does not change it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) state: Group,
+    pub(crate) past: TaskHistory,
 }
 
 impl TaskHistory {
+    /// The ID of a task in a queue.
+    #[must_use]
+    pub fn id(&self) -> Option<&str> {
+        self.queued.as_ref().map(|queued| queued.id.as_str())
+    }
+
+    /// The same history at another [`Queued::position`], if it has one.
+    #[must_use]
+    pub fn at(&self, position: u64) -> Self {
+        let mut past = self.clone();
+        if let Some(queued) = &mut past.queued {
+            queued.position = position;
+        }
+        past
+    }
+
     /// The number of attempts so far.
     #[must_use]
     pub fn tries(&self) -> u32 {
@@ -276,6 +329,15 @@ pub struct Committed {
     /// Runs before it.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub tries: u32,
+}
+
+fn queue_tasks() -> u32 {
+    QUEUE_TASKS
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
+fn is_queue_tasks(tasks: &u32) -> bool {
+    *tasks == QUEUE_TASKS
 }
 
 fn is_usual<T: Default + PartialEq>(value: &T) -> bool {
@@ -324,7 +386,7 @@ pub fn split_body<T: DeserializeOwned>(kv: &KeyValue) -> Result<(T, Bytes), Dama
     Ok((head, kv.value.slice(end + 1..)))
 }
 
-fn damaged(key: &Bytes, reason: &dyn std::fmt::Display) -> Damaged {
+pub(crate) fn damaged(key: &Bytes, reason: &dyn std::fmt::Display) -> Damaged {
     Damaged { key: String::from_utf8_lossy(key).into_owned(), reason: reason.to_string() }
 }
 

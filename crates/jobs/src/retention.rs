@@ -1,16 +1,17 @@
-//! Decides when ended jobs and abandoned submissions are removed.
+//! Decides when ended jobs, abandoned submissions and the finished tasks of queues are removed.
 //!
 //! Invariant: no change of a wall clock shortens a retention. A job's age is measured in *uptime*: the monotonic time
 //! that successive leaders have counted, and pass on in the key [`keys::uptime`]. Time that no leader has saved is
 //! lost, which keeps jobs longer. Every saved value understates all ages, so it does not matter which leader's is last.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Revision;
 use mvcc::{KeyValue, Txn};
 use serde::{Deserialize, Serialize};
 
 use crate::agenda::Agenda;
+use crate::queue::expiry::Sweep;
 use crate::reaper::Jobs;
 use crate::record::{Damaged, Job, JobRecord, JobState, decode, encode};
 use crate::{keys, txn};
@@ -25,6 +26,8 @@ const PRECISION: u64 = 8;
 const SAVE_INTERVAL_MS: (u64, u64) = (60_000, 3_600_000);
 /// A short retention shortens the interval, down to this.
 const SAVE_INTERVAL_MS_MIN: u64 = 1000;
+/// The bounds of the interval between the sweeps of a queue, which follows its retention.
+const SWEEP_INTERVAL_MS: (u64, u64) = (1000, 600_000);
 /// The delay after a failed removal.
 const RETRY_BACKOFF_MS: u64 = 10_000;
 
@@ -94,6 +97,10 @@ pub struct Retention {
     tracked: Agenda<Tracked>,
     /// The uptime at which the first job expires that is not tracked.
     untracked_due_ms: Option<u64>,
+    /// The queues, by the uptime at which they are read next, each with its sweep if that has begun.
+    sweeps: Agenda<Option<Sweep>>,
+    /// The retentions of the queues that may have finished tasks. The others do not need the uptime.
+    keeping_ms: BTreeMap<String, u64>,
 }
 
 impl Retention {
@@ -108,11 +115,18 @@ impl Retention {
             newest: Revision(0),
             tracked: Agenda::default(),
             untracked_due_ms: None,
+            sweeps: Agenda::default(),
+            keeping_ms: BTreeMap::new(),
         }
     }
 
-    /// Tracks a job that was read before `now`, if it is in a state that expires.
+    /// Tracks a job that was read before `now`, if it is a queue or in a state that expires.
     pub fn insert(&mut self, record: &JobRecord, now: Now) {
+        if record.job.is_queue() && record.job.state != JobState::Removing {
+            self.sweeps.insert(&record.name, 0, None);
+            self.keeping_ms.insert(record.name.clone(), record.job.rules.keep_ms);
+            return;
+        }
         let Some(retention_ms) = retention_ms(&record.job) else { return self.remove(&record.name) };
         let uptime_ms = self.uptime_ms(now);
         let mark = self.uptime.marks.iter().find(|(revision, _)| *revision >= record.changed.0);
@@ -130,12 +144,16 @@ impl Retention {
     /// Forgets a job.
     pub fn remove(&mut self, name: &str) {
         self.tracked.remove(name);
+        self.sweeps.remove(name);
+        self.keeping_ms.remove(name);
     }
 
     /// Forgets all jobs, before they are read again.
     pub fn clear(&mut self) {
         self.tracked = Agenda::default();
         self.untracked_due_ms = None;
+        self.sweeps = Agenda::default();
+        self.keeping_ms.clear();
     }
 
     /// Up to `count` expired jobs, except the ended ones whose outcome one of the `unfinished` jobs still needs.
@@ -165,10 +183,44 @@ impl Retention {
         self.untracked_due_ms.is_some_and(|due_ms| due_ms <= self.uptime_ms(now))
     }
 
-    /// Whether no job is in a state that expires.
+    /// The queue whose next page is due, with its sweep. Without [`Self::on_swept`], it starts again after a backoff.
+    pub fn take_sweep<'a>(&mut self, unfinished: &'a Jobs, now: Now) -> Option<(&'a JobRecord, Sweep)> {
+        let uptime_ms = self.uptime_ms(now);
+        let record = self.sweeps.due(uptime_ms).find_map(|name| unfinished.get(name))?;
+        let (_, begun) = self.sweeps.remove(&record.name)?;
+        self.sweeps.insert(&record.name, uptime_ms.saturating_add(RETRY_BACKOFF_MS), None);
+        Some((record, begun.unwrap_or_else(|| Sweep::new(record, self.horizon(record.job.rules.keep_ms, now)))))
+    }
+
+    /// A sweep has completed a page, which it read at the revision `read_at`. The other queues that are due come next.
+    pub fn on_swept(&mut self, record: &JobRecord, sweep: Sweep, read_at: Revision, now: Now) {
+        let uptime_ms = self.uptime_ms(now);
+        let keep_ms = record.job.rules.keep_ms;
+        self.newest = self.newest.max(read_at);
+        if sweep.request().is_some() {
+            return self.sweeps.insert(&record.name, uptime_ms, Some(sweep));
+        }
+        if sweep.has_kept() {
+            self.keeping_ms.insert(record.name.clone(), keep_ms);
+        } else {
+            self.keeping_ms.remove(&record.name);
+        }
+        // A task needs two sweeps: one dates it, and one deletes it.
+        let interval_ms = (keep_ms / PRECISION / 2).clamp(SWEEP_INTERVAL_MS.0, SWEEP_INTERVAL_MS.1);
+        self.sweeps.insert(&record.name, uptime_ms.saturating_add(interval_ms), None);
+    }
+
+    /// The last revision that is known to have at least this age.
+    fn horizon(&self, age_ms: u64, now: Now) -> Revision {
+        let uptime_ms = self.uptime_ms(now);
+        let mark = self.uptime.marks.iter().rfind(|(_, at_ms)| uptime_ms.saturating_sub(*at_ms) >= age_ms);
+        Revision(mark.map_or(0, |(revision, _)| *revision))
+    }
+
+    /// Whether no job or task is in a state that expires.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.tracked.is_empty() && self.untracked_due_ms.is_none()
+        self.tracked.is_empty() && self.untracked_due_ms.is_none() && self.keeping_ms.is_empty()
     }
 
     /// The step that saves the uptime if that is due, or deletes it if no job needs it.
@@ -178,7 +230,8 @@ impl Retention {
         }
         let leading_ms = now.monotonic_ms.saturating_sub(self.started_ms);
         let mut interval_ms = (leading_ms / PRECISION).clamp(SAVE_INTERVAL_MS.0, SAVE_INTERVAL_MS.1);
-        if let Some(retention_ms) = self.tracked.upcoming(self.uptime_ms(now)).and_then(|next| next.retention_ms) {
+        let next_job_ms = self.tracked.upcoming(self.uptime_ms(now)).and_then(|next| next.retention_ms);
+        if let Some(retention_ms) = self.keeping_ms.values().copied().chain(next_job_ms).min() {
             interval_ms = (retention_ms / PRECISION).clamp(SAVE_INTERVAL_MS_MIN, interval_ms);
         }
         if now.monotonic_ms.saturating_sub(self.saved_ms) < interval_ms {
@@ -217,7 +270,7 @@ mod tests {
 
     use super::*;
     use crate::lanes::spread;
-    use crate::record::Rules;
+    use crate::record::{QUEUE_TASKS, Rules};
 
     const HOUR: u64 = 3_600_000;
     const WEEK: u64 = 168 * HOUR;
@@ -280,6 +333,48 @@ mod tests {
         });
         assert!(fewest >= 168, "{fewest}");
         assert!(most <= 210, "{most}");
+    }
+
+    /// A queue with a retention of a week.
+    fn queue() -> Jobs {
+        let mut record = ended(0, 0);
+        record.job.state = JobState::Open;
+        record.job.tasks = QUEUE_TASKS;
+        Jobs::from([(record.name.clone(), record)])
+    }
+
+    #[test]
+    fn tasks_are_dated_by_uptime_across_daily_restarts() {
+        let mut stored = None;
+        let mut retention = Retention::new(None, at(0));
+        let record = queue().remove("0").unwrap();
+        // Each hour has one revision, and the wall clock is useless.
+        for hour in 0..1000 {
+            let now = Now { monotonic_ms: hour % 24 * HOUR, unix_ms: hour % 7 * YEAR };
+            if now.monotonic_ms == 0 {
+                retention = Retention::new(stored.as_ref().map(|kv| Uptime::read(kv).unwrap()), now);
+                retention.insert(&record, now);
+            }
+            retention.on_swept(&record, Sweep::new(&record, Revision(0)), Revision(hour.cast_signed()), now);
+            stored = retention.maybe_save(now).as_ref().map(saved).or(stored);
+            let kept_hours = hour - retention.horizon(WEEK, now).0.unsigned_abs();
+            assert!((hour.min(168)..=210).contains(&kept_hours), "{kept_hours} at {hour}");
+        }
+    }
+
+    #[test]
+    fn a_queue_without_finished_tasks_is_rarely_read_and_causes_no_write() {
+        let jobs = queue();
+        let mut retention = Retention::new(None, at(0));
+        retention.insert(&jobs["0"], at(0));
+        while let Some((record, mut sweep)) = retention.take_sweep(&jobs, at(0)) {
+            assert_eq!(sweep.step(mvcc::TxnResult::default()), None);
+            retention.on_swept(record, sweep, Revision(5), at(0));
+        }
+        assert!(retention.take_sweep(&jobs, at(SWEEP_INTERVAL_MS.1 - 1)).is_none());
+        assert_eq!(retention.maybe_save(at(HOUR)), None);
+        assert!(retention.take_sweep(&jobs, at(HOUR)).is_some());
+        assert!(retention.take_sweep(&jobs, at(HOUR + RETRY_BACKOFF_MS)).is_some(), "a failed sweep is repeated");
     }
 
     #[test]

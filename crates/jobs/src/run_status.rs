@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use base::Revision;
 use base::planted::{Defect, planted};
-use mvcc::{KeyValue, OpOutcome, OpResult, Txn, TxnResult};
+use mvcc::{KeyValue, Op, Txn, TxnResult};
 
-use crate::keys::{Entry, LaneKeys, State};
+use crate::batch::PARTS_MAX;
+use crate::keys::{self, Entry, Group, LaneKeys, State};
 use crate::record::{Committed, JobRecord, split_body};
 use crate::task::Run;
 use crate::txn;
@@ -40,26 +41,36 @@ impl RunStatus {
     }
 }
 
-/// Reads the running and the committed runs of these tasks.
-pub fn request(record: &JobRecord, tasks: impl Iterator<Item = u32>) -> Txn {
-    let reads =
-        |task| [State::Running, State::Committed].map(|state| txn::get(record.lane_of(task).state(&state, task)));
-    txn::always(tasks.flat_map(reads).collect())
+/// Reads whether these runs, each a task and a token, are running or committed.
+pub fn request(record: &JobRecord, runs: impl Iterator<Item = (u32, Revision)>) -> Txn {
+    let mut reads = Vec::new();
+    for (task, token) in runs {
+        let lane = record.lane_of(task);
+        reads.push(txn::get(lane.state(&State::Running, task)));
+        if lane.is_queue() {
+            // The ID is unknown, but only the claims of one batch share a token.
+            let prefix = lane.queued(Group::Committed, token.0.unsigned_abs(), "");
+            reads.push(Op::Range(txn::first_of(prefix, PARTS_MAX)));
+        } else {
+            reads.push(txn::get(lane.state(&State::Committed, task)));
+        }
+    }
+    txn::always(reads)
 }
 
-/// Parses the response to [`request`]. All other runs of those tasks are lost.
+/// Parses the response to [`request`]. It may include other runs. Requested runs that it lacks are lost.
 #[must_use]
 pub fn read(record: &JobRecord, result: TxnResult) -> RunStatuses {
-    let run_status = |response: OpOutcome| match response.result {
-        OpResult::Range(found) => decode(record, found.kvs.first()?),
-        OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
-    };
-    result.responses.into_iter().filter_map(run_status).collect()
+    txn::ranges(result).flat_map(|found| found.kvs).filter_map(|kv| decode(record, &kv)).collect()
 }
 
 /// Decodes a state key into the run that it describes and the status of that run.
 fn decode(record: &JobRecord, kv: &KeyValue) -> Option<((u32, Revision), RunStatus)> {
-    let Entry::State(state, index) = record.lane_keys().iter().find_map(|lane| lane.read(&kv.key))? else {
+    let lanes = record.lane_keys();
+    if let Some((_, token, id)) = lanes.iter().find_map(|lane| lane.read_queued(&kv.key)) {
+        return Some(((keys::number_of(&id), Revision(token.cast_signed())), RunStatus::Committed));
+    }
+    let Entry::State(state, index) = lanes.iter().find_map(|lane| lane.read(&kv.key))? else {
         return None;
     };
     if state == State::Running {

@@ -10,8 +10,10 @@ use base::planted::{Defect, planted};
 use bytes::Bytes;
 use mvcc::{Compare, KeyValue, Op, OpResult, Txn, TxnResult};
 
-use crate::keys::{Entry, LaneKeys, Repeated, State};
-use crate::record::{Committed, Damaged, Holder, Slots, Task, TaskHistory, decode, encode, split_body, with_body};
+use crate::keys::{Entry, Group, LaneKeys, Repeated, State};
+use crate::record::{
+    Committed, Damaged, Holder, Queued, Slots, Status, Task, TaskHistory, decode, encode, split_body, with_body,
+};
 use crate::txn;
 
 /// Maximum changes, and maximum conditions, that a task may commit with its result.
@@ -38,6 +40,9 @@ impl IdleTask {
     /// # Errors
     /// The value is malformed.
     pub fn read(lane: &LaneKeys, kv: &KeyValue) -> Result<Option<Self>, Damaged> {
+        if lane.is_queue() {
+            return Ok(Self::read_queued(lane, kv));
+        }
         let Some(Entry::State(state, index)) = lane.read(&kv.key) else { return Ok(None) };
         if matches!(state, State::Running | State::Committed) {
             return Ok(None);
@@ -45,8 +50,42 @@ impl IdleTask {
         Ok(Some(Self { index, state, changed: kv.mod_revision, past: decode(kv)? }))
     }
 
+    /// The key suffices to run the task, so a damaged value only becomes its last error.
+    pub(crate) fn read_queued(lane: &LaneKeys, kv: &KeyValue) -> Option<Self> {
+        let (group, position, id) = lane.read_queued(&kv.key)?;
+        let past = decode::<TaskHistory>(kv)
+            .unwrap_or_else(|damaged| TaskHistory { error: damaged.to_string(), ..TaskHistory::default() });
+        Self::queued(group, Queued { id, position }, kv.mod_revision, past)
+    }
+
+    /// A task of a queue, if that state is an idle one.
+    pub(crate) fn queued(group: Group, queued: Queued, changed: Revision, past: TaskHistory) -> Option<Self> {
+        let state = match group {
+            Group::Ready => State::Ready { priority: 0 },
+            Group::Delayed => State::Delayed { until_ms: queued.position },
+            Group::Failed => State::Failed,
+            Group::Cancelled => State::Cancelled,
+            Group::Blocked | Group::Running | Group::Committed => return None,
+        };
+        let index = crate::keys::number_of(&queued.id);
+        Some(Self { index, state, changed, past: TaskHistory { key: None, priority: 0, queued: Some(queued), ..past } })
+    }
+
+    /// The key of its state.
+    #[must_use]
+    pub fn key(&self, lane: &LaneKeys) -> Bytes {
+        match &self.past.queued {
+            Some(queued) => lane.queued(self.state.group(), queued.position, &queued.id),
+            None => lane.state(&self.state, self.index),
+        }
+    }
+
+    fn read_task(&self, lane: &LaneKeys) -> Op {
+        txn::get(self.past.id().map_or_else(|| lane.task(self.index), |id| lane.payload(id)))
+    }
+
     fn is_unchanged(&self, lane: &LaneKeys) -> Compare {
-        txn::is_changed_at(lane.state(&self.state, self.index), self.changed)
+        txn::is_changed_at(self.key(lane), self.changed)
     }
 }
 
@@ -86,6 +125,20 @@ impl Run {
         lane.state(&State::Running, self.index)
     }
 
+    /// The name of its task, which is the same in every run.
+    #[must_use]
+    pub fn name(&self, job: &str) -> String {
+        format!("{job}/{}", label(self.index, &self.holder.past))
+    }
+
+    /// The key that its commit creates.
+    pub(crate) fn committed_key(&self, lane: &LaneKeys) -> Bytes {
+        match self.holder.past.id() {
+            Some(id) => lane.queued(Group::Committed, self.token.0.unsigned_abs(), id),
+            None => lane.state(&State::Committed, self.index),
+        }
+    }
+
     fn is_held(&self, lane: &LaneKeys) -> Compare {
         txn::is_created_at(self.key(lane), self.token)
     }
@@ -123,7 +176,7 @@ pub fn may_claim(lane: &LaneKeys, session: &str) -> [Compare; 2] {
 pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
     let mut txn = claim(lane, idle, holder);
     txn.compares.extend(may_claim(lane, &holder.session));
-    txn.failure = vec![txn::get(lane.state(&State::Running, idle.index)), txn::get(lane.task(idle.index))];
+    txn.failure = vec![txn::get(lane.state(&State::Running, idle.index)), idle.read_task(lane)];
     txn
 }
 
@@ -132,7 +185,11 @@ pub fn claim_again(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
 pub fn claim(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
     let running = lane.state(&State::Running, idle.index);
     let mut compares = vec![idle.is_unchanged(lane)];
-    let mut success = vec![txn::delete(lane.state(&idle.state, idle.index)), txn::put(running, encode(holder))];
+    if idle.past.queued.is_some() {
+        // Another task may have the same number.
+        compares.push(txn::is_absent(running.clone()));
+    }
+    let mut success = vec![txn::delete(idle.key(lane)), txn::put(running, encode(holder))];
     let name = format!("{}/{:08x}", lane.job(), idle.index);
     let job_slot = holder.slots.job.map(|number| lane.job_slot(number));
     let key_slot = holder.slots.key.zip(idle.past.key.as_ref()).map(|(number, key)| lane.key_slot(key, number));
@@ -140,7 +197,7 @@ pub fn claim(lane: &LaneKeys, idle: &IdleTask, holder: &Holder) -> Txn {
         compares.push(txn::is_absent(slot.clone()));
         success.push(txn::put(slot, Bytes::from(name.clone())));
     }
-    success.push(txn::get(lane.task(idle.index)));
+    success.push(idle.read_task(lane));
     Txn { compares, success, failure: Vec::new() }
 }
 
@@ -154,29 +211,40 @@ pub fn claimed(
     revision: Revision,
     result: &TxnResult,
 ) -> Result<Option<Run>, Damaged> {
-    let mut found = ranges(result);
-    if result.succeeded {
-        let Some(stored) = found.next().flatten() else { return Err(missing(idle.index)) };
-        let task = Task::decode(stored, &idle.past)?;
-        return Ok(Some(Run { index: idle.index, token: revision, changed: revision, holder: holder.clone(), task }));
-    }
-    let (running, stored) = (found.next().flatten(), found.next().flatten());
-    let Some(running) = running else { return Ok(None) };
-    let mut run = Run::read(idle.index, running)?;
-    // The same session and time mean that this very claim succeeded, and only its response was lost.
-    if run.holder != *holder {
-        return Ok(None);
-    }
-    run.task = Task::decode(stored.ok_or_else(|| missing(idle.index))?, &idle.past)?;
+    let Some(mut run) = claimed_run(idle, holder, revision, result)? else { return Ok(None) };
+    let Some(stored) = ranges(result).last().flatten() else {
+        return Err(Damaged {
+            key: format!("task {}", label(idle.index, &idle.past)),
+            reason: "it is missing".to_owned(),
+        });
+    };
+    run.task = Task::decode(stored, &idle.past)?;
     Ok(Some(run))
 }
 
-fn missing(index: u32) -> Damaged {
-    Damaged { key: format!("task {index:08x}"), reason: "it is missing".to_owned() }
+/// Like [`claimed`], without the task itself.
+pub(crate) fn claimed_run(
+    idle: &IdleTask,
+    holder: &Holder,
+    revision: Revision,
+    result: &TxnResult,
+) -> Result<Option<Run>, Damaged> {
+    if result.succeeded {
+        let holder = holder.clone();
+        return Ok(Some(Run { index: idle.index, token: revision, changed: revision, holder, task: Task::default() }));
+    }
+    let stored = ranges(result).next().flatten().map(|running| Run::read(idle.index, running)).transpose()?;
+    // The same session and time mean that this very claim succeeded, and only its response was lost.
+    Ok(stored.filter(|run| run.holder == *holder))
+}
+
+/// How users know a task within its job: by its ID, or else by its number.
+pub(crate) fn label(index: u32, past: &TaskHistory) -> String {
+    past.id().map_or_else(|| format!("{index:08x}"), str::to_owned)
 }
 
 /// The first key-value pair of each read in a response.
-fn ranges(result: &TxnResult) -> impl Iterator<Item = Option<&KeyValue>> {
+pub(crate) fn ranges(result: &TxnResult) -> impl Iterator<Item = Option<&KeyValue>> {
     result.responses.iter().filter_map(|response| match &response.result {
         OpResult::Range(range) => Some(range.kvs.first()),
         OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
@@ -188,7 +256,7 @@ fn ranges(result: &TxnResult) -> impl Iterator<Item = Option<&KeyValue>> {
 pub struct Changes {
     /// All must hold, or nothing is written.
     pub conditions: Vec<Compare>,
-    /// Puts and deletes of the user's keys.
+    /// Puts and deletes of the user's keys. The steps that add tasks to queues are appended after the check.
     pub ops: Vec<Op>,
 }
 
@@ -230,18 +298,32 @@ impl Changes {
 /// Writes the result of a run, and its changes: `r` becomes `c`.
 #[must_use]
 pub fn commit(lane: &LaneKeys, run: &Run, result: &[u8], changes: &Changes) -> Txn {
-    let committed = lane.state(&State::Committed, run.index);
+    let committed = run.committed_key(lane);
     let head = Committed { token: run.token.0, tries: run.holder.past.tries() };
     let mut ops = run.leave(lane);
-    ops.push(txn::put(committed.clone(), with_body(&head, result)));
-    ops.extend(changes.ops.iter().cloned());
+    let mut compares = vec![run.is_held(lane)];
+    if let Some(id) = run.holder.past.id() {
+        let status = Status { state: Group::Committed, past: run.holder.past.at(run.token.0.unsigned_abs()) };
+        ops.push(txn::put(committed.clone(), with_body(&head, &[])));
+        ops.push(txn::put(lane.status(id), with_body(&status, result)));
+        // Adding its own ID has no effect, but the store would refuse two puts of the status.
+        let is_new = txn::is_absent(lane.payload(id));
+        let adds_itself = |op: &Op| matches!(op, Op::Txn(addition) if addition.compares.contains(&is_new));
+        ops.extend(changes.ops.iter().filter(|op| !adds_itself(op)).cloned());
+        if planted(Defect::CommitWithoutToken) {
+            compares.clear();
+        }
+    } else {
+        ops.push(txn::put(committed.clone(), with_body(&head, result)));
+        ops.extend(changes.ops.iter().cloned());
+    }
     ops.extend(run.next_in_line(lane));
     let success = if changes.conditions.is_empty() {
         ops
     } else {
         vec![Op::Txn(Txn { compares: changes.conditions.clone(), success: ops, failure: Vec::new() })]
     };
-    Txn { compares: vec![run.is_held(lane)], success, failure: vec![txn::get(committed)] }
+    Txn { compares, success, failure: vec![txn::get(committed)] }
 }
 
 /// The outcome of a report.
@@ -284,13 +366,31 @@ fn next_in_line(lane: &LaneKeys, result: &TxnResult) -> Result<Option<IdleTask>,
 #[must_use]
 pub fn put_back(lane: &LaneKeys, run: &Run, to: &State, past: &TaskHistory) -> Txn {
     let mut success = run.leave(lane);
-    success.push(txn::put(lane.state(to, run.index), encode(past)));
-    if matches!(to, State::Delayed { .. }) {
+    if Group::OPEN.contains(&to.group()) {
+        success.extend(enter(lane, run.index, to, past));
+    } else {
+        success.extend(enter(lane, run.index, to, &past.at(run.token.0.unsigned_abs())));
+    }
+    if matches!(to, State::Delayed { .. }) && past.queued.is_none() {
         let reason = if past.losses > run.holder.past.losses { Repeated::AfterLoss } else { Repeated::AfterError };
         success.push(txn::put(lane.repeated(reason, run.index, run.token), Bytes::new()));
     }
     success.extend(run.next_in_line(lane));
     Txn { compares: vec![run.is_held(lane)], success, failure: Vec::new() }
+}
+
+/// Writes the state of a task that becomes idle. In a queue, it takes the position in `past`, unless it is delayed.
+pub(crate) fn enter(lane: &LaneKeys, index: u32, to: &State, past: &TaskHistory) -> Vec<Op> {
+    let Some(queued) = &past.queued else { return vec![txn::put(lane.state(to, index), encode(past))] };
+    let position = if let State::Delayed { until_ms } = to { *until_ms } else { queued.position };
+    let status = Status { state: to.group(), past: past.at(position) };
+    let mut ops = vec![txn::put(lane.status(&queued.id), with_body(&status, &[]))];
+    if planted(Defect::RetryNotQueued) && status.state == Group::Delayed && past.tries() > 0 {
+        return ops;
+    }
+    let value = encode(&TaskHistory { queued: None, ..status.past });
+    ops.push(txn::put(lane.queued(to.group(), position, &queued.id), value));
+    ops
 }
 
 /// Parses the response to [`put_back`].
@@ -354,8 +454,8 @@ pub fn stored_run(run: &Run, result: &TxnResult) -> Result<Option<Run>, Damaged>
 /// Changes the state of an idle task.
 #[must_use]
 pub fn shift(lane: &LaneKeys, idle: &IdleTask, to: &State, past: &TaskHistory) -> Txn {
-    let ops =
-        vec![txn::delete(lane.state(&idle.state, idle.index)), txn::put(lane.state(to, idle.index), encode(past))];
+    let mut ops = vec![txn::delete(idle.key(lane))];
+    ops.extend(enter(lane, idle.index, to, past));
     Txn { compares: vec![idle.is_unchanged(lane)], success: ops, failure: Vec::new() }
 }
 

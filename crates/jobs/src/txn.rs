@@ -3,7 +3,9 @@
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 pub use mvcc::end_of_prefix as end_of;
-use mvcc::{Compare, CompareResult, CompareTarget, DeleteRange, Op, Put, RangeRequest, Txn};
+use mvcc::{
+    Compare, CompareResult, CompareTarget, DeleteRange, Op, OpResult, Put, RangeRequest, RangeResult, Txn, TxnResult,
+};
 
 fn compare(key: Bytes, result: CompareResult, target: CompareTarget) -> Compare {
     Compare { key, range_end: Bytes::new(), result, target }
@@ -82,6 +84,20 @@ pub fn first(key: Bytes, range_end: Bytes, limit: usize) -> RangeRequest {
 pub fn first_of(prefix: Bytes, limit: usize) -> RangeRequest {
     let range_end = end_of(&prefix);
     first(prefix, range_end, limit)
+}
+
+/// Like [`first`], but does not count the rest of the range. Only for the read-only requests of queues.
+#[must_use]
+pub fn uncounted(key: Bytes, range_end: Bytes, limit: usize) -> RangeRequest {
+    RangeRequest { skips_count: true, ..first(key, range_end, limit) }
+}
+
+/// The results of the reads in a response, in order.
+pub(crate) fn ranges(result: TxnResult) -> impl Iterator<Item = RangeResult> {
+    result.responses.into_iter().filter_map(|response| match response.result {
+        OpResult::Range(range) => Some(range),
+        OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
+    })
 }
 
 /// Operations without a condition.

@@ -23,8 +23,10 @@ use base::{Prng, Revision};
 use bytes::Bytes;
 
 pub use self::effect::{Effect, End, StopReason, StoreResponse};
+use self::scan::Scan;
+use crate::candidates::{SlotUsage, WINDOW};
 use crate::keys::LaneKeys;
-use crate::queue::{QueueScan, SlotUsage, WINDOW};
+use crate::queue::window::{self, Window};
 use crate::record::{Holder, JobRecord};
 use crate::task::{IdleTask, Run};
 
@@ -115,7 +117,9 @@ pub struct WorkerPool {
     steps: VecDeque<PendingStep>,
     sent: BTreeMap<u64, Vec<PendingStep>>,
     next_batch: u64,
-    scan: Option<QueueScan>,
+    scan: Option<Scan>,
+    /// Present if the job is a queue.
+    window: Option<Window>,
     scanned_ms: Option<u64>,
     scan_pause_ms: u64,
     next_due_ms: Option<u64>,
@@ -123,6 +127,8 @@ pub struct WorkerPool {
     wall_ahead_ms: i64,
     blocked_from: Bytes,
     is_woken: bool,
+    /// A claim in a queue has failed since the last scan began. Its task may still wait, without a further change.
+    has_lost_claim: bool,
     resume_ms: u64,
     retry_ms: u64,
     is_closing: bool,
@@ -138,6 +144,7 @@ impl WorkerPool {
     #[must_use]
     pub fn new(record: JobRecord, lane: LaneKeys, seed: u64, poll_interval_ms: u64) -> Self {
         Self {
+            window: record.job.is_queue().then(|| Window::new(lane.clone(), CHECK_MS, poll_interval_ms)),
             lane,
             record,
             prng: Prng::new(seed),
@@ -165,6 +172,7 @@ impl WorkerPool {
             wall_ahead_ms: 0,
             blocked_from: Bytes::new(),
             is_woken: false,
+            has_lost_claim: false,
             resume_ms: 0,
             retry_ms: *RETRY_MS.start(),
             is_closing: false,
@@ -220,15 +228,15 @@ impl WorkerPool {
         if self.is_full || self.is_closing { 0 } else { self.queue.len() }
     }
 
+    /// In a queue, when the task became due that one more worker would get.
+    pub(crate) fn waiting_since_ms(&self) -> Option<u64> {
+        self.queue.get(self.free())?.past.queued.as_ref().map(|queued| queued.position)
+    }
+
     /// The number of tasks held or being claimed.
     #[must_use]
     pub fn busy(&self) -> usize {
         self.held.len() + self.claiming.len()
-    }
-
-    /// Notifies the pool that the job has changed.
-    pub fn wake(&mut self) {
-        self.is_woken = true;
     }
 
     /// Whether this pool still holds the run.
@@ -365,9 +373,8 @@ impl WorkerPool {
                     .next_due_ms
                     .map_or(u64::MAX, |due| due.saturating_sub_signed(self.wall_ahead_ms))
                     .max(last_scan_ms + self.scan_pause_ms);
-                next = next
-                    .min(due)
-                    .min(last_scan_ms + if is_urgent { self.scan_pause_ms } else { self.poll_interval_ms });
+                next =
+                    next.min(due).min(last_scan_ms + if is_urgent { self.scan_pause_ms } else { self.idle_pause_ms() });
             }
             next = next.max(self.resume_ms);
         }
@@ -379,6 +386,11 @@ impl WorkerPool {
             next = next.min(self.idle_since_ms + SESSION_IDLE_MS + 1);
         }
         next
+    }
+
+    /// How long the pool waits for a wake-up before it scans anyway.
+    fn idle_pause_ms(&self) -> u64 {
+        if self.has_lost_claim { *SCAN_PAUSE_MS.end() } else { self.poll_interval_ms }
     }
 
     fn push(&mut self, step: Step) {
@@ -405,7 +417,8 @@ impl WorkerPool {
     }
 
     fn wants_tasks(&self) -> bool {
-        let enough = if self.has_more { WINDOW / 4 } else { 1 };
+        let scanned = if self.window.is_some() { window::TASKS_MAX } else { WINDOW };
+        let enough = if self.has_more { scanned / 4 } else { 1 };
         (self.free() > 0 || self.always_scans) && (self.is_full || self.queue.len() < enough)
     }
 
@@ -423,6 +436,10 @@ impl WorkerPool {
     }
 
     fn needs_session(&self) -> bool {
+        // Opening one takes two writes, for which a new task of a queue should not wait.
+        if self.window.is_some() && !self.is_closing && (self.idle_workers > 0 || self.always_scans) {
+            return true;
+        }
         !self.held.is_empty() || !self.claiming.is_empty() || self.free() > 0 && !self.queue.is_empty()
     }
 

@@ -168,8 +168,10 @@ impl Releases {
 /// A job whose workers are among the clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobWork {
-    /// How many tasks it has.
+    /// How many tasks it has. A queue gets at least this many additions, and more while the faults last.
     pub tasks: u32,
+    /// Whether it is a queue. Set by [`Config::with_queue`].
+    pub is_queue: bool,
     /// A planted defect: results are written without checking which worker holds the task.
     pub ignores_tokens: bool,
 }
@@ -344,6 +346,13 @@ impl Config {
     #[must_use]
     pub fn with_users(self) -> Self {
         Self { has_users: !self.imports && self.job.is_none(), ..self }
+    }
+
+    /// Adds the producers and workers of a queue, which needs the current release.
+    #[must_use]
+    pub fn with_queue(self) -> Self {
+        let job = Some(JobWork { tasks: 20, is_queue: true, ignores_tokens: false });
+        Self { job, has_users: false, releases: Releases::CURRENT, ..self }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation

@@ -85,6 +85,10 @@ error_codes! {
     QuotaExceeded = "quota-exceeded",
     /// The cluster is fenced for a switch to its standby, and accepts no writes.
     Fenced = "fenced",
+    /// The transaction adds a task to a queue that is at its capacity.
+    QueueFull = "queue-full",
+    /// The request uses a queue, but the cluster version is below 6.
+    QueuesUnsupported = "queues-unsupported",
 }
 
 impl ErrorCode {

@@ -263,6 +263,13 @@ methods! {
     JobsChange => { access: Request, effect: Write },
     JobsResults => { access: Request, effect: Read },
     JobsTime => { access: User, effect: Read },
+    // Repeating it is harmless.
+    QueuesOpen => { access: Request, effect: Read },
+    QueuesBacklog => { access: Request, effect: Read },
+    QueuesGetTask => { access: Request, effect: Read, long: true },
+    QueuesCancelTask => { access: Request, effect: Write },
+    QueuesRetryTask => { access: Request, effect: Write },
+    QueuesListFailed => { access: Request, effect: Read },
     HealthCheck => { access: Open, effect: Read },
     HealthWatch => { access: Open, effect: Read },
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
+use crate::raw::additions::is_addition;
 use crate::raw::records::{CommitError, refusal_code};
 use crate::raw::requests::{joined, random, revision};
 use crate::raw::{AttemptError, Call, CallError, Connection};
@@ -160,12 +161,13 @@ impl Commits {
     }
 }
 
-/// A deleted range counts as its first key.
+/// A deleted range counts as its first key. The key of an addition comes last, because its task may be stored in
+/// another partition.
 fn shortest_written_key(txn: &TxnRequest) -> Bytes {
     let keys = txn.success.iter().filter_map(|operation| match &operation.request {
-        Some(Request::RequestPut(put)) => Some(&put.key),
-        Some(Request::RequestDeleteRange(delete)) => Some(&delete.key),
+        Some(Request::RequestPut(put)) => Some((is_addition(put), &put.key)),
+        Some(Request::RequestDeleteRange(delete)) => Some((false, &delete.key)),
         _ => None,
     });
-    keys.min_by_key(|key| key.len()).cloned().unwrap_or_default()
+    keys.min_by_key(|(adds_task, key)| (*adds_task, key.len())).map(|(_, key)| key.clone()).unwrap_or_default()
 }

@@ -9,7 +9,7 @@ use api::sinew::v1::ProgressResponse;
 use tonic::{Code, Status};
 
 use crate::raw::server_error::{ServerError, is_transient};
-use crate::raw::{AttemptError, CallError};
+use crate::raw::{AttemptError, CallError, additions};
 
 /// Any error of an application.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -63,12 +63,18 @@ pub enum ErrorKind {
     },
     /// The request or its response exceeds a limit.
     TooLarge,
-    /// The lease or the job does not exist.
+    /// The lease, job, queue or task does not exist.
     NotFound,
     /// The job has ended with failed or cancelled tasks.
     JobFailed,
     /// The cluster has refused the request for another reason; see [`Error::code`].
     Rejected,
+    /// The transaction adds a task to a queue that is at its capacity.
+    QueueFull,
+    /// The task of a queue has failed permanently.
+    TaskFailed,
+    /// The task of a queue was cancelled.
+    TaskCancelled,
 }
 
 impl Error {
@@ -113,6 +119,12 @@ impl Error {
         Self { message: format!("{}; {advice}", self.message), ..self }
     }
 
+    /// Explains the error of a server that knows nothing of queues.
+    pub(crate) fn about_queues(self) -> Self {
+        let is_unexplained = self.kind == ErrorKind::Unsupported && self.code.is_none();
+        if is_unexplained { self.with_advice(additions::UNSUPPORTED) } else { self }
+    }
+
     pub(crate) fn of_read(error: CallError) -> Self {
         error.cause.into()
     }
@@ -130,6 +142,10 @@ impl Error {
 #[doc(hidden)]
 impl From<AttemptError> for Error {
     fn from(error: AttemptError) -> Self {
+        // Additions are the only puts of this library that have `ignore_value`.
+        if error.server_error() == Some(ServerError::ValueProvided) {
+            return Self::new(ErrorKind::Unsupported, additions::UNSUPPORTED);
+        }
         let kind = match &error {
             AttemptError::Unreachable(_) => ErrorKind::Unavailable,
             AttemptError::Tls(_) => ErrorKind::Tls,
@@ -167,7 +183,8 @@ fn kind_of(status: &Status) -> ErrorKind {
         (Some(Own(ErrorCode::FenceLost)), _) => ErrorKind::FenceLost,
         (Some(Own(DeleteTooLarge | KeyTooLong | ReadTooLarge | ResponseDropped | ResponseTooLarge)), _)
         | (Some(RequestTooLarge | TooManyOperations), _) => ErrorKind::TooLarge,
-        (_, Code::Unimplemented) => ErrorKind::Unsupported,
+        (Some(Own(ErrorCode::QueueFull)), _) => ErrorKind::QueueFull,
+        (Some(Own(ErrorCode::QueuesUnsupported)), _) | (_, Code::Unimplemented) => ErrorKind::Unsupported,
         (_, Code::InvalidArgument) => ErrorKind::Invalid,
         (_, Code::NotFound) => ErrorKind::NotFound,
         _ if is_transient(status) => ErrorKind::Unavailable,

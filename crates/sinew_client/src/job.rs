@@ -31,12 +31,13 @@ pub struct Job {
     pub(crate) name: String,
     pub(crate) drains: bool,
     pub(crate) follows: bool,
+    pub(crate) is_queue: bool,
 }
 
 impl Client {
     /// A handle to the job with this name, without checking that it exists.
     pub fn job(&self, name: impl Into<String>) -> Job {
-        Job { client: self.clone(), name: name.into(), drains: false, follows: false }
+        Job { client: self.clone(), name: name.into(), drains: false, follows: false, is_queue: false }
     }
 
     /// Creates a job with a task for each payload, and the default settings. Submitting the same job again resumes an

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! A [`Client`] reads and writes keys, and creates everything else: a [`Transaction`], [`Watch`], [`Lease`], [`Lock`],
-//! [`Cache`], [`Registration`] or [`Job`].
+//! [`Cache`], [`Registration`], [`Job`] or [`Queue`].
 //!
 //! Invariants: a write is applied at most once, and its [`Error`] says whether it was. A server that would ignore a
 //! fence, a consistency level or a commit protocol never receives a request that depends on one.
@@ -33,6 +33,9 @@ mod lease;
 mod lock;
 mod notification;
 mod options;
+mod queue;
+mod queue_options;
+mod queued_task;
 #[doc(hidden)]
 pub mod raw;
 mod registration;
@@ -54,6 +57,9 @@ pub use lease::Lease;
 pub use lock::Lock;
 pub use notification::{Changes, Observer};
 pub use options::{Ack, CommitProtocol, Consistency};
+pub use queue::{Backlog, Queue};
+pub use queue_options::{Addition, QueueSettings};
+pub use queued_task::{FailedTasks, QueuedTask, TaskState, TaskStatus};
 pub use raw::scan::Scan;
 pub use raw::txn::Isolation;
 pub use raw::work_stream::Tally;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use api::ErrorCode;
 use api::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use api::mvccpb::KeyValue;
+use api::sinew::v1::TaskAddition;
 use bytes::Bytes;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
@@ -129,7 +130,10 @@ impl Client {
             CommitError::NotDone => ErrorKind::Conflict,
             CommitError::IdUsed(revision) => return Error::already_committed(id, revision),
             CommitError::IdClosed => ErrorKind::Rejected,
-            CommitError::TooLarge { .. } => ErrorKind::TooLarge,
+            CommitError::TooLarge { .. } => {
+                let advice = "if it adds tasks to queues, add at most 1,800, because each takes several operations";
+                return Error::new(ErrorKind::TooLarge, error.describe(prefix, id)).with_advice(advice);
+            }
         };
         Error::new(kind, error.describe(prefix, id))
     }
@@ -214,6 +218,10 @@ impl Transaction {
             Some(record) => Err(self.client().commit_error(CommitError::of_record(record), &id)),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn add_task(&mut self, addition: &TaskAddition) {
+        self.txn.add_task(addition);
     }
 
     pub(crate) async fn read_unguarded(&mut self, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {

@@ -1,4 +1,4 @@
-//! Runs the tasks of a job in tokio tasks. `raw::work_stream` receives and reports them.
+//! Runs the tasks of a job or a queue in tokio tasks. `raw::work_stream` receives and reports them.
 //!
 //! Invariant: every run produces one report, even if its handler panics or is stopped. A lost fence or a missing
 //! permission for the job ends the worker, and is not charged to its tasks.
@@ -27,12 +27,14 @@ use crate::transaction::{Transaction, Writer};
 const REPORT_BYTES_MAX: usize = 1_500_000;
 /// The part of an error message that is reported.
 const ERROR_BYTES_MAX: usize = 4096;
+/// How much of that the sources of an error may take.
+const SOURCES_BYTES_MAX: usize = 3072;
 
 /// One run of a task.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Task {
-    /// The same in every run: an idempotency key for other services.
+    /// The same in every run: an idempotency key for other services. In a queue, it is `QUEUE/ID`.
     pub id: String,
     /// As submitted.
     pub payload: Bytes,
@@ -108,6 +110,7 @@ impl Job {
         let executor = Arc::new(Executor {
             client: self.client.clone(),
             handler: Arc::new(move |task| Box::pin(handler(task))),
+            is_queue: self.is_queue,
             stopper: Stopper::default(),
             fault: OnceLock::new(),
         });
@@ -153,6 +156,7 @@ struct Handlers {
 struct Executor {
     client: Client,
     handler: Handler,
+    is_queue: bool,
     stopper: Stopper,
     /// The error of the worker, once its other runs are reported.
     fault: OnceLock<Error>,
@@ -226,8 +230,11 @@ impl Executor {
             }
             return Report::Release(run);
         }
-        let report = execute(Arc::clone(&self.handler), run, task).await;
-        report.unwrap_or_else(|error| failed(run, &error.to_string(), false))
+        match execute(Arc::clone(&self.handler), run, task).await {
+            Ok(report) => report,
+            Err(error) if self.is_queue => failed(run, &with_sources(&*error), false),
+            Err(error) => failed(run, &error.to_string(), false),
+        }
     }
 
     /// A member of release 0.5 ignores the fences of a stream, and keeps assigning tasks.
@@ -271,6 +278,19 @@ async fn execute(handler: Handler, run: pb::Run, task: Task) -> Result<Report, B
         return Ok(failed(run, &reason, true));
     }
     Ok(report)
+}
+
+/// The error on one line, and then its sources. If they are too long, the root cause is kept.
+fn with_sources(error: &dyn std::error::Error) -> String {
+    let mut message = error.to_string().replace('\n', " ");
+    let chain = std::iter::successors(error.source(), |cause| cause.source());
+    let sources = chain.map(|cause| format!("caused by: {cause}")).collect::<Vec<_>>().join("\n");
+    if sources.is_empty() {
+        return message;
+    }
+    let end = &sources[sources.floor_char_boundary(sources.len().saturating_sub(SOURCES_BYTES_MAX))..];
+    message.truncate(message.floor_char_boundary(ERROR_BYTES_MAX - end.len() - 1));
+    format!("{message}\n{end}")
 }
 
 fn failed(run: pb::Run, error: &str, is_final: bool) -> Report {

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::options::Options;
 use super::{
-    backup, distance, edge, elastic, failover, floods, kubernetes, leases, limits, ranges, recovery, scale_out, size,
+    backup, distance, edge, elastic, failover, floods, kubernetes, leases, limits, queues, ranges, recovery, scale_out,
+    size,
 };
 use crate::cluster::clear;
 use crate::conformance::{console, run_command};
@@ -45,6 +46,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("recovery", "the rate ten seconds after a disturbance", recovery::rates),
     Scenario::new("limits", "the cost and the accuracy of rates and quotas", limits::measure),
     Scenario::new("backup", "the lag and the cost of a backup and a standby", backup::measure),
+    Scenario::new("queues", "Python workers, compared with RQ and Celery", queues::measure),
     Scenario::new("moves", "latency while a node joins", elastic::moves),
     Scenario::new("large-store", "more data than any node holds", elastic::large_store),
     Scenario::new("size", "the costs of routine operations in a large store", size::measure),
@@ -55,7 +57,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
 
 /// One run of a scenario.
 pub(super) struct Run<'a> {
-    root: &'a Path,
+    pub(super) root: &'a Path,
     pub(super) options: &'a Options,
     /// The directory for data and logs, which is kept after a failure.
     pub(super) data: PathBuf,

@@ -36,14 +36,14 @@ pub(super) const SYSTEM_PYTHON: &str = "/usr/bin/python3";
 const MARKER: &str = ".installed";
 
 /// Software that is installed in one directory.
-pub(super) struct Tool {
+pub(crate) struct Tool {
     directory: &'static str,
     packages: &'static [Packages],
 }
 
 /// Packages of one registry. Debian's are unpacked, not installed on the machine.
 #[derive(Debug)]
-pub(super) enum Packages {
+pub(crate) enum Packages {
     Debian(&'static [&'static str]),
     /// Also those of their dependencies that the machine lacks, and whose names have the prefix.
     DebianWithDependencies {
@@ -63,12 +63,12 @@ pub(super) enum Packages {
 }
 
 impl Tool {
-    pub(super) const fn new(directory: &'static str, packages: &'static [Packages]) -> Self {
+    pub(crate) const fn new(directory: &'static str, packages: &'static [Packages]) -> Self {
         Self { directory, packages }
     }
 
     /// Installs the tool below `work`, unless it is there already. Returns its directory.
-    pub(super) fn install(&self, work: &Path) -> Result<PathBuf, String> {
+    pub(crate) fn install(&self, work: &Path) -> Result<PathBuf, String> {
         let directory = work.join(self.directory);
         let mut pinned = String::new();
         for packages in self.packages {

@@ -1,4 +1,4 @@
-// Jobs with the progress and the errors of their tasks, and schedules.
+// Jobs and queues with the progress and the errors of their tasks, and schedules.
 
 import { empty, loaded } from "../components/feedback.js";
 import { card, progress } from "../components/layout.js";
@@ -6,7 +6,7 @@ import { badge } from "../components/status.js";
 import { table } from "../components/table.js";
 import { visible } from "../core/bytes.js";
 import { h } from "../core/dom.js";
-import { capitalized, counted, moment, number, UNKNOWN } from "../core/format.js";
+import { capitalized, counted, duration, moment, number, UNKNOWN } from "../core/format.js";
 import { load } from "../core/resource.js";
 import { href } from "../core/route.js";
 
@@ -22,8 +22,9 @@ export function jobsPage({ params, signal }) {
   return () =>
     loaded(
       listed,
-      ({ jobs }) => [
+      ({ jobs, queues }) => [
         job && failures && loaded(failures, (response) => failuresCard(job, response)),
+        queuesCard(queues),
         card("All jobs", counted(jobs.length, "job"), jobsTable(jobs)),
         loaded(schedules, schedulesCard, "Schedules need the same permission as `sinew job schedule`."),
       ],
@@ -37,7 +38,7 @@ function failuresCard(job, { failures }) {
     `Failed tasks of ${visible(job)}`,
     `The first ${counted(failures.length, "task")}`,
     table(failures, (row) => String(row.task), [
-      ["Task", (row) => row.task],
+      ["Task", (row) => h("span.data", {}, visible(String(row.task)))],
       ["Attempts", (row) => row.attempts, "number"],
       ["Last error", (row) => h("span.data", {}, visible(row.error, "\n")), "wide"],
     ]),
@@ -56,6 +57,24 @@ function schedulesCard({ schedules, more }) {
       ["Next job", (row) => (row.next_unix_ms === null ? UNKNOWN : moment(row.next_unix_ms))],
       ["Current job", (row) => (row.running ? h("span.data", {}, visible(row.running)) : UNKNOWN)],
       ["Skipped", (row) => number(row.skipped), "number"],
+    ]),
+  );
+}
+
+/** @param {Queue[]} queues */
+function queuesCard(queues) {
+  if (queues.length === 0) return null;
+  return card(
+    "Queues",
+    counted(queues.length, "queue"),
+    table(queues, (queue) => queue.name, [
+      ["Queue", (queue) => h("strong", {}, visible(queue.name)), "wide"],
+      ["State", (queue) => badge(queue.state === "open" ? "info" : "neutral", capitalized(queue.state))],
+      ["Ready", (queue) => number(queue.ready), "number"],
+      ["Oldest ready", (queue) => (queue.ready > 0 ? duration(queue.oldest_age_ms) : UNKNOWN), "number"],
+      ["Delayed", (queue) => number(queue.delayed), "number"],
+      ["Running", (queue) => number(queue.running), "number"],
+      ["Failed", failed, "number"],
     ]),
   );
 }
@@ -84,7 +103,7 @@ function finished(job) {
   return progress(`Progress of ${job.name}`, done, total, `${number(done)} of ${number(total)}`);
 }
 
-/** @param {Job} job */
+/** @param {Job | Queue} job */
 function failed({ name, failed }) {
   return failed > 0 ? h("a", { href: href("jobs", { failed: name }) }, counted(failed, "error")) : 0;
 }

@@ -16,6 +16,7 @@ use api::sinew::v1::jobs_server::JobsServer;
 use api::sinew::v1::limits_server::LimitsServer;
 use api::sinew::v1::nodes_server::NodesServer;
 use api::sinew::v1::partitions_server::PartitionsServer;
+use api::sinew::v1::queues_server::QueuesServer;
 use api::sinew::v1::replication_server::ReplicationServer;
 use api::v3electionpb::election_server::ElectionServer;
 use api::v3lockpb::lock_server::LockServer;
@@ -50,7 +51,7 @@ use crate::grpc::{
     ReplicationService, WatchService, WatchStream,
 };
 use crate::http::{Endpoints, Health, HttpEndpoints as _};
-use crate::jobs::JobsService;
+use crate::jobs::{Additions, JobsService, QueuesService};
 
 const LEASE: &str = "/etcdserverpb.Lease/";
 const MAINTENANCE: &str = "/etcdserverpb.Maintenance/";
@@ -66,6 +67,7 @@ const REPLICATION: &str = "/sinew.v1.Replication/";
 const PARTITIONS: &str = "/sinew.v1.Partitions/";
 const NODES: &str = "/sinew.v1.Nodes/";
 const JOBS: &str = "/sinew.v1.Jobs/";
+const QUEUES: &str = "/sinew.v1.Queues/";
 
 /// The compression that clients may use. Streamed responses are not compressed, because that would delay the other
 /// clients of the thread.
@@ -109,6 +111,7 @@ pub(crate) struct Services {
     partitions: PartitionsServer<PartitionsService>,
     nodes: NodesServer<NodesService>,
     jobs: JobsServer<JobsService>,
+    queues: QueuesServer<QueuesService>,
     standard: StandardServices,
 }
 
@@ -117,7 +120,8 @@ impl Services {
         let MemberState { config, clients, metrics, .. } = &*path.state;
         // gRPC itself refuses a larger message, as in etcd.
         let receive_max = config.max_request_bytes + limits::GRPC_OVERHEAD_BYTES;
-        let kv_calls = KvService::new(path);
+        let additions = Arc::new(Additions::new(path));
+        let kv_calls = KvService::new(path, &additions);
         let lease_calls = LeaseService::new(path);
         let lease = pb::lease_server::LeaseServer::new(lease_calls.clone())
             .max_encoding_message_size(i32::MAX as usize)
@@ -136,8 +140,9 @@ impl Services {
         let insight = InsightServer::new(InsightService::new(path)).accept_compressed(GZIP);
         let partitions = PartitionsServer::new(PartitionsService::new(path)).accept_compressed(GZIP);
         let nodes = NodesServer::new(NodesService::new(path)).accept_compressed(GZIP);
-        let jobs =
-            JobsServer::new(JobsService::new(path)).max_decoding_message_size(receive_max).accept_compressed(GZIP);
+        let jobs = JobsServer::new(JobsService::new(path, &additions))
+            .max_decoding_message_size(receive_max)
+            .accept_compressed(GZIP);
         let calls = metrics.calls.for_thread();
         let standard = StandardServices::new(Arc::new(Health::new(path)));
         Self {
@@ -152,7 +157,7 @@ impl Services {
             calls,
             receive_max,
             kv_calls,
-            commits: CommitsService::new(path),
+            commits: CommitsService::new(path, &additions),
             lease_calls,
             lease,
             maintenance,
@@ -168,6 +173,7 @@ impl Services {
             partitions,
             nodes,
             jobs,
+            queues: QueuesServer::new(QueuesService::new(path, &additions)).accept_compressed(GZIP),
             standard,
         }
     }
@@ -383,6 +389,8 @@ impl Services {
             self.nodes.clone().call(request).await?
         } else if grpc && path.starts_with(JOBS) {
             self.jobs.clone().call(request).await?
+        } else if grpc && path.starts_with(QUEUES) {
+            self.queues.clone().call(request).await?
         } else if grpc && StandardServices::has_path(path) {
             self.standard.call(request).await
         } else if is_grpc(&request) {

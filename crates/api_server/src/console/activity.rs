@@ -19,7 +19,7 @@ use crate::grpc::InsightService;
 use crate::grpc::advice::Advisor;
 use crate::grpc::member_calls::TOP;
 use crate::grpc::transactions::Transactions;
-use crate::jobs::JobsService;
+use crate::jobs::{Additions, JobsService, QueuesService};
 
 /// The number of prefixes, keys and clients for each measure by which they are ranked.
 const TOP_ENTRIES: u32 = 25;
@@ -40,10 +40,12 @@ pub(super) struct Activity {
     insight: InsightService,
     transactions: Transactions,
     jobs: JobsService,
+    queues: QueuesService,
 }
 
 impl Activity {
     pub(super) fn new(path: &RequestPath) -> Self {
+        let additions = Arc::new(Additions::new(path));
         Self {
             state: Arc::clone(&path.state),
             peers: Arc::clone(&path.peers),
@@ -51,7 +53,8 @@ impl Activity {
             advisor: Advisor::new(path),
             insight: InsightService::new(path),
             transactions: Transactions::new(path),
-            jobs: JobsService::new(path),
+            jobs: JobsService::new(path, &additions),
+            queues: QueuesService::new(path, &additions),
         }
     }
 
@@ -109,8 +112,11 @@ impl Activity {
     }
 
     pub(super) async fn jobs(&self, context: Context) -> Result<Value, Error> {
-        let jobs = self.jobs.list_for(context).await?;
-        Ok(json!({ "jobs": jobs.iter().map(job).collect::<Value>() }))
+        let mut jobs = self.jobs.list_for(context.clone()).await?;
+        let queues = self.queues.list_for(context).await?;
+        jobs.retain(|job| queues.binary_search_by(|queue| queue.queue.cmp(&job.job)).is_err());
+        let queues: Value = queues.iter().map(queue).collect();
+        Ok(json!({ "jobs": jobs.iter().map(job).collect::<Value>(), "queues": queues }))
     }
 }
 
@@ -216,6 +222,18 @@ fn job(job: &pb::ProgressResponse) -> Value {
         "failed": job.failed,
         "cancelled": job.cancelled,
         "repeated": job.repeated_after_error.saturating_add(job.repeated_after_loss),
+    })
+}
+
+fn queue(backlog: &pb::QueueBacklog) -> Value {
+    json!({
+        "name": backlog.queue,
+        "state": backlog.state,
+        "ready": backlog.ready,
+        "delayed": backlog.delayed,
+        "running": backlog.running,
+        "failed": backlog.failed,
+        "oldest_age_ms": backlog.oldest_age_ms,
     })
 }
 

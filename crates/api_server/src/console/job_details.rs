@@ -6,7 +6,7 @@ use jobs::cron::Cron;
 use jobs::keys::{self, Entry, Group};
 use jobs::record::{TaskHistory, decode};
 use jobs::schedule::{self, Planned};
-use jobs::{Damaged, JobRecord, txn};
+use jobs::{Damaged, JobRecord, LaneKeys, txn};
 use member::clock;
 use member::errors::Error;
 use member::request::{Context, Reader};
@@ -49,7 +49,7 @@ impl JobDetails {
         for lane in JobRecord::read(&found).map_err(damaged)?.lane_keys() {
             let failed = txn::first_of(lane.group(Group::Failed), FAILURES_MAX - failures.len());
             for pair in self.reader.range(context, failed).await?.response.result.kvs {
-                let Some(Entry::State(_, task)) = lane.read(&pair.key) else { continue };
+                let Some(task) = task_of(&lane, &pair.key) else { continue };
                 let history = decode::<TaskHistory>(&pair).map_err(damaged)?;
                 failures.push(json!({ "task": task, "attempts": history.tries(), "error": history.error }));
             }
@@ -59,6 +59,15 @@ impl JobDetails {
         }
         Ok(json!({ "failures": failures }))
     }
+}
+
+/// The ID of a task in a queue, or the number of one in a job.
+fn task_of(lane: &LaneKeys, key: &[u8]) -> Option<Value> {
+    if lane.is_queue() {
+        return lane.read_queued(key).map(|(_, _, id)| id.into());
+    }
+    let Entry::State(_, number) = lane.read(key)? else { return None };
+    Some(number.into())
 }
 
 fn describe(Planned { name, schedule, last, running, .. }: &Planned) -> Value {

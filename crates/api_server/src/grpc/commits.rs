@@ -11,21 +11,25 @@ use mvcc::Reject;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
+use crate::jobs::Additions;
+
 /// Serves `sinew.v1.Commits`.
 pub(crate) struct CommitsService {
     state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     commits: Arc<Commits>,
     blocking: Arc<BlockingReads>,
+    additions: Arc<Additions>,
 }
 
 impl CommitsService {
-    pub(crate) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         Self {
             state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             commits: Arc::clone(&path.commits),
             blocking: Arc::clone(&path.blocking),
+            additions: Arc::clone(additions),
         }
     }
 }
@@ -46,12 +50,14 @@ impl pb::commits_server::Commits for CommitsService {
         let context = self.authorizer.context(&request).for_txn(request.metadata())?.for_write(request.metadata())?;
         let fences = Fences::read(request.metadata())?;
         let pb::CommitRequest { record, txn } = request.into_inner();
-        let txn = convert::txn_request(txn.unwrap_or_default()).map_err(Error::from)?;
+        let mut txn = convert::txn_request(txn.unwrap_or_default()).map_err(Error::from)?;
+        let expanded = self.additions.expand(&context, &mut txn.success).await?;
         let committed = self.commits.commit(&context, txn, record.unwrap_or_default(), &fences).await;
         let (revision, result, ticket) = match committed {
             Err(Error::Rejected(Reject::RecordExpired)) => return Ok(not_executed(pb::CommitStatus::StaleTicket)),
             Err(Error::Rejected(Reject::RecordUsed)) => return Ok(not_executed(pb::CommitStatus::Unknown)),
-            other => other?,
+            Err(error) => return Err(self.additions.explain(&expanded, error).await.into()),
+            Ok(committed) => committed,
         };
         let response = pb::CommitResponse {
             header: self.state.header(revision),

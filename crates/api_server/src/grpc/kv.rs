@@ -15,6 +15,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use crate::grpc::range_stream;
+use crate::jobs::Additions;
 
 /// Serves `etcdserverpb.KV`.
 #[derive(Clone)]
@@ -25,10 +26,11 @@ pub(crate) struct KvService {
     writer: Arc<Writer>,
     kv: Arc<Kv>,
     blocking: Arc<BlockingReads>,
+    additions: Arc<Additions>,
 }
 
 impl KvService {
-    pub(crate) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         Self {
             state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
@@ -36,6 +38,7 @@ impl KvService {
             writer: Arc::clone(&path.writer),
             kv: Arc::clone(&path.kv),
             blocking: Arc::clone(&path.blocking),
+            additions: Arc::clone(additions),
         }
     }
 
@@ -124,7 +127,7 @@ impl pb::kv_server::Kv for KvService {
         let context = self.authorizer.context(&request).for_txn(request.metadata())?;
         let (metadata, _, request) = request.into_parts();
         let fences = Fences::read(&metadata)?;
-        let txn = convert::txn_request(request).map_err(Error::from)?;
+        let mut txn = convert::txn_request(request).map_err(Error::from)?;
         let wrote = !txn.is_read_only();
         // A fence is never checked against stale state.
         if !wrote && fences.is_empty() {
@@ -133,10 +136,15 @@ impl pb::kv_server::Kv for KvService {
             return Ok(with_permit(convert::txn_response(self.state.header(revision), result), permit));
         }
         let context = context.for_write(&metadata)?;
-        let (revision, result) = if fences.is_empty() {
-            self.kv.txn(&context, txn).await?
+        let expanded = self.additions.expand(&context, &mut txn.success).await?;
+        let executed = if fences.is_empty() {
+            self.kv.txn(&context, txn).await
         } else {
-            self.kv.fenced_txn(&context, txn, &fences).await?
+            self.kv.fenced_txn(&context, txn, &fences).await
+        };
+        let (revision, result) = match executed {
+            Ok(executed) => executed,
+            Err(error) => return Err(self.additions.explain(&expanded, error).await.into()),
         };
         let response = convert::txn_response(self.state.header(revision), result);
         // If the response does not fit, the write was applied nevertheless, and the error must report that.

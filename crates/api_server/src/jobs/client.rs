@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use base::{ClusterVersion, LeaseId, NodeId, Revision};
-use jobs::JobRecord;
+use jobs::{JobRecord, keys};
 use member::errors::Error;
-use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer};
+use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer, reaches_version};
 use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
 use member::store::StoreError;
 use mvcc::{
-    Auth, Command, LeaseGrant, LeaseRevoke, Op, RangeRequest, RangeResponse, ReadError, Reject, Txn, TxnResult,
+    Auth, Command, LeaseGrant, LeaseRevoke, Need, Op, RangeRequest, RangeResponse, ReadError, Reject, Txn, TxnResult,
 };
 use node::LeaseTimes;
 
@@ -46,8 +46,9 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) const fn new(backend: Arc<Backend>, context: Context) -> Self {
-        Self { backend, context }
+    pub(super) fn new(backend: Arc<Backend>, context: Context) -> Self {
+        // Otherwise workers could never drain a queue that has exceeded its quota.
+        Self { backend, context: context.with_exempt_keys(keys::is_queue_state) }
     }
 
     pub(super) async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
@@ -61,6 +62,11 @@ impl Client {
         } else {
             self.backend.kv.fenced_txn(&self.context, txn, fences).await
         }
+    }
+
+    /// Checks that the caller has these permissions.
+    pub(super) async fn authorize(&self, needs: Vec<Need>) -> Result<(), Error> {
+        self.backend.authorizer.allow(&self.context, || needs).await.map(drop)
     }
 
     /// A client that needs no permission.
@@ -105,6 +111,11 @@ impl Client {
 
     pub(super) fn cluster_version(&self) -> ClusterVersion {
         self.backend.state.member_list.cluster_version()
+    }
+
+    /// Whether the cluster has this version, or reaches it shortly.
+    pub(super) async fn reaches_version(&self, version: ClusterVersion) -> bool {
+        reaches_version(&self.backend.state.member_list, version).await
     }
 
     pub(super) fn next_lease_id(&self) -> LeaseId {

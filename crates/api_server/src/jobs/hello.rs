@@ -71,7 +71,8 @@ pub(super) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb
         held.iter().map(|run| ((run.task, Revision(run.token)), RunStatus::Lost)).collect();
     for record in jobs {
         for runs in held.chunks(READ_RUNS_MAX) {
-            let (_, result) = client.txn(run_status::request(record, runs.iter().map(|run| run.task))).await?;
+            let request = run_status::request(record, runs.iter().map(|run| (run.task, Revision(run.token))));
+            let (_, result) = client.txn(request).await?;
             for (run, run_status) in run_status::read(record, result) {
                 run_statuses.entry(run).and_modify(|named| *named = run_status);
             }

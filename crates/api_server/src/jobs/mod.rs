@@ -11,8 +11,12 @@
 //!   scheduled_jobs ── the jobs of schedules that need workers
 //!   worker_pool ── the workers of one job on one client thread: executes the effects of `jobs::WorkerPool`
 //!   session ── the lease under which a worker pool holds its tasks, while it has any
+//! queue_service ── the gRPC methods of queues
+//! additions ── the tasks that transactions and results add to queues
+//!   queue_access ── permissions, definitions and backlogs of queues
 //! reaper ── lost runs, cancelled tasks, the end of jobs, schedules; on the leader alone
 //!   idle_jobs ── the jobs that need no scan
+//!   queue_gauges ── the metrics of queues
 //!   schedules, load ── the schedules that are due, and the tasks of their jobs
 //! definitions ── follows the changes of jobs and schedules
 //! member_clocks ── the time that most members agree on
@@ -20,12 +24,16 @@
 //!   space ── the free space of the members that hold a job
 //! ```
 
+mod additions;
 mod client;
 mod definitions;
 mod hello;
 mod idle_jobs;
 mod load;
 mod member_clocks;
+mod queue_access;
+mod queue_gauges;
+mod queue_service;
 pub(crate) mod reaper;
 mod responses;
 mod scheduled_jobs;
@@ -36,6 +44,8 @@ mod space;
 mod submit;
 mod worker_pool;
 
+pub(crate) use additions::Additions;
+pub(crate) use queue_service::QueuesService;
 pub(crate) use service::JobsService;
 
 use base::Revision;

@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use base::{ClusterVersion, Prng};
+use base::{ClusterVersion, Prng, Revision};
+use jobs::queue::expiry::{self, Sweep};
 use jobs::reaper::{self, Jobs};
 use jobs::retention::{Now, Retention, Uptime};
-use jobs::{Clock, JobRecord, JobState, count, job, keys};
+use jobs::{Clock, JobRecord, JobState, job, keys};
 use member::clock::{self, unix_ms};
 use member::duties::{Duties, Duty};
 use member::errors::Error;
@@ -26,8 +27,9 @@ use super::definitions::{Definitions, Follower, Update};
 use super::idle_jobs::IdleJobs;
 use super::load::load;
 use super::member_clocks::MemberClocks;
+use super::queue_gauges::QueueGauges;
 use super::schedules::Schedules;
-use super::{data_loss, get, lookup};
+use super::{data_loss, get, is_permanent, lookup};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -46,6 +48,7 @@ pub(crate) fn task(path: &RequestPath, mut stop: watch::Receiver<bool>) -> impl 
         duties: Arc::clone(&path.state.duties),
         definitions: Definitions::default(),
         known: None,
+        gauges: QueueGauges::new(path),
         logged: String::new(),
     };
     async move {
@@ -63,6 +66,7 @@ struct Reaper {
     definitions: Definitions,
     /// Present while this member leads and there are definitions.
     known: Option<Known>,
+    gauges: QueueGauges,
     /// A problem is logged once, not in every round.
     logged: String,
 }
@@ -88,6 +92,7 @@ impl Reaper {
                 problems.jobs.push(error.to_string());
             }
             self.report(&problems);
+            self.gauges.on_round(self.known.as_ref().map(|known| &known.unfinished));
         }
     }
 
@@ -145,7 +150,7 @@ struct Known {
     unfinished: Jobs,
     idle: IdleJobs,
     retention: Retention,
-    /// The jobs that cannot be read or removed, with the reasons. They are not visited in every round.
+    /// The jobs that cannot be read, swept or removed, with the reasons. They are not visited in every round.
     stuck: BTreeMap<String, String>,
     schedules: Schedules,
     prng: Prng,
@@ -190,6 +195,7 @@ impl Known {
         self.refresh(client, time).await?;
         let removed = self.remove_expired(client, time).await;
         self.schedules.round(client, time).await;
+        self.sweep_queues(client, time).await;
         if client.cluster_version() >= ClusterVersion::RUNNING_TIME
             && let Some(step) = self.retention.maybe_save(now(time))
         {
@@ -256,6 +262,44 @@ impl Known {
         }
         Ok(())
     }
+
+    /// Deletes the expired tasks of queues. It stops after [`INTERVAL`], and continues in the next round.
+    async fn sweep_queues(&mut self, client: &Client, time: Clock) {
+        let started = Instant::now();
+        while started.elapsed() < INTERVAL {
+            let Some((record, mut sweep)) = self.retention.take_sweep(&self.unfinished, now(time)) else { break };
+            match sweep_page(client, &mut sweep).await {
+                Ok(read_at) => {
+                    if sweep.request().is_none() {
+                        self.stuck.remove(&record.name);
+                    }
+                    self.retention.on_swept(record, sweep, read_at, now(time));
+                }
+                Err(error) => {
+                    self.stuck.insert(record.name.clone(), format!("its expired tasks cannot be deleted: {error}"));
+                }
+            }
+            // A local read may complete without yielding, and this thread also serves clients.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// Reads the next page of a sweep, and deletes its expired tasks. Returns the revision of the read.
+async fn sweep_page(client: &Client, sweep: &mut Sweep) -> Result<Revision, Error> {
+    let Some(read) = sweep.request() else { return Ok(Revision(0)) };
+    let (read_at, result) = client.txn(read).await?;
+    let Some(step) = sweep.step(result) else { return Ok(read_at) };
+    if let Err(error) = client.txn(step.clone()).await {
+        if !is_permanent(&error) {
+            return Err(error);
+        }
+        // If the cause is not a limit on sizes, the first part reports it.
+        for part in expiry::divided(step) {
+            client.txn(part).await?;
+        }
+    }
+    Ok(read_at)
 }
 
 fn now(time: Clock) -> Now {
@@ -281,7 +325,7 @@ async fn advance(
             }
         }
         let (_, result) = client.txn(reaper::scan(&record, prng)).await?;
-        let has_runs = count::read(&result).running > 0;
+        let has_runs = reaper::has_runs(&record, &result);
         let steps = reaper::steps(&record, &dependencies, result, now(time).unix_ms, prng);
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {

@@ -38,10 +38,22 @@ pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::Progress
 pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
     // Registered before the job is read, so that no change is missed.
     let wait = client.wait_for(On::Key(keys::job(name)))?;
-    while find(client, name).await?.job.state != JobState::Ended {
+    loop {
+        let record = find(client, name).await?;
+        refuse_queue(&record, "wait for the result of one of its tasks")?;
+        if record.job.state == JobState::Ended {
+            return progress(client, name).await;
+        }
         wait.changed().await;
     }
-    progress(client, name).await
+}
+
+/// Fails a request that only a job with a last task can serve.
+pub(super) fn refuse_queue(record: &JobRecord, advice: &str) -> Result<(), Error> {
+    if record.job.is_queue() {
+        return Err(Error::precondition(format!("{:?} is a queue, which never ends: {advice}", record.name)));
+    }
+    Ok(())
 }
 
 /// The progress of all jobs.
@@ -111,6 +123,7 @@ pub(super) async fn send_results(
     failed: bool,
     results: &mpsc::Sender<Result<pb::ResultsResponse, tonic::Status>>,
 ) -> Result<(), Error> {
+    refuse_queue(record, "read the result of a task by its ID, or list the queue's failed tasks")?;
     let mut revision = Revision(0);
     // Reading lane by lane yields the tasks in order.
     for lane in record.lane_keys() {

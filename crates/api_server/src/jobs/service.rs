@@ -9,17 +9,19 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is;
 use base::Revision;
 use jobs::pool_set::CAPACITY_MAX;
-use jobs::task::RESULT_BYTES_MAX;
+use jobs::task::{CHANGES_MAX, RESULT_BYTES_MAX};
 use jobs::{Changes, Control, End, JobRecord};
 use member::convert;
-use member::errors::Error;
+use member::errors::{Denial, Error};
 use member::request::{Authorizer, Context, Fences, RequestPath};
+use mvcc::Reject;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::additions::{Additions, is_addition};
 use super::client::{Backend, Client};
 use super::member_clocks::MemberClocks;
 use super::scheduled_jobs::ScheduledJobs;
@@ -50,12 +52,13 @@ pub(crate) struct JobsService {
     backend: Arc<Backend>,
     pools: Arc<Pools>,
     clocks: Arc<MemberClocks>,
+    additions: Arc<Additions>,
     scheduled: ScheduledJobs,
     next: AtomicU64,
 }
 
 impl JobsService {
-    pub(crate) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         let backend = Arc::new(Backend::new(path));
         Self {
             authorizer: Arc::clone(&path.authorizer),
@@ -63,6 +66,7 @@ impl JobsService {
             backend,
             pools: Arc::default(),
             clocks: Arc::new(MemberClocks::new(path)),
+            additions: Arc::clone(additions),
             next: AtomicU64::new(0),
         }
     }
@@ -106,7 +110,7 @@ impl pb::jobs_server::Jobs for JobsService {
     async fn work(&self, request: Request<Streaming<pb::WorkRequest>>) -> Result<Response<Self::WorkStream>, Status> {
         // A pool serves the workers of several clients, and must not fail for the rate limit of one.
         let context = self.authorizer.context(&request).unthrottled();
-        let client = Arc::new(Client::new(Arc::clone(&self.backend), context));
+        let client = Arc::new(Client::new(Arc::clone(&self.backend), context.clone()));
         let fences = Fences::read(request.metadata())?;
         let mut requests = request.into_inner();
         let first = requests.message().await?.and_then(|request| request.is);
@@ -130,8 +134,9 @@ impl pb::jobs_server::Jobs for JobsService {
         let joined = Event::Joined(id, sender.clone(), client, run_statuses);
         pool.send(joined)
             .map_err(|_| Status::unavailable("the job's worker pool on this member has stopped: retry"))?;
+        let additions = Arc::clone(&self.additions);
         tokio::spawn(async move {
-            let refused = listen(id, &pool, requests).await.err();
+            let refused = listen(id, &pool, &additions, &context, requests).await.err();
             if let Some(status) = refused {
                 // Best effort: the worker is dropped in any case.
                 let _ = sender.try_send(Err(status));
@@ -218,6 +223,8 @@ fn control(request: &pb::ChangeRequest) -> Result<Control, Status> {
 async fn listen(
     id: u64,
     pool: &mpsc::UnboundedSender<Event>,
+    additions: &Additions,
+    context: &Context,
     mut requests: Streaming<pb::WorkRequest>,
 ) -> Result<(), Status> {
     while let Some(request) = requests.message().await? {
@@ -232,13 +239,9 @@ async fn listen(
             Some(Is::Done(done)) => {
                 let run = done.run.ok_or_else(without_run)?;
                 let (index, token) = (run.task, Revision(run.token));
-                match changes(done.conditions, done.changes) {
-                    _ if done.result.len() > RESULT_BYTES_MAX => {
-                        let error = format!("the result exceeds {RESULT_BYTES_MAX} bytes: store it elsewhere");
-                        Event::InvalidResult(id, index, token, error)
-                    }
-                    Ok(changes) => Event::Finished(id, index, token, End::Done(done.result, changes)),
-                    Err(error) => Event::InvalidResult(id, index, token, error),
+                match result(additions, context, done).await {
+                    Ok(end) => Event::Finished(id, index, token, end),
+                    Err(error) => Event::InvalidResult(id, index, token, failure(&error)?),
                 }
             }
             Some(Is::Failed(failed)) => {
@@ -261,10 +264,34 @@ fn without_run() -> Status {
     Status::invalid_argument("a report must specify its run")
 }
 
-fn changes(compare: Vec<etcd::Compare>, success: Vec<etcd::RequestOp>) -> Result<Changes, String> {
-    let txn = convert::txn_request(etcd::TxnRequest { compare, success, failure: Vec::new() });
-    let txn = txn.map_err(|bad| Error::from(bad).to_string())?;
-    let changes = Changes { conditions: txn.compares, ops: txn.success };
-    changes.check()?;
-    Ok(changes)
+/// Checks the result of a run, and expands the additions among its changes.
+async fn result(additions: &Additions, context: &Context, done: pb::Done) -> Result<End, Error> {
+    if done.result.len() > RESULT_BYTES_MAX {
+        return Err(Error::invalid(format!("the result exceeds {RESULT_BYTES_MAX} bytes: store it elsewhere")));
+    }
+    let request = etcd::TxnRequest { compare: done.conditions, success: done.changes, failure: Vec::new() };
+    let txn = convert::txn_request(request).map_err(|bad| Error::invalid(Error::from(bad).to_string()))?;
+    let (mut added, ops): (Vec<_>, Vec<_>) = txn.success.into_iter().partition(is_addition);
+    let mut changes = Changes { conditions: txn.compares, ops };
+    changes.check().map_err(Error::invalid)?;
+    if changes.ops.len() + added.len() > CHANGES_MAX {
+        return Err(Error::invalid(format!("a task may make {CHANGES_MAX} changes at most, including added tasks")));
+    }
+    additions.expand(context, &mut added).await?;
+    changes.ops.append(&mut added);
+    Ok(End::Done(done.result, changes))
+}
+
+/// How a run ends whose result was not accepted. After a transient error the stream ends instead, so that the worker
+/// reconnects and repeats its report.
+fn failure(error: &Error) -> Result<End, Status> {
+    let reason = format!("the result cannot add a task: {error}");
+    match error {
+        Error::Denied(Denial::Invalid(_)) => Ok(End::Failed(error.to_string(), true)),
+        Error::Denied(Denial::QueueFull(_) | Denial::QueuesUnsupported)
+        | Error::Denied(Denial::NotFound(_) | Denial::Precondition(_))
+        | Error::Rejected(Reject::PermissionDenied)
+        | Error::Fault(_) => Ok(End::Failed(reason, false)),
+        _ => Err(Status::unavailable(format!("{reason}; reconnect"))),
+    }
 }

@@ -17,6 +17,7 @@ use tonic::Streaming;
 
 use super::client::Client;
 use super::member_clocks::MemberClocks;
+use super::responses::refuse_queue;
 use super::space::Usage;
 use super::{data_loss, find, get, is_permanent, send};
 
@@ -111,6 +112,10 @@ fn task(new: pb::NewTask) -> Result<Task, String> {
     Ok(task)
 }
 
+fn too_many_tasks() -> Error {
+    Error::invalid(format!("a job has at most {TASKS_MAX} tasks: split it into several jobs"))
+}
+
 impl<'a> Submission<'a> {
     async fn begin(
         client: &'a Client,
@@ -122,15 +127,22 @@ impl<'a> Submission<'a> {
         keys::check_name(name).map_err(Error::invalid)?;
         let rules = rules(definition, now_ms)?;
         for other in &rules.after {
-            find(client, other).await?;
+            refuse_queue(&find(client, other).await?, "a job can only begin after other jobs")?;
         }
         // The tasks are counted once all have arrived; until then each lane but the last ends where the next starts.
         let job = Job { tasks: definition.tasks, ..Job::new(lanes(definition)?, rules, now_ms) };
+        // A definition with the highest number of tasks would be stored as that of a queue.
+        if job.is_queue() {
+            return Err(too_many_tasks());
+        }
         let found = get(client, keys::job(name)).await?;
         let record = match &found {
             Some(kv) => JobRecord::read(kv).map_err(|damaged| data_loss(&damaged))?,
             None => JobRecord { name: name.clone(), job: job.clone(), changed: Revision(0), created: Revision(0) },
         };
+        if record.job.is_queue() {
+            return Err(Error::exists(format!("{name:?} is a queue: add tasks to it, or give the job another name")));
+        }
         if !record.job.has_rules_of(&job) {
             return Err(Error::exists(format!("there is a job {name:?} with other rules: remove it first")));
         }
@@ -230,7 +242,7 @@ impl<'a> Submission<'a> {
             let number = self.list.count();
             let task = task(new).map_err(|error| Error::invalid(format!("task {number}: {error}")))?;
             if number as usize == TASKS_MAX {
-                return Err(Error::invalid(format!("a job has at most {TASKS_MAX} tasks: split it into several jobs")));
+                return Err(too_many_tasks());
             }
             self.list.add(&task);
             let (earlier, hash) = &self.earlier;

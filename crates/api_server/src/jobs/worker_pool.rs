@@ -19,7 +19,7 @@ use jobs::{Effect, End, JobRecord, Outcome, PoolSet, Run, StopReason, StoreRespo
 use member::clock::unix_ms;
 use member::errors::{Denial, Error};
 use member::request::Fences;
-use member::shared::key_waits::On;
+use member::shared::key_waits::{On, Wait, Wakeup};
 use mvcc::{RangeRequest, Reject, Txn};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -47,8 +47,8 @@ pub(super) enum Event {
     Finished(u64, u32, Revision, End),
     /// A worker has disconnected.
     Left(u64),
-    /// A worker has reported a result that cannot be written, for the given reason.
-    InvalidResult(u64, u32, Revision, String),
+    /// A worker has reported a result that cannot be written, so its run ends with this failure.
+    InvalidResult(u64, u32, Revision, End),
     /// The target of the task assigned to a worker cannot be read.
     TargetUnreadable(u64, Box<Run>, Error),
     /// The workers' token has expired or is stale.
@@ -63,6 +63,7 @@ pub(super) enum Event {
     Opened(usize, Result<String, Error>),
     SessionEnded(usize, String),
     Woken(usize),
+    Changed(usize, BTreeSet<Bytes>),
 }
 
 /// On whose behalf a host sends the requests of its pools. Each refusal advances it by one step.
@@ -201,23 +202,18 @@ impl WorkerPoolHost {
 
     /// Subscribes to changes of the jobs, and of the slots that other jobs in their lanes free.
     fn listen(&mut self) {
-        let triggers = self.pools.lane_keys().enumerate().flat_map(|(pool, lane)| {
-            let triggers = [On::Prefix(lane.all()), On::Key(keys::job(lane.job())), On::Prefix(lane.key_slots())];
-            triggers.map(|trigger| (pool, trigger))
-        });
-        for (pool, trigger) in triggers {
-            let wait = self.client.borrow().wait_for(trigger);
-            let events = self.events.clone();
-            match wait {
-                Ok(wait) => self.background.push(tokio::spawn(async move {
-                    loop {
-                        wait.changed().await;
-                        if events.send(Event::Woken(pool)).is_err() {
-                            return;
-                        }
-                    }
-                })),
-                Err(status) => tracing::warn!(%status, "cannot subscribe to job changes; workers will poll"),
+        let client = self.client();
+        for (pool, lane) in self.pools.lane_keys().enumerate() {
+            let mut triggers = vec![(On::Prefix(lane.all()), lane.is_queue()), (On::Key(keys::job(lane.job())), false)];
+            if !lane.is_queue() {
+                triggers.push((On::Prefix(lane.key_slots()), false));
+            }
+            for (trigger, needs_keys) in triggers {
+                let events = self.events.clone();
+                match client.wait_for(trigger) {
+                    Ok(wait) => self.background.push(tokio::spawn(forward_changes(wait, needs_keys, pool, events))),
+                    Err(status) => tracing::warn!(%status, "cannot subscribe to job changes; workers will poll"),
+                }
             }
         }
     }
@@ -240,10 +236,7 @@ impl WorkerPoolHost {
                 }
             }
             Event::Finished(id, index, token, end) => self.on_finished(id, (index, token), end),
-            Event::InvalidResult(id, index, token, error) => {
-                self.withdraw(id, (index, token), End::Failed(error, true));
-                self.notify(id, outcome(index, token, false));
-            }
+            Event::InvalidResult(id, index, token, end) => self.on_invalid_result(id, (index, token), end),
             Event::TargetUnreadable(id, run, status) => self.on_target_unreadable(id, &run, &status),
             Event::TokenExpired => {
                 self.failure = Some(Status::unavailable("the token has expired: authenticate again"));
@@ -293,6 +286,7 @@ impl WorkerPoolHost {
             }
             Event::SessionEnded(..) => {}
             Event::Woken(pool) => self.pools.at(pool).wake(),
+            Event::Changed(pool, changed) => self.pools.at(pool).on_changes(&changed),
         }
         self.background.retain(|task| !task.is_finished());
     }
@@ -305,6 +299,17 @@ impl WorkerPoolHost {
                 End::Done(..) => self.look_up_outcome(id, run),
                 End::Failed(..) | End::Released | End::Lost => self.notify(id, outcome(run.0, run.1, false)),
             }
+        }
+    }
+
+    /// Unless the result can never be valid, an earlier report of it may commit: a queue may have become full since.
+    fn on_invalid_result(&mut self, id: u64, run: (u32, Revision), end: End) {
+        let is_final = matches!(end, End::Failed(_, true));
+        self.withdraw(id, run, end);
+        if is_final {
+            self.notify(id, outcome(run.0, run.1, false));
+        } else if !self.workers.get_mut(&id).is_some_and(|worker| worker.counted.remove(&run)) {
+            self.look_up_outcome(id, run);
         }
     }
 
@@ -348,7 +353,7 @@ impl WorkerPoolHost {
     fn on_forbidden(&mut self, authority: Authority, error: Error) {
         match authority {
             Authority::Workers if matches!(error, Error::Denied(Denial::FenceLost(_))) => self.dismiss(error.into()),
-            Authority::Workers => self.dismiss(Status::permission_denied(format!("{error}: {PERMISSIONS}"))),
+            Authority::Workers => self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions()))),
             Authority::User => {
                 // Otherwise a user without write permission could end the runs of others, by naming them in a hello.
                 for pool in 0..self.pools.count() {
@@ -357,6 +362,18 @@ impl WorkerPoolHost {
                 self.authority = Authority::Member;
             }
             Authority::Member => self.failure = Some(error.into()),
+        }
+    }
+
+    /// The advice for workers whose request was denied.
+    fn permissions(&self) -> String {
+        match &*self.jobs {
+            [queue] if queue.job.is_queue() => format!(
+                "a worker needs read and write permission on the prefix {}, and read permission on {}",
+                keys::queue_prefix(&queue.name).escape_ascii(),
+                keys::job(&queue.name).escape_ascii()
+            ),
+            _ => PERMISSIONS.to_owned(),
         }
     }
 
@@ -375,8 +392,10 @@ impl WorkerPoolHost {
         if is_stale_token(&error) {
             self.take(Event::TokenExpired);
         } else if matches!(error, Error::Rejected(Reject::PermissionDenied)) {
-            let reason = format!("{error}: a worker needs write permission on {}", keys::ROOT);
-            self.dismiss(Status::permission_denied(reason));
+            self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions())));
+        } else if let Some(refusal) = self.client().refusal() {
+            // The idle workers of a queue would otherwise wait here for tasks that go to another cluster.
+            self.failure = Some(Error::from(refusal).into());
         } else if self.client().leader().is_none() {
             self.failure = Some(Status::unavailable("this member has no leader: use another member"));
         }
@@ -505,7 +524,7 @@ impl WorkerPoolHost {
             id,
             Is::Task(pb::Task {
                 run: Some(pb::Run { task: run.index, token: run.token.0 }),
-                id: format!("{}/{:08x}", self.pools.job(pool).name, run.index),
+                id: run.name(&self.pools.job(pool).name),
                 payload: run.task.payload.clone(),
                 target: run.task.target.clone().unwrap_or_default(),
                 value,
@@ -525,6 +544,7 @@ impl WorkerPoolHost {
 
     fn send_txn(&self, txn: Txn, has_result: bool, to_event: impl FnOnce(StoreResponse) -> Event + Send + 'static) {
         let authority = self.authority;
+        let serves_queues = self.jobs.iter().all(|record| record.job.is_queue());
         let (client, fences) = match authority {
             Authority::Workers => (self.client(), self.fences.clone()),
             Authority::User => (self.client(), Fences::default()),
@@ -534,6 +554,11 @@ impl WorkerPoolHost {
             match client.fenced_txn(txn, &fences).await {
                 Err(error @ Error::Rejected(Reject::PermissionDenied)) if has_result => {
                     to_event(StoreResponse::Refused(error.to_string()))
+                }
+                // A job waits for the quota. In a queue, that would block the tasks that can free it.
+                Err(Error::Denied(Denial::QuotaExceeded(limit))) if has_result && serves_queues => {
+                    let reason = format!("the quota of the limit {limit} is exceeded: delete keys, or raise it");
+                    to_event(StoreResponse::Refused(reason))
                 }
                 // The pool repeats the steps, in the form that they have after its dismissal.
                 Err(error @ (Error::Denied(Denial::FenceLost(_)) | Error::Rejected(Reject::PermissionDenied))) => {
@@ -550,6 +575,25 @@ impl WorkerPoolHost {
         tokio::spawn(async move {
             let _ = events.send(work.await);
         });
+    }
+}
+
+/// Wakes a pool after each change. That of a queue needs the changed keys, to know where its next scan starts.
+async fn forward_changes(wait: Wait, needs_keys: bool, pool: usize, events: mpsc::UnboundedSender<Event>) {
+    loop {
+        let changed = if needs_keys {
+            match wait.changed_or_poll().await {
+                Wakeup::Change => wait.take_changed_keys(),
+                Wakeup::Poll => None,
+            }
+        } else {
+            wait.changed().await;
+            None
+        };
+        let event = changed.map_or(Event::Woken(pool), |changed| Event::Changed(pool, changed));
+        if events.send(event).is_err() {
+            return;
+        }
     }
 }
 

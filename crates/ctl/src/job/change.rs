@@ -40,7 +40,11 @@ pub(crate) struct CancelArgs {
 
 /// Starts the state change that `control` requests.
 async fn change(connection: &Connection, name: &str, control: &Control) -> Result<(), Failure> {
-    lifecycle::change(connection, name, |known| control.step(known, now_ms()).map_err(Failure::Request)).await
+    lifecycle::change(connection, name, |known| {
+        lifecycle::refuse_queue(known)?;
+        control.step(known, now_ms()).map_err(Failure::Request)
+    })
+    .await
 }
 
 /// Runs `job retry`.

@@ -14,8 +14,23 @@ use super::connection::Connection;
 /// The delay after a round that had nothing to do.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reads a job, and synchronizes [`now_ms`] with the cluster.
+/// Like [`record`], but refuses a queue.
 pub(super) async fn job(connection: &Connection, name: &str) -> Result<JobRecord, Failure> {
+    let known = record(connection, name).await?;
+    refuse_queue(&known)?;
+    Ok(known)
+}
+
+/// The subcommands of `job` assume that tasks are numbered consecutively, which those of a queue are not.
+pub(super) fn refuse_queue(known: &JobRecord) -> Result<(), Failure> {
+    if known.job.is_queue() {
+        return Err(Failure::Request(format!("{:?} is a queue, not a job; use `sinew queue`", known.name)));
+    }
+    Ok(())
+}
+
+/// Reads a job or a queue, and synchronizes [`now_ms`] with the cluster.
+pub(super) async fn record(connection: &Connection, name: &str) -> Result<JobRecord, Failure> {
     let found = connection.get(keys::job(name)).await?;
     cluster_time::synchronize(connection).await?;
     let Some(found) = found else {
@@ -50,7 +65,7 @@ pub(super) async fn round(connection: &Connection, known: &JobRecord, prng: &mut
     Ok(is_busy)
 }
 
-/// All jobs.
+/// All jobs, without the queues.
 pub(super) async fn all_jobs(connection: &Connection) -> Result<reaper::Jobs, Failure> {
     let mut kvs = Vec::new();
     let request = mvcc::RangeRequest { limit: 1000, ..reaper::list() };
@@ -61,7 +76,9 @@ pub(super) async fn all_jobs(connection: &Connection) -> Result<reaper::Jobs, Fa
         })
         .await?;
     // A corrupt job is skipped here, and reported when it is requested by name.
-    Ok(reaper::listed(&kvs).0)
+    let mut jobs = reaper::listed(&kvs).0;
+    jobs.retain(|_, known| !known.job.is_queue());
+    Ok(jobs)
 }
 
 /// Runs maintenance rounds until the job reaches a matching state or is removed.
@@ -74,6 +91,10 @@ pub(super) async fn until(
     loop {
         let Some(found) = connection.get(keys::job(name)).await? else { return Ok(None) };
         let known = JobRecord::read(&found).map_err(|damaged| Failure::Request(damaged.to_string()))?;
+        // A queue has taken the name of the removed job.
+        if known.job.is_queue() {
+            return Ok(None);
+        }
         if is_reached(known.job.state) {
             return Ok(Some(known));
         }
@@ -83,14 +104,14 @@ pub(super) async fn until(
     }
 }
 
-/// Changes a job, and retries after a concurrent modification.
+/// Changes a job or a queue, and retries after a concurrent modification.
 pub(super) async fn change(
     connection: &Connection,
     name: &str,
     step: impl Fn(&JobRecord) -> Result<mvcc::Txn, Failure>,
 ) -> Result<(), Failure> {
     loop {
-        let known = job(connection, name).await?;
+        let known = record(connection, name).await?;
         let txn = step(&known)?;
         debug_assert!(txn.success.iter().any(|op| matches!(op, Op::Put(_))), "a change writes the definition");
         match connection.send(&txn).await {
@@ -98,8 +119,9 @@ pub(super) async fn change(
             StoreResponse::Done(..) => {}
             StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
             StoreResponse::Unknown => {
+                let kind = if known.job.is_queue() { "queue" } else { "job" };
                 return Err(Failure::Request(format!(
-                    "{}; it is unknown whether the job was changed; check with `sinew job status {name}`",
+                    "{}; it is unknown whether the {kind} was changed; check with `sinew {kind} status {name}`",
                     connection.last_error()
                 )));
             }

@@ -1,15 +1,17 @@
 //! `sinew job`: distributes a list of tasks to any number of workers, and commits each result exactly once.
 //!
 //! All decisions are made in the crate `jobs`. These subcommands are ordinary clients and work with any server of the
-//! etcd API.
+//! etcd API. `queue` has `sinew queue`, which shares the workers but needs Sinew's services.
 
 mod change;
 mod cluster_time;
+mod command_flags;
 mod connection;
 mod convert;
 mod definition_flags;
 mod lifecycle;
 mod process;
+pub(crate) mod queue;
 mod result;
 mod schedule;
 mod scheduled;
@@ -26,7 +28,7 @@ use clap::{Args, Subcommand};
 use connect::{Failure, Format, Settings};
 
 use self::cluster_time::now_ms;
-pub(crate) use self::signals::run_as_init;
+pub(crate) use self::signals::{adopts_orphans, run_as_init};
 use crate::streams::Streams;
 
 /// Arguments of `job`.
@@ -42,9 +44,8 @@ pub struct JobArgs {
 }
 
 impl JobArgs {
-    /// Whether this is a worker that has to start through [`run_as_init`].
-    pub(crate) fn needs_init(&self) -> bool {
-        matches!(self.subcommand, JobCommand::Work(_)) && signals::adopts_orphans()
+    pub(crate) fn is_worker(&self) -> bool {
+        matches!(self.subcommand, JobCommand::Work(_))
     }
 }
 

@@ -12,7 +12,20 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Waits for SIGINT, SIGTERM, SIGHUP or SIGQUIT.
 pub(super) async fn stop() {
     tokio::select! {
-        () = connect::signals::stop() => {}
+        () = terminate() => {}
+        () = interrupt() => {}
+    }
+}
+
+/// Waits for SIGTERM, after which the worker of a queue finishes its running tasks.
+pub(super) async fn terminate() {
+    received(SignalKind::terminate()).await;
+}
+
+/// Waits for SIGINT, SIGHUP or SIGQUIT.
+pub(super) async fn interrupt() {
+    tokio::select! {
+        () = received(SignalKind::interrupt()) => {}
         () = unless_ignored(SignalKind::hangup()) => {}
         () = unless_ignored(SignalKind::quit()) => {}
     }
@@ -22,17 +35,21 @@ pub(super) async fn stop() {
 async fn unless_ignored(kind: SignalKind) {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    if mask.is_none_or(|mask| mask >> (kind.as_raw_value() - 1) & 1 == 0)
-        && let Ok(mut signals) = signal(kind)
-    {
-        signals.recv().await;
+    if mask.is_none_or(|mask| mask >> (kind.as_raw_value() - 1) & 1 == 0) {
+        received(kind).await;
     } else {
         std::future::pending().await
     }
 }
 
+async fn received(kind: SignalKind) {
+    // Without a handler, the default action of the signal still terminates the process.
+    let Ok(mut signals) = signal(kind) else { return std::future::pending().await };
+    signals.recv().await;
+}
+
 /// Whether orphaned descendants become children of this process, which must then reap them.
-pub(super) fn adopts_orphans() -> bool {
+pub(crate) fn adopts_orphans() -> bool {
     getpid().is_init() || matches!(child_subreaper(), Ok(Some(_)))
 }
 
@@ -46,14 +63,22 @@ pub(crate) async fn run_as_init() -> Result<(), Failure> {
     let name = arguments.next().unwrap_or_default();
     let program = std::env::current_exe().unwrap_or_else(|_| name.into());
     let worker = Pid::from_child(&Command::new(program).args(arguments).spawn().map_err(failed)?);
-    let mut stopped = Box::pin(stop());
+    let forward = |signal| {
+        kill_process(worker, signal)
+            .map_err(|error| Failure::Request(format!("cannot stop the worker process: {error}")))
+    };
+    let mut terminated = Box::pin(terminate());
+    let mut interrupted = Box::pin(interrupt());
     loop {
         tokio::select! {
             _ = exits.recv() => {}
-            () = &mut stopped => {
-                stopped = Box::pin(stop());
-                kill_process(worker, Signal::TERM)
-                    .map_err(|error| Failure::Request(format!("cannot stop the worker process: {error}")))?;
+            () = &mut terminated => {
+                terminated = Box::pin(terminate());
+                forward(Signal::TERM)?;
+            }
+            () = &mut interrupted => {
+                interrupted = Box::pin(interrupt());
+                forward(Signal::INT)?;
             }
         }
         while let Ok(Some((id, status))) = wait(WaitOptions::NOHANG) {

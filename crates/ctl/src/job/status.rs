@@ -134,7 +134,7 @@ fn repeated(counts: Counts) -> String {
 }
 
 /// Formats a duration in whole seconds, minutes or hours.
-fn short_duration(duration: Duration) -> String {
+pub(super) fn short_duration(duration: Duration) -> String {
     match duration.as_secs() {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7200 => format!("{} min", seconds / 60),

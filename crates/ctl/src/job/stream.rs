@@ -10,17 +10,17 @@ use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is as RequestKind;
 use base::Revision;
 use connect::Failure;
-use jobs::record::{Holder, Slots, TaskHistory};
+use jobs::record::{Holder, Queued, Slots, TaskHistory};
 use jobs::{End, JobRecord, LaneKeys, Run, Task};
 use sinew_client::raw::AttemptError;
-use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Tally, Worker};
+use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Stopper, Tally, Worker};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Code;
 
 use super::connection::Connection;
 use super::convert;
-use super::signals::stop;
+use super::signals::{interrupt, stop, terminate};
 use super::worker::{self, Assignment, RunOptions, Stop};
 use crate::streams::Streams;
 
@@ -47,16 +47,34 @@ pub(super) async fn run(
     let parallel = u32::try_from(parallel).unwrap_or(u32::MAX);
     let mut worker = Worker::new(&connection.client, names.clone(), parallel, commands, reports);
     worker.tally = *tally;
-    let exit = worker.run(stop(), Phase::Aborting).await;
+    let stopper = worker.stopper.clone();
+    let is_queue = jobs.iter().all(|known| known.job.is_queue());
+    let stopped = async { if is_queue { drain_until_interrupted(&stopper).await } else { stop().await } };
+    let exit = worker.run(stopped, Phase::Aborting).await;
     *tally = worker.tally;
     drop(worker);
     Some(match exit {
         Ok(Exit::Ended(reason)) => writeln!(streams.err, "{names}: {reason}").map_err(Failure::from),
+        Ok(Exit::Unacknowledged) if is_queue => {
+            Err(Failure::Request("the last results were not acknowledged, so their tasks may run again".to_owned()))
+        }
         Ok(Exit::Disconnected | Exit::Unacknowledged) => Ok(()),
         Ok(Exit::Refused(status)) if status.code() == Code::Unimplemented => return None,
         Ok(Exit::Refused(status)) => Err(AttemptError::Refused(status).into()),
         Err(failure) => Err(failure),
     })
+}
+
+/// Makes the worker drain on SIGTERM, and returns on any other stop signal.
+async fn drain_until_interrupted(stopper: &Stopper) {
+    let mut interrupted = std::pin::pin!(interrupt());
+    tokio::select! {
+        () = &mut interrupted => return,
+        () = terminate() => stopper.advance(Phase::Draining),
+    }
+    // A closed standard error must not end the running tasks.
+    let _ = writeln!(std::io::stderr(), "finishing the running tasks; SIGINT stops them");
+    interrupted.await;
 }
 
 struct Commands<'a> {
@@ -68,7 +86,8 @@ struct Commands<'a> {
 struct Running {
     stop: Arc<Stop>,
     since: Instant,
-    timeout: Duration,
+    /// `None` for a queue: its timeout can change at any time, so only the server enforces it.
+    timeout: Option<Duration>,
 }
 
 impl Runner for Commands<'_> {
@@ -78,7 +97,8 @@ impl Runner for Commands<'_> {
     fn start(&mut self, id: pb::Run, task: pb::Task) -> Option<Running> {
         let name = task.id.split('/').next().unwrap_or_default();
         let known = self.jobs.iter().find(|known| known.name == name)?;
-        let (stop, timeout) = (Arc::<Stop>::default(), Duration::from_millis(known.job.rules.timeout_ms));
+        let stop = Arc::<Stop>::default();
+        let timeout = (!known.job.is_queue()).then(|| Duration::from_millis(known.job.rules.timeout_ms));
         let assignment = assignment(known.lane_of(id.task), (id.task, Revision(id.token)), task, Arc::clone(&stop));
         self.tasks.send(assignment).expect("the worker threads outlive the sender");
         Some(Running { stop, since: Instant::now(), timeout })
@@ -92,8 +112,10 @@ impl Runner for Commands<'_> {
     }
 
     fn check_timeout(run: &Running) {
-        if run.since.elapsed() > run.timeout {
-            run.stop.now(End::late(run.timeout));
+        if let Some(timeout) = run.timeout
+            && run.since.elapsed() > timeout
+        {
+            run.stop.now(End::late(timeout));
         }
     }
 
@@ -114,7 +136,11 @@ fn report(run: pb::Run, end: End) -> RequestKind {
 }
 
 fn assignment(place: LaneKeys, (index, token): (u32, Revision), task: pb::Task, stop: Arc<Stop>) -> Assignment {
-    let past = TaskHistory { errors: task.tries, ..TaskHistory::default() };
+    let queued = match task.id.split_once('/') {
+        Some((_, id)) if place.is_queue() => Some(Queued { id: id.to_owned(), position: 0 }),
+        _ => None,
+    };
+    let past = TaskHistory { errors: task.tries, queued, ..TaskHistory::default() };
     let holder = Holder { session: String::new(), since_ms: 0, slots: Slots::default(), past };
     let target = (!task.target.is_empty()).then_some(task.target);
     let value = target.is_some().then_some((task.value, Revision(task.value_revision)));

@@ -35,7 +35,7 @@ pub(crate) struct SubmitArgs {
     name: Option<String>,
     #[command(flatten)]
     source: SourceArgs,
-    /// Split the tasks of a file into this many lanes (queues that can be stored in different partitions)
+    /// Split the tasks of a file into this many lanes, which can be stored in different partitions
     #[arg(long, default_value_t = 1, value_name = "COUNT", conflicts_with = "from_keys",
         value_parser = clap::value_parser!(u8).range(1..=16))]
     lanes: u8,

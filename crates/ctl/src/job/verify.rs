@@ -42,6 +42,7 @@ pub(super) async fn run(arguments: &VerifyArgs, settings: &Settings, streams: &m
         Some(kv) => jobs::JobRecord::read(kv).map_err(|damaged| Failure::Request(damaged.to_string()))?,
         None => lifecycle::job(&connection, &arguments.job).await?,
     };
+    lifecycle::refuse_queue(&known)?;
     if known.job.state == jobs::JobState::Loading {
         let name = &known.name;
         return Err(Failure::Request(format!(

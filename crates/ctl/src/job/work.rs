@@ -4,7 +4,6 @@
 //! a single event queue.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
 use std::sync::{Arc, mpsc as blocking};
 use std::time::Duration;
 
@@ -20,9 +19,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster_time::monotonic_ms;
+use super::command_flags::CommandArgs;
 use super::connection::{Connection, is_denied};
 use super::signals::stop;
-use super::template::{SAFE_FORM, Template};
 use super::worker::{self, Assignment, RunOptions, Stop};
 use super::{lifecycle, now_ms, scheduled, stream};
 use crate::streams::Streams;
@@ -31,8 +30,6 @@ use crate::streams::Streams;
 const POLL_INTERVAL_MS: u64 = 5_000;
 /// How long a stopping worker tries to release its tasks.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum of `--parallel`.
-const PARALLEL_MAX: u64 = pool_set::CAPACITY_MAX as u64;
 
 /// Arguments of `job work`.
 #[derive(Debug, Args)]
@@ -69,28 +66,17 @@ pub(crate) struct WorkArgs {
     /// schedule starts
     #[arg(value_name = "JOB,...")]
     jobs: String,
-    /// Command to run; all following arguments, including flags, are passed to it
-    #[arg(trailing_var_arg = true, required = true)]
-    command: Vec<OsString>,
-    /// Number of tasks to run concurrently
-    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=PARALLEL_MAX))]
-    parallel: u64,
+    #[command(flatten)]
+    run: CommandArgs,
     /// Write standard output to the target key, unless the key has changed since it was read
     #[arg(long)]
     update: bool,
-    /// Reuse the command's process for many tasks. The command must read one task per line and write one result per
-    /// line. In this mode, the SINEW_ variables are not set, and placeholders such as {target} cannot be used
-    #[arg(long)]
-    lines: bool,
     /// With --direct: time until other workers take over the tasks if this one dies, in seconds or with a unit
     #[arg(long, default_value_t = 10, value_name = "DURATION", value_parser = ttl_seconds)]
     ttl: i64,
     /// Claim tasks with ordinary etcd v3 transactions instead of receiving them from the server
     #[arg(long)]
     direct: bool,
-    /// Maximum size of a result
-    #[arg(long, default_value_t = 65_536, value_name = "BYTES", value_parser = connect::flags::size_in(1..=1_000_000_u64))]
-    result_bytes: u64,
 }
 
 fn ttl_seconds(text: &str) -> Result<i64, String> {
@@ -157,16 +143,7 @@ struct Work {
 /// Runs `job work`.
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let connection = Connection::new(settings);
-    let options = RunOptions {
-        command: Template::new(arguments.command.clone()),
-        updates: arguments.update,
-        by_line: arguments.lines,
-        result_bytes_max: usize::try_from(arguments.result_bytes).unwrap_or(usize::MAX),
-    };
-    options.check()?;
-    if let Some(name) = options.command.placeholder_in_code() {
-        writeln!(streams.err, "Warning: a task fails unless its {name} is a plain word; for other text, {SAFE_FORM}")?;
-    }
+    let options = RunOptions { updates: arguments.update, ..arguments.run.options(streams)? };
     let name = &arguments.jobs;
     if !scheduled::is_schedule(&connection, name).await? {
         return work_for(&find(&connection, name).await?, arguments, &connection, &options, streams).await;
@@ -199,7 +176,7 @@ async fn work_for(
     let mut tally = Tally::default();
     let by_service = match arguments.direct {
         true => None,
-        false => stream::run(connection, jobs, options, arguments.parallel, &mut tally, streams).await,
+        false => stream::run(connection, jobs, options, arguments.run.parallel, &mut tally, streams).await,
     };
     let result = match by_service {
         Some(result) => result,
@@ -256,12 +233,12 @@ async fn in_one_history(
 ) -> Result<Exit, Failure> {
     let (events, queue) = mpsc::unbounded_channel();
     let finished = events.clone();
-    let tasks = worker::start(options, arguments.parallel, move |index, token, end| {
+    let tasks = worker::start(options, arguments.run.parallel, move |index, token, end| {
         // The receiver is dropped only when the process is about to exit.
         let _ = finished.send(Event::Finished(index, token, end));
     })?;
     let mut crews = PoolSet::new(jobs, seed(), POLL_INTERVAL_MS);
-    crews.add_workers(usize::try_from(arguments.parallel).unwrap_or(1));
+    crews.add_workers(usize::try_from(arguments.run.parallel).unwrap_or(1));
     let hint = Arc::new(Notify::new());
     let maintain =
         |known: &JobRecord| tokio::spawn(maintain_job(connection.clone(), known.name.clone(), Arc::clone(&hint)));

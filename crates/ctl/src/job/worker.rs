@@ -33,6 +33,8 @@ use crate::txn::changes_of;
 const PERMANENT_FAILURE: i32 = 65;
 /// How much of the end of standard error is searched for the reason of a failure.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
+/// How much of it a queue stores. The server cuts off the end of an error of more than 4 KiB.
+const DETAIL_BYTES_MAX: usize = 3 * 1024;
 /// How long to wait for unexpected startup output from a `--lines` command before sending its first task.
 const BANNER_WAIT: Duration = Duration::from_millis(50);
 /// How long output is still collected after a command has exited, if a descendant holds its pipes open. A filter such
@@ -213,7 +215,11 @@ async fn execute(options: &RunOptions, task: &Assignment) -> Result<End, String>
             Ok(done(options, task, output, changes))
         }
         Some(Captured::Exited { status, errors, .. }) => {
-            Ok(End::Failed(describe_exit(status, &errors), status.code() == Some(PERMANENT_FAILURE)))
+            let mut error = describe_exit(status, &errors);
+            if task.place.is_queue() {
+                append_details(&mut error, &errors);
+            }
+            Ok(End::Failed(error, status.code() == Some(PERMANENT_FAILURE)))
         }
     }
 }
@@ -332,6 +338,17 @@ fn describe_exit(status: ExitStatus, stderr: &[u8]) -> String {
     }
 }
 
+/// Appends the end of standard error, which takes the place of a traceback. A single line is in the error already.
+fn append_details(error: &mut String, stderr: &[u8]) {
+    let text = String::from_utf8_lossy(stderr);
+    let text = text.trim();
+    if text.contains('\n') {
+        let start = text.floor_char_boundary(text.len().saturating_sub(DETAIL_BYTES_MAX));
+        error.push('\n');
+        error.push_str(&text[start..]);
+    }
+}
+
 fn program_name(options: &RunOptions) -> String {
     options.command.arguments()[0].to_string_lossy().into_owned()
 }
@@ -348,7 +365,7 @@ fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), Str
 
 /// The command for a task, or why the task cannot run.
 fn prepared(options: &RunOptions, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
-    let id = format!("{}/{:08x}", place.job(), run.index);
+    let id = run.name(place.job());
     let fence = [&run.key(place)[..], format!("={}", run.token.0).as_bytes()].concat();
     let mut command = command_of(&options.command.expand(&id, &run.task)?);
     command

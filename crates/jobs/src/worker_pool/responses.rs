@@ -56,8 +56,12 @@ impl WorkerPool {
             }
             StoreResponse::Unknown => {
                 self.wait(now_ms);
-                let again = included.into_iter().map(|pending| PendingStep { shared: false, ..pending });
-                self.steps.extend(again);
+                for pending in included {
+                    // The payloads of many claims may be too large for one response, however often it is requested.
+                    let is_repeated_claim = matches!(pending.step, Step::Claim(..)) && !pending.shared;
+                    let alone = pending.alone || (is_repeated_claim && self.window.is_some());
+                    self.steps.push_back(PendingStep { alone, shared: false, ..pending });
+                }
             }
             StoreResponse::Refused(reason) => match <[PendingStep; 1]>::try_from(included) {
                 Ok([pending]) => self.refused(pending.step, reason),
@@ -76,18 +80,20 @@ impl WorkerPool {
             Step::Claim(idle, holder) => {
                 self.claiming.remove(&idle.index);
                 self.taken.release(idle.past.key.as_ref(), holder.slots);
-                self.effects.push(Effect::Abort(format!("task {:08x} cannot be claimed: {reason}", idle.index)));
+                let label = task::label(idle.index, &idle.past);
+                self.effects.push(Effect::Abort(format!("task {label} cannot be claimed: {reason}")));
             }
             Step::Report(index) => {
                 let Some(held) = self.held.get_mut(&index) else { return };
+                let label = task::label(index, &held.run.holder.past);
                 if matches!(held.end, Some(End::Done(..))) {
                     held.end = Some(End::Failed(format!("the result was refused: {reason}"), false));
                     held.is_refused = true;
-                    self.effects.push(Effect::Warn(format!("the result of task {index:08x} was refused: {reason}")));
+                    self.effects.push(Effect::Warn(format!("the result of task {label} was refused: {reason}")));
                     self.push(Step::Report(index));
                 } else {
                     self.stop_and_drop(index, StopReason::Lost);
-                    self.effects.push(Effect::Warn(format!("task {index:08x} cannot be released: {reason}")));
+                    self.effects.push(Effect::Warn(format!("task {label} cannot be released: {reason}")));
                 }
             }
             Step::SetAside(_) | Step::Adopt(..) => self.effects.push(Effect::Warn(reason)),
@@ -99,6 +105,8 @@ impl WorkerPool {
         self.taken.release(held.run.holder.past.key.as_ref(), held.run.holder.slots);
         // The next task can have its slot, whatever others hold.
         self.is_full = false;
+        // The scan that this change caused may have come first, and skipped the task because it was held.
+        self.is_woken |= self.window.is_some();
         Some(held.run)
     }
 
@@ -144,17 +152,28 @@ impl WorkerPool {
 
     fn settle_claim(&mut self, idle: &IdleTask, holder: &Holder, revision: Revision, result: &TxnResult) {
         self.claiming.remove(&idle.index);
+        if let Some(window) = &mut self.window {
+            window.on_claim(result.succeeded);
+            self.has_lost_claim |= !result.succeeded;
+        }
         let run = match task::claimed(idle, holder, revision, result) {
             Ok(Some(run)) => run,
             Ok(None) => return self.taken.release(idle.past.key.as_ref(), holder.slots),
             Err(damaged) => {
+                if self.window.is_some()
+                    && let Ok(Some(run)) = task::claimed_run(idle, holder, revision, result)
+                {
+                    let token = run.token;
+                    self.hold(run);
+                    return self.finished(idle.index, token, End::Failed(damaged.to_string(), true));
+                }
                 self.taken.release(idle.past.key.as_ref(), holder.slots);
                 return self.effects.push(Effect::Warn(damaged.to_string()));
             }
         };
         let (index, token) = (run.index, run.token);
         let is_wanted = self.idle_workers > 0 && !self.is_closing;
-        self.held.insert(index, Held { sessions: [holder.session.clone()].into(), ..Held::new(run.clone()) });
+        self.hold(run.clone());
         if !is_wanted {
             return self.finished(index, token, End::Released);
         }
@@ -163,6 +182,11 @@ impl WorkerPool {
         if !self.has_session(&holder.session) {
             self.push_adoption(index);
         }
+    }
+
+    fn hold(&mut self, run: Run) {
+        let sessions = [run.holder.session.clone()].into();
+        self.held.insert(run.index, Held { sessions, ..Held::new(run) });
     }
 
     fn settle_report(&mut self, index: u32, result: &TxnResult) {

@@ -2,35 +2,78 @@
 //!
 //! Invariant: at most one scan is in flight, and a result older than the pool's copy of the job is ignored.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base::Revision;
+use bytes::Bytes;
+
 use super::{CHECK_MS, Effect, End, SCAN_PAUSE_MS, Step, StopReason, StoreResponse, WorkerPool};
-use crate::queue::{QueueScan, ScanResult};
+use crate::candidates::{JobScan, ScanResult};
+use crate::queue::window::QueueScan;
 use crate::record::JobState;
 use crate::task::IdleTask;
 
 /// How long a worker that times out a run itself has to report it.
 const LATE_GRACE_MS: u64 = 2000;
+/// The pause between the scans of an open queue. They are cheap, and a new task must start at once.
+const QUEUE_SCAN_PAUSE_MS: u64 = 1;
+
+/// A scan in flight.
+#[derive(Debug)]
+pub(super) enum Scan {
+    Job(Box<JobScan>),
+    Queue(QueueScan),
+}
 
 impl WorkerPool {
+    /// Notifies the pool that any key of the job may have changed.
+    pub fn wake(&mut self) {
+        self.is_woken = true;
+        if let Some(window) = &mut self.window {
+            window.rewind();
+        }
+    }
+
+    /// Like [`Self::wake`], for a host that knows all the keys of the lane that have changed.
+    pub fn on_changes(&mut self, keys: &BTreeSet<Bytes>) {
+        self.is_woken = true;
+        if let Some(window) = &mut self.window {
+            // Other pools have probably claimed these. If not, the next scan finds them again.
+            let changed = window.on_changes(keys);
+            self.queue.retain(|idle| !changed.contains(&idle.index));
+        }
+    }
+
     pub(super) fn maybe_scan(&mut self, now_ms: u64) {
         if self.scan.is_some() || now_ms < self.resume_ms || self.is_closing && self.held.is_empty() {
             return;
         }
         let since = self.scanned_ms.map_or(u64::MAX, |last_scan_ms| now_ms.saturating_sub(last_scan_ms));
         let is_due = self.next_due_ms.is_some_and(|due| due <= self.unix_ms(now_ms));
-        let finds = (self.has_more && !self.is_full) || self.is_woken || is_due || since >= self.poll_interval_ms;
+        let finds = (self.has_more && !self.is_full) || self.is_woken || is_due || since >= self.idle_pause_ms();
         let checks = self.needs_checks() && since >= CHECK_MS;
         if since >= self.scan_pause_ms && (checks || self.wants_tasks() && finds) {
-            let scan =
-                QueueScan::new(&self.record, &self.lane, self.unix_ms(now_ms), std::mem::take(&mut self.blocked_from));
-            let scan = scan.after(self.next_due_ms);
-            self.effects.push(Effect::Scan(scan.request()));
-            self.scan = Some(scan);
+            self.scan = Some(self.start_scan(now_ms));
             self.scanned_ms = Some(now_ms);
             self.is_woken = false;
+            self.has_lost_claim = false;
             self.fresh.clone_from(&self.claiming);
         }
+    }
+
+    fn start_scan(&mut self, now_ms: u64) -> Scan {
+        let unix_ms = self.unix_ms(now_ms);
+        if let Some(window) = &mut self.window {
+            let mut runs = self.held.values().map(|held| &held.run);
+            let scan = window.scan(&mut runs, now_ms, unix_ms);
+            self.effects.push(Effect::Scan(scan.request(&self.lane)));
+            return Scan::Queue(scan);
+        }
+        let scan = JobScan::new(&self.record, &self.lane, unix_ms, std::mem::take(&mut self.blocked_from));
+        let scan = scan.after(self.next_due_ms);
+        self.effects.push(Effect::Scan(scan.request()));
+        Scan::Job(Box::new(scan))
     }
 
     /// Handles the response to a scan.
@@ -39,11 +82,12 @@ impl WorkerPool {
         self.stop_late_runs(now_ms);
         let scanned = match response {
             // A lagging member may not have seen the job yet, or its latest state.
-            StoreResponse::Done(revision, result) if revision >= self.record.changed => {
-                scan.read(result, &mut self.prng)
-            }
+            StoreResponse::Done(revision, result) if revision >= self.record.changed => match scan {
+                Scan::Job(scan) => scan.read(result, &mut self.prng),
+                Scan::Queue(scan) => self.window.as_mut().expect("the window has made the scan").read(&scan, result),
+            },
             StoreResponse::Done(..) | StoreResponse::Unknown => {
-                self.is_woken = true;
+                self.wake();
                 return self.wait(now_ms);
             }
             StoreResponse::Refused(reason) => return self.effects.push(Effect::Abort(reason)),
@@ -73,10 +117,21 @@ impl WorkerPool {
     /// Stops the runs whose tasks are back in the queue, because they were reclaimed.
     fn stop_lost_runs(&mut self, queued: &[IdleTask]) {
         for idle in queued {
-            let Some(held) = self.held.get_mut(&idle.index) else { continue };
-            if idle.changed > held.run.token && held.end.is_none() && !held.is_stopping {
+            let Some(held) = self.held.get(&idle.index) else { continue };
+            let token = held.run.token;
+            if idle.changed > token && idle.past.id() == held.run.holder.past.id() {
+                self.stop_ended_runs(&[(idle.index, token)]);
+            }
+        }
+    }
+
+    /// Stops the runs that have ended without this pool.
+    fn stop_ended_runs(&mut self, ended: &[(u32, Revision)]) {
+        for &(index, token) in ended {
+            let Some(held) = self.held.get_mut(&index) else { continue };
+            if held.run.token == token && held.end.is_none() && !held.is_stopping {
                 held.is_stopping = true;
-                self.effects.push(Effect::Stop(idle.index, held.run.token, StopReason::Lost));
+                self.effects.push(Effect::Stop(index, token, StopReason::Lost));
             }
         }
     }
@@ -92,6 +147,10 @@ impl WorkerPool {
         };
         self.record = job;
         match self.record.job.state {
+            JobState::Removing if self.window.is_some() => {
+                self.over = Some("the queue was removed".to_owned());
+                self.stop_all(StopReason::Lost);
+            }
             JobState::Ended | JobState::Removing => {
                 self.over = Some(self.record.job.shortfall().unwrap_or_else(|| "all tasks are done".to_owned()));
                 self.stop_all(StopReason::Lost);
@@ -100,6 +159,7 @@ impl WorkerPool {
             _ => self.over = None,
         }
         self.stop_lost_runs(&scanned.tasks);
+        self.stop_ended_runs(&scanned.ended_runs);
         self.taken.reset(&scanned, self.record.limit_in(&self.lane));
         for held in self.held.values() {
             self.taken.add(held.run.holder.past.key.as_ref(), held.run.holder.slots);
@@ -121,5 +181,9 @@ impl WorkerPool {
         }
         let longer = (self.scan_pause_ms * 2).min(*SCAN_PAUSE_MS.end());
         self.scan_pause_ms = if self.queue.is_empty() { longer } else { *SCAN_PAUSE_MS.start() };
+        let is_stalled = !scanned.is_open || (self.has_more && self.queue.is_empty());
+        if self.window.is_some() && !is_stalled {
+            self.scan_pause_ms = QUEUE_SCAN_PAUSE_MS;
+        }
     }
 }

@@ -7,9 +7,9 @@ use mvcc::Txn;
 
 use super::{Effect, End, PendingStep, Session, Step, WorkerPool};
 use crate::batch::{Batch, PARTS_MAX};
+use crate::candidates::Allocation;
 use crate::keys::State;
-use crate::queue::Allocation;
-use crate::record::{Holder, JobRecord, TaskHistory};
+use crate::record::{Holder, JobRecord, TaskHistory, encode};
 use crate::task::{self, IdleTask};
 use crate::txn;
 
@@ -17,6 +17,8 @@ use crate::txn;
 const LOWEST_EVERY: usize = 16;
 /// Error texts are truncated to this size.
 const ERROR_BYTES_MAX: usize = 4096;
+/// Their size as JSON. The 512 values of a queue's scan must fit into the smallest limit on a response, 4 MiB.
+const ESCAPED_ERROR_BYTES_MAX: usize = 6144;
 /// The error of a dismissed run that must not be repeated.
 const DISMISSED: &str = "its worker lost its lock or lacks a permission; it may have run";
 
@@ -78,7 +80,10 @@ impl WorkerPool {
                 return Some(idle);
             }
         }
-        self.queue.pop_front()
+        match &self.window {
+            Some(window) => self.queue.remove(window.choose(self.queue.len(), &mut self.prng)),
+            None => self.queue.pop_front(),
+        }
     }
 
     /// The next task to try, with its slots.
@@ -139,19 +144,19 @@ impl WorkerPool {
             End::Done(result, changes) => return Some(task::commit(&self.lane, &held.run, result, changes)),
             End::Released => State::Ready { priority: past.priority },
             End::Failed(error, is_final) => {
-                past.errors += 1;
+                past.errors = past.errors.saturating_add(1);
                 past.error = shortened(error);
                 if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) }
             }
             End::Lost => {
-                past.losses += 1;
+                past.losses = past.losses.saturating_add(1);
                 task::LOST.clone_into(&mut past.error);
                 after(&self.record, &past, unix_ms, &mut self.prng)
             }
         };
         let mut report = task::abandon(&self.lane, &held.run, &to, &past);
         if held.is_refused {
-            report.failure.insert(0, txn::get(self.lane.state(&State::Committed, index)));
+            report.failure.insert(0, txn::get(held.run.committed_key(&self.lane)));
         }
         Some(report)
     }
@@ -164,5 +169,20 @@ fn after(record: &JobRecord, past: &TaskHistory, unix_ms: u64, prng: &mut Prng) 
 
 /// Truncates an error text at a character boundary.
 fn shortened(error: &str) -> String {
-    error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned()
+    let mut kept = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
+    while encode(&kept).len() > ESCAPED_ERROR_BYTES_MAX {
+        kept = &kept[..kept.floor_char_boundary(kept.len() / 2)];
+    }
+    kept.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_is_bounded_also_as_json() {
+        assert_eq!(shortened(&"  File \"a.py\", line 1\n".repeat(500)).len(), ERROR_BYTES_MAX);
+        assert!(encode(&shortened(&"\0é".repeat(5000))).len() <= ESCAPED_ERROR_BYTES_MAX);
+    }
 }

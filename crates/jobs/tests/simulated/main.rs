@@ -1,5 +1,7 @@
 //! Jobs under faults, in virtual time: whatever happens to workers and messages, each task counts once.
 
+mod meter;
+mod queue_cost;
 mod scenarios;
 mod schedules;
 mod store;
@@ -74,6 +76,22 @@ fn planted_faults_are_found() {
 fn a_refusal_that_another_member_overtakes_is_found() {
     plant(Some(Defect::RefusalBeforeRelease));
     assert!(found(Planted::Nothing).expect("a violation").contains("was refused, but it is committed"));
+}
+
+#[test]
+fn a_queue_drains_without_polling_and_each_task_counts_once() {
+    let run = |seed| World::run_queue(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let committed: usize = seeds(12).map(run).sum();
+    assert!(committed > 400, "only {committed} tasks were committed");
+}
+
+#[test]
+fn planted_defects_of_queues_are_found() {
+    for (defect, expected) in [(Defect::RetryNotQueued, "is lost"), (Defect::CommitWithoutToken, "its effect was")] {
+        plant(Some(defect));
+        let is_found = |seed| World::run_queue(seed).is_err_and(|error| error.contains(expected));
+        assert!(seeds(20).any(is_found), "{defect:?} was not found");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The real state machine in memory, with hooks to plant faults and to observe every change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::Revision;
 use bytes::Bytes;
@@ -11,6 +11,8 @@ use mvcc::{
     Command, CompareTarget, Engine, Event, EventKind, KeyValue, Machine, MemEngine, Op, OpResult, OutcomeResult,
     RangeRequest, Txn, TxnResult,
 };
+
+use crate::meter::Meter;
 
 /// A defect in what is sent to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,13 +37,26 @@ pub(crate) struct Store {
     holders: BTreeMap<u32, Holder>,
     /// The invariant violations observed so far.
     pub(crate) violations: Vec<String>,
+    /// The keys that have changed since this set was last emptied.
+    pub(crate) changed: BTreeSet<Bytes>,
+    pub(crate) meter: Option<Meter>,
 }
 
 impl Store {
     pub(crate) fn new(lanes: Vec<LaneKeys>, planted: Planted) -> Self {
         let engine = MemEngine::new();
         let machine = Machine::open(&engine).expect("an empty engine");
-        Self { engine, machine, applied: 0, planted, lanes, holders: BTreeMap::new(), violations: Vec::new() }
+        Self {
+            engine,
+            machine,
+            applied: 0,
+            planted,
+            lanes,
+            holders: BTreeMap::new(),
+            violations: Vec::new(),
+            changed: BTreeSet::new(),
+            meter: None,
+        }
     }
 
     /// Applies a request. A request that etcd would reject is a bug.
@@ -51,13 +66,21 @@ impl Store {
         let command = Command::Txn(txn);
         command.validate(&mvcc::Limits::default()).unwrap_or_else(|reject| panic!("{reject}: {command:?}"));
         self.applied += 1;
-        let mut apply = self.machine.begin(self.engine.view()).expect("sound rows");
+        let view = match &self.meter {
+            Some(meter) => meter.wrap(self.engine.view()),
+            None => self.engine.view(),
+        };
+        let mut apply = self.machine.begin(view).expect("sound rows");
         apply.keep_changes();
         let outcome = apply.command(&command.encode(), true).expect("sound rows").expect("an outcome");
         let (batch, changes) = apply.finish(Bytes::copy_from_slice(&self.applied.to_be_bytes()));
+        if let Some(meter) = &mut self.meter {
+            meter.on_write(&batch);
+        }
         self.engine.write(batch).expect("memory");
         for change in changes {
             self.watch(&change.events);
+            self.changed.extend(change.events.iter().map(|event| event.kv.key.clone()));
         }
         match outcome.result {
             OutcomeResult::Txn(mut result) => {

@@ -3,7 +3,9 @@
 //! A run is a function of its seed. Processes are killed, or paused for longer than their sessions live. Requests and
 //! responses are lost, and a request that timed out may still arrive.
 
-use std::collections::BTreeMap;
+mod queue;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Prng, Revision};
 use bytes::Bytes;
@@ -37,6 +39,8 @@ enum Event {
     Arrive(RequestId, Txn, bool),
     /// A response arrives at a process.
     Response(RequestId, StoreResponse),
+    /// A pool is notified of changed keys.
+    Changes(u64, usize, BTreeSet<Bytes>),
     /// A process polls its pools.
     Poll(u64),
     /// A worker has done its task.
@@ -83,18 +87,7 @@ impl World {
     pub(crate) fn new(seed: u64, tasks: u32, lanes: usize, planted: Planted, interferes: bool) -> Self {
         let lanes = spread(NAME, tasks, lanes);
         let store = Store::new(lanes.iter().map(|lane| LaneKeys::new(NAME, &lane.name)).collect(), planted);
-        let prng = Prng::new(seed);
-        let mut world = Self {
-            store,
-            prng,
-            now: 1_000_000,
-            events: BTreeMap::new(),
-            next: 0,
-            processes: BTreeMap::new(),
-            tasks,
-            interferes,
-            refused: Vec::new(),
-        };
+        let mut world = Self { tasks, interferes, ..Self::empty(seed, store) };
         world.submit(lanes);
         for _ in 0..PROCESSES {
             world.start();
@@ -107,6 +100,20 @@ impl World {
             world.at(300, Event::Operate);
         }
         world
+    }
+
+    fn empty(seed: u64, store: Store) -> Self {
+        Self {
+            store,
+            prng: Prng::new(seed),
+            now: 1_000_000,
+            events: BTreeMap::new(),
+            next: 0,
+            processes: BTreeMap::new(),
+            tasks: 0,
+            interferes: false,
+            refused: Vec::new(),
+        }
     }
 
     fn submit(&mut self, lanes: Vec<Lane>) {
@@ -142,7 +149,9 @@ impl World {
 
     fn start(&mut self) {
         let id = self.next + 1;
-        let mut pools = PoolSet::new(&[self.record()], self.prng.next_u64(), 1000);
+        let record = self.record();
+        let poll_interval_ms = if record.job.is_queue() { END_MS } else { 1000 };
+        let mut pools = PoolSet::new(&[record], self.prng.next_u64(), poll_interval_ms);
         pools.add_workers(WORKERS);
         self.processes.insert(id, Process { pools, paused_until: 0 });
         self.at(0, Event::Poll(id));
@@ -208,7 +217,7 @@ impl World {
             Event::Keep => self.keep(),
             Event::Operate => self.operate(),
             Event::Expire(id, pool, session) => self.expire(id, pool, session),
-            Event::Response((id, ..), _) | Event::Work(id, ..) => {
+            Event::Response((id, ..), _) | Event::Work(id, ..) | Event::Changes(id, ..) => {
                 let Some(process) = self.processes.get_mut(&id) else { return };
                 if process.paused_until > self.now {
                     let delay = process.paused_until - self.now;
@@ -223,6 +232,7 @@ impl World {
                         process.pools.finished(index, token, end);
                         process.pools.add_workers(1);
                     }
+                    Event::Changes(_, pool, changed) => process.pools.at(pool).on_changes(&changed),
                     _ => unreachable!("matched above"),
                 }
                 self.poll(id);
@@ -277,7 +287,7 @@ impl World {
 
     fn run_status(&mut self, index: u32, token: Revision) -> RunStatus {
         let record = self.record();
-        let (_, result) = self.store.apply(run_status::request(&record, [index].into_iter()));
+        let (_, result) = self.store.apply(run_status::request(&record, [(index, token)].into_iter()));
         run_status::read(&record, result).remove(&(index, token)).unwrap_or(RunStatus::Lost)
     }
 

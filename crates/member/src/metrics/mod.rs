@@ -12,6 +12,7 @@ mod limits;
 pub(crate) mod line_limit;
 pub(crate) mod peers;
 pub mod process;
+pub mod queues;
 pub(crate) mod refusals;
 mod remote_calls;
 mod replication;
@@ -35,6 +36,7 @@ use crate::metrics::calls::AllCalls;
 use crate::metrics::disks::Disks;
 use crate::metrics::line_limit::LineLimit;
 use crate::metrics::peers::Traffic;
+use crate::metrics::queues::Queues;
 use crate::metrics::refusals::Refusals;
 use crate::metrics::remote_calls::RemoteCalls;
 use crate::metrics::snapshots::Snapshots;
@@ -112,6 +114,7 @@ impl Histogram {
 pub struct Metrics {
     pub calls: AllCalls,
     pub duties: Arc<Duties>,
+    pub queues: Queues,
     /// Unary calls that exceeded the slow-request threshold, and the rate limit for logging them.
     pub slow_calls: Counter,
     pub slow_call_lines: LineLimit,
@@ -319,6 +322,9 @@ impl Metrics {
         counter(o, "sinew_slow_requests_total", "Requests over the slow-request threshold.", &self.slow_calls);
         gauge(o, "sinew_requests_queued", "Requests that wait for their turn or a rate limit.", gauges.queued_requests);
         limits::render(o, &gauges.limits);
+        if gauges.is_leader {
+            self.queues.write(o);
+        }
         replication::render(o, &gauges.replication);
         self.refusals.write(o);
         self.disks.write(o);

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api::sinew::v1::{CopyProgress, Limit, LimitBound, LimitStatus};
+use api::sinew::v1::{CopyProgress, Limit, LimitBound, LimitStatus, QueueBacklog};
 use base::NodeId;
 use tls::{CertificateInfo, LoadedCertificate};
 
@@ -20,6 +20,8 @@ pub struct MetricSamples {
     pub tls: String,
     /// A member with a limit for clients.
     pub limited: String,
+    /// The leader of a cluster with a queue.
+    pub queued: String,
     /// A member of a standby that has a backup.
     pub replicated: String,
     /// A member with several partitions.
@@ -44,6 +46,9 @@ impl MetricSamples {
         let limit = Limit { bounds: vec![LimitBound::default()], ..Limit::default() };
         gauges.limits = vec![LimitStatus { limit: Some(limit), ..LimitStatus::default() }];
         let limited = metrics.render(&gauges);
+        gauges.is_leader = true;
+        metrics.queues.set(vec![QueueBacklog::default()]);
+        let queued = metrics.render(&gauges);
         gauges.replication.backups = vec![CopyProgress::default()];
         gauges.replication.standby = Some(CopyProgress::default());
         let replicated = metrics.render(&gauges);
@@ -66,6 +71,7 @@ impl MetricSamples {
             member,
             tls,
             limited,
+            queued,
             replicated,
             partitioned,
             managed: metrics.render(&gauges),

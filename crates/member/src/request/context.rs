@@ -35,6 +35,8 @@ pub struct Context {
     pub(super) commit_protocol: Option<CommitProtocol>,
     /// Lifts the default of `--max-txn-ops`.
     pub(super) is_large_txn: bool,
+    /// Whether a put of this key is exempt from the quotas of prefixes.
+    pub(super) is_exempt_key: fn(&[u8]) -> bool,
 }
 
 /// On whose behalf a request runs.
@@ -52,13 +54,27 @@ impl Context {
     pub const MEMBER: Self = Self::of(Sender::Member, Requester::Internal);
 
     pub(super) const fn of(sender: Sender, requester: Requester) -> Self {
-        Self { sender, requester, consistency: None, ack: Ack::Majority, commit_protocol: None, is_large_txn: false }
+        Self {
+            sender,
+            requester,
+            consistency: None,
+            ack: Ack::Majority,
+            commit_protocol: None,
+            is_large_txn: false,
+            is_exempt_key: |_| false,
+        }
     }
 
     /// The context of the later steps of a request, which no rate limit may interrupt. Quotas still apply.
     #[must_use]
     pub fn unthrottled(self) -> Self {
         Self { requester: Requester::Internal, ..self }
+    }
+
+    /// Exempts some keys from the quotas of prefixes. The client must not be able to write them at will.
+    #[must_use]
+    pub fn with_exempt_keys(self, is_exempt_key: fn(&[u8]) -> bool) -> Self {
+        Self { is_exempt_key, ..self }
     }
 
     /// Adds the read options in `metadata`.

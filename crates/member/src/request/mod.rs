@@ -316,8 +316,8 @@ pub async fn run_to_completion<T: Send + 'static>(
     tokio::spawn(call_timing::propagate(work)).await.unwrap_or_else(|_| Err(errors::stopped_while_deciding()))
 }
 
-/// Whether the cluster has this version, or reaches it within [`VERSION_TIMEOUT`].
-async fn reaches_version(member_list: &MemberList, version: ClusterVersion) -> bool {
+/// Whether the cluster has this version, or reaches it in the time that a newly started one needs.
+pub async fn reaches_version(member_list: &MemberList, version: ClusterVersion) -> bool {
     let reached = async {
         while member_list.cluster_version() < version {
             tokio::time::sleep(VERSION_POLL_INTERVAL).await;

@@ -14,13 +14,13 @@ use crate::metrics::refusals::Reason;
 use crate::shared::requester::Requester;
 
 /// Checks the puts of both branches of a transaction, since it is not known which will run.
-pub(super) async fn check(reader: &Reader, command: &Command) -> Result<(), Error> {
+pub(super) async fn check(reader: &Reader, context: &Context, command: &Command) -> Result<(), Error> {
     if Requester::current().is_exempt() {
         return Ok(());
     }
     let (state, mut covered) = (&reader.state, Vec::new());
     accesses::puts(command, &mut |put| covered.push((put, state.limits.exceeded_at(&put.key))));
-    covered.retain(|(put, quotas)| !put.ignore_value && !quotas.is_empty());
+    covered.retain(|(put, quotas)| !put.ignore_value && !quotas.is_empty() && !(context.is_exempt_key)(&put.key));
     if covered.is_empty() {
         return Ok(());
     }

@@ -129,7 +129,7 @@ impl WriteContext<Error> for ServerWrite<'_> {
             return Err(writer.state.metrics.refusals.counted(Reason::Corrupt, errors::corrupt()));
         }
         if writer.state.limits.has_exceeded_quota() && !matches!(context.sender, Sender::Member) {
-            Box::pin(quota_check::check(&writer.reader, command)).await?;
+            Box::pin(quota_check::check(&writer.reader, context, command)).await?;
         }
         if let Some(bytes_max) = memory::delete_bytes_max()
             && !matches!(context.sender, Sender::Member)

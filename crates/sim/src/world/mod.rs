@@ -36,6 +36,7 @@ mod membership;
 mod monitor;
 mod move_crashes;
 mod operator;
+mod orders;
 mod partitions;
 mod procedure_host;
 mod procedures;
@@ -303,8 +304,8 @@ impl<'a> World<'a> {
             self.schedule.after(0, SimEvent::Client(client));
         }
         self.prepare_watches();
-        if self.jobs.is_some() {
-            Work::prepare(&mut self.schedule);
+        if let Some(work) = &self.jobs {
+            work.prepare(&mut self.schedule);
         }
         if self.config.imports {
             self.schedule.after(0, SimEvent::Import(ImportStep::Send));

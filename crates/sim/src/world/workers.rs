@@ -1,4 +1,4 @@
-//! Runs a job alongside the other clients: the worker pools and reapers of the crate `jobs`, on real replicas.
+//! Runs a job or a queue alongside the other clients: the pools and reapers of the crate `jobs`, on real replicas.
 //!
 //! Invariant: the job code is unaware of the simulator, which only executes its effects. Requests go to any node, and
 //! responses are lost as for other clients. At the end, the nodes' state must show that each task took effect once.
@@ -11,13 +11,14 @@ use bytes::Bytes;
 use jobs::run_status::{self, RunStatus};
 use jobs::worker_pool::StoreResponse;
 use jobs::{
-    Changes, Effect, End, Job, JobRecord, JobState, Outcome, PoolSet, Rules, Task, job, keys, lanes, reaper, txn,
+    Changes, Effect, End, Job, JobRecord, JobState, Outcome, PoolSet, Rules, Run, Task, job, keys, lanes, reaper, txn,
     verify,
 };
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Op, OpResult, OutcomeResult, RangeRequest, Txn, TxnResult};
 
 use super::cluster::ClusterView;
 use super::operator::Operator;
+use super::orders::{self, Action, Orders};
 use super::{SimEvent, Tickets};
 use crate::config::JobWork;
 use crate::counters::{Counter, Counters};
@@ -36,6 +37,7 @@ const LOADED_MAX: u32 = 20;
 const REQUEST_TIMEOUT_US: u64 = 2_000_000;
 const SESSION_TTL_S: i64 = 4;
 const REAP_INTERVAL_US: u64 = 500_000;
+const ORDER_INTERVAL_US: u64 = 120_000;
 /// How long a resumed process waits for a worker that has left it.
 const RECONNECT_TIMEOUT_US: u64 = 1_500_000;
 /// The first client ID under which workers appear in the history.
@@ -78,6 +80,8 @@ pub(crate) enum JobStep {
     /// A process is killed or paused.
     Fault,
     Reap,
+    /// A process acts as a producer of the queue.
+    Produce,
 }
 
 /// The purpose of a request.
@@ -96,6 +100,7 @@ enum Purpose {
     /// A reaper reads the job, and then the data for its steps.
     ReaperFind,
     ReaperScan(Box<JobRecord>),
+    Produce(Action),
     /// The reply is ignored.
     Ignore,
 }
@@ -150,6 +155,8 @@ impl Context<'_> {
 /// The job, its workers, and their requests.
 pub(crate) struct Work {
     plan: JobWork,
+    /// The producers, if the job is a queue.
+    orders: Option<Orders>,
     prng: Prng,
     processes: Vec<Process>,
     waiting: BTreeMap<u64, Waiting>,
@@ -162,6 +169,7 @@ impl Work {
         let processes = (0..PROCESSES).map(|_| Process::default()).collect();
         Self {
             plan,
+            orders: plan.is_queue.then(|| Orders::new(seed, plan.tasks)),
             prng: stream(seed, 60),
             processes,
             waiting: BTreeMap::new(),
@@ -175,7 +183,10 @@ impl Work {
         process.pools.as_mut().filter(|_| process.life == life)
     }
 
-    pub(super) fn prepare(schedule: &mut Schedule<SimEvent>) {
+    pub(super) fn prepare(&self, schedule: &mut Schedule<SimEvent>) {
+        if self.plan.is_queue {
+            schedule.after(ORDER_INTERVAL_US, SimEvent::Job(JobStep::Produce));
+        }
         for process in 0..PROCESSES {
             schedule.after(300_000, SimEvent::Job(JobStep::Begin { process, life: 0 }));
         }
@@ -194,14 +205,14 @@ impl Work {
             | JobStep::Hello { process, .. }
             | JobStep::Renew { process, .. } => Some(*process),
             JobStep::Reply { ticket, .. } => self.waiting.get(ticket).map(|waiting| waiting.process),
-            JobStep::Fault | JobStep::Reap => None,
+            JobStep::Fault | JobStep::Reap | JobStep::Produce => None,
         };
         if let Some(until) = process.map(|process| self.processes[process].paused_until).filter(|until| *until > now) {
             return context.schedule.at(until, SimEvent::Job(step));
         }
         match step {
             JobStep::Begin { process, life } if self.processes[process].life == life => {
-                let submission = submission(self.plan.tasks);
+                let submission = if self.plan.is_queue { orders::creation(NAME) } else { submission(self.plan.tasks) };
                 self.send(context, process, Purpose::Submit, ClientRequest::Write(Command::Txn(submission)));
             }
             JobStep::Begin { .. } => {}
@@ -209,7 +220,7 @@ impl Work {
             JobStep::Poll { process, life } => self.poll_pools(context, process, life),
             JobStep::Hello { process, life, run } => {
                 let Some(pools) = self.pools(process, life) else { return };
-                let read = run_status::request(pools.job(0), std::iter::once(run.0));
+                let read = run_status::request(pools.job(0), std::iter::once(run));
                 self.send(context, process, Purpose::Hello(run), ClientRequest::ReadTxn(read));
             }
             JobStep::Worked { process, life, run, end } => {
@@ -226,6 +237,8 @@ impl Work {
                 self.renew_session(context, process, life, pool, lease, renewed_at);
             }
             JobStep::Fault => self.inject_fault(context),
+            JobStep::Produce => self.produce(context),
+            JobStep::Reap if self.orders.as_ref().is_some_and(Orders::is_drained) => {}
             JobStep::Reap => {
                 let process = self.prng.below(PROCESSES as u64) as usize;
                 self.send(
@@ -237,6 +250,47 @@ impl Work {
                 context.schedule.after(REAP_INTERVAL_US, SimEvent::Job(JobStep::Reap));
             }
         }
+    }
+
+    /// Sends a producer's next request, or stops the workers of a drained queue.
+    fn produce(&mut self, context: &mut Context<'_>) {
+        let Some(orders) = &mut self.orders else { return };
+        if orders.is_drained() {
+            for process in &mut self.processes {
+                process.is_over = true;
+            }
+            return;
+        }
+        context.schedule.after(ORDER_INTERVAL_US, SimEvent::Job(JobStep::Produce));
+        let process = self.prng.below(PROCESSES as u64) as usize;
+        let Some(pools) = &mut self.processes[process].pools else { return };
+        // This stands in for the notifications of a member, which the tests of `jobs` simulate.
+        for pool in 0..pools.count() {
+            pools.at(pool).wake();
+        }
+        let (action, txn) = orders.request(pools.job(0), context.healed, context.schedule.now() / 1000);
+        let request =
+            if txn.is_read_only() { ClientRequest::ReadTxn(txn) } else { ClientRequest::Write(Command::Txn(txn)) };
+        self.send(context, process, Purpose::Produce(action), request);
+    }
+
+    fn on_produced(&mut self, context: &mut Context<'_>, process: usize, action: Action, reply: &ClientReply) {
+        let (Some(orders), Some(pools)) = (&mut self.orders, &self.processes[process].pools) else { return };
+        let Some(response) = done(reply) else { return };
+        let steps = orders.on_response(pools.job(0), action, response, context.schedule.now() / 1000);
+        for step in steps.map_err(|detail| context.fail(detail)).unwrap_or_default() {
+            self.send(context, process, Purpose::Ignore, ClientRequest::Write(Command::Txn(step)));
+        }
+    }
+
+    /// The result of a run, with its effect.
+    fn success(&mut self, context: &Context<'_>, process: usize, run: &Run) -> End {
+        if let (Some(orders), Some(pools)) = (&mut self.orders, &self.processes[process].pools) {
+            let id = run.holder.past.id().expect("the task of a queue has an ID");
+            return orders.success(pools.job(0), id, run.token, context.schedule.now() / 1000);
+        }
+        let put = txn::put(effect_key(run.index), run.token.0.to_string().into());
+        End::Done(Bytes::new(), Changes { conditions: Vec::new(), ops: vec![put] })
     }
 
     /// Sends a request to any node.
@@ -277,6 +331,7 @@ impl Work {
         let now_ms = now / 1000;
         match purpose {
             Purpose::Ignore => {}
+            Purpose::Produce(action) => self.on_produced(context, process, action, &reply),
             Purpose::Submit if done(&reply).is_none() => {
                 context.schedule.after(100_000, SimEvent::Job(JobStep::Begin { process, life }));
             }
@@ -442,12 +497,14 @@ impl Work {
                 );
             }
             Effect::Start(run) => {
-                let run = (run.index, run.token);
-                self.processes[process].running.insert(run);
+                // A queue keeps no record of repeated runs that could be counted at the end.
+                context.counters.add(Counter::TasksLost, u64::from(self.plan.is_queue && run.holder.past.losses > 0));
                 let end = match self.prng.below(20) {
                     0 => End::Failed("no luck".to_owned(), false),
-                    _ => success(run),
+                    _ => self.success(context, process, &run),
                 };
+                let run = (run.index, run.token);
+                self.processes[process].running.insert(run);
                 // Now and then a task takes longer than a session lives.
                 let takes = if self.prng.below(20) == 0 { 6_000_000 } else { between(&mut self.prng, 1_000, 900_000) };
                 context
@@ -522,9 +579,10 @@ impl Work {
                 moved.is_adopted = true;
                 return;
             }
-            if !pool.holds(run.0, run.1) && pool.adopt(*stored) {
-                let worked = JobStep::Worked { process, life, run, end: Box::new(success(run)) };
+            if !pool.holds(run.0, run.1) && pool.adopt(Run::clone(&stored)) {
                 let ends_at = moved.ends_at.max(context.schedule.now() + 1);
+                let end = Box::new(self.success(context, process, &stored));
+                let worked = JobStep::Worked { process, life, run, end };
                 context.schedule.at(ends_at, SimEvent::Job(worked));
                 self.poll_pools(context, process, life);
             }
@@ -555,6 +613,9 @@ impl Work {
         let read = |request: &RangeRequest| read(cluster, request);
         let definition = read(&RangeRequest { key: keys::job(NAME), ..RangeRequest::default() });
         match definition.first().map(JobRecord::read) {
+            Some(Ok(known)) if known.job.is_queue() => {
+                orders::check(&known, &|prefix| read(&txn::first_of(prefix, 0))).map(|()| 0)
+            }
             Some(Ok(known)) => {
                 let mut check = verify::Check::new(known.clone());
                 check.ranges().iter().flat_map(|(range, _)| read(range)).for_each(|kv| check.see(&kv));
@@ -598,12 +659,6 @@ fn next_submission(known: &JobRecord, loaded: &TxnResult, now_ms: u64) -> Txn {
         }
     }
     job::loaded(known, now_ms)
-}
-
-/// The result of a run, with its effect.
-fn success((index, token): (u32, Revision)) -> End {
-    let put = txn::put(effect_key(index), token.0.to_string().into());
-    End::Done(Bytes::new(), Changes { conditions: Vec::new(), ops: vec![put] })
 }
 
 /// A key that a task writes with its result.

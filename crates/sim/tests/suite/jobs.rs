@@ -6,7 +6,7 @@ use base::planted::Defect;
 use sim::{Config, Counter, Counters, FailureKind, Fault, FaultKind, JobWork, Profile, Verdict};
 
 fn config(seed: u64, profile: Profile, ignores_tokens: bool) -> Config {
-    let job = Some(JobWork { tasks: 100, ignores_tokens });
+    let job = Some(JobWork { tasks: 100, is_queue: false, ignores_tokens });
     Config { job, duration: Duration::from_secs(20), ..Config::new(seed).with_profile(profile) }
 }
 

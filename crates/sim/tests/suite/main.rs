@@ -8,6 +8,7 @@ mod contention;
 mod damage;
 mod jobs;
 mod planted;
+mod queues;
 mod round_trips;
 mod runs;
 mod stranded;

@@ -263,7 +263,7 @@ fn a_partition_without_a_majority_is_recovered_under_load() {
 
 #[test]
 fn each_task_counts_once_when_nodes_lack_the_partitions_of_its_job() {
-    let job = Some(JobWork { tasks: 30, ignores_tokens: false });
+    let job = Some(JobWork { tasks: 30, is_queue: false, ignores_tokens: false });
     let config = Config { job, ..config(3, Profile::Crash, 5) }.with_partitions(2).with_placement();
     met(&passes(&config).counters, &[Counter::TaskReports]);
 }

@@ -6,7 +6,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Run servers", &["demo", "serve", "edge"]),
     ("Read and write keys", &["put", "get", "del", "txn", "explain", "watch"]),
-    ("Coordinate programs", &["lease", "lock", "elect", "job"]),
+    ("Coordinate programs", &["lease", "lock", "elect", "job", "queue"]),
     (
         "Operate a cluster",
         &[

@@ -21,13 +21,14 @@ const SAMPLES: &str = "crates/member/src/metrics/samples.rs";
 type Row = [String; 4];
 
 pub(super) fn page(samples: &MetricSamples, literals: &[Literal]) -> Result<String, String> {
-    let MetricSamples { member, tls, limited, replicated, partitioned, managed, edge } = samples;
+    let MetricSamples { member, tls, limited, queued, replicated, partitioned, managed, edge } = samples;
     let (member, edge) = (rows(member)?, rows(edge)?);
     let sections = [
         ("Members and edges", member.intersection(&edge).cloned().collect()),
         ("All members", member),
         ("Members with TLS", rows(tls)?),
         ("Members with limits for clients", rows(limited)?),
+        ("The leader of a cluster with queues", rows(queued)?),
         ("Members with a backup, and of a standby", rows(replicated)?),
         ("Members with several partitions", rows(partitioned)?),
         ("Members of a managed cluster", rows(managed)?),

@@ -33,13 +33,13 @@ const READ: &[Variable] = &[
     ["ETCD_UNSUPPORTED_ARCH", "`serve`", "Ignored without a warning"],
     ["ETCD_VERSION", "`serve`", "Ignored without a warning"],
     ["NOTIFY_SOCKET", "`serve`, `edge`", "The socket on which readiness is reported; set by systemd"],
-    ["PATH", "`job`, `lock`, `watch`", "The directories that are searched for the command to run"],
+    ["PATH", "`job`, `lock`, `queue`, `watch`", "The directories that are searched for the command to run"],
     ["PLANTED_LEAK", "`serve`, `edge`", "Makes a debug build leak, for [a test](../testing.md#endurance)"],
 ];
 
 /// Libraries read these, so they do not occur in the source.
 const READ_BY_LIBRARIES: &[Variable] = &[
-    ["TMPDIR", "`check`, `demo`, `job`, `migrate`", "The directory for temporary files; `/tmp` by default"],
+    ["TMPDIR", "`check`, `demo`, `job`, `migrate`, `queue`", "The directory for temporary files; `/tmp` by default"],
     ["SSL_CERT_FILE", "all that use TLS", "A file that replaces the system's CA certificates, if no flag names one"],
     ["SSL_CERT_DIR", "all that use TLS", "The same for a directory of certificates"],
     ["NO_COLOR", "all", "Disables colours in the help and in usage errors"],
@@ -50,18 +50,26 @@ const SET: &[Variable] = &[
     ["ETCD_LOCK_REV", "`lock`", "The revision of the store when the lock was acquired"],
     [
         "SINEW_FENCE",
-        "`lock`, `job`",
+        "`lock`, `job`, `queue`",
         "`KEY=TOKEN`. Sets `--fence`, so `sinew` writes only while the lock or task is held",
     ],
     ["ETCD_WATCH_REVISION", "`watch`", "The revision in the header of the watch response"],
     ["ETCD_WATCH_EVENT_TYPE", "`watch`", "`\"PUT\"` or `\"DELETE\"`, including the quotes"],
     ["ETCD_WATCH_KEY", "`watch`", "The key of the event, quoted as a Go string"],
     ["ETCD_WATCH_VALUE", "`watch`", "The value of the event, quoted as a Go string"],
-    ["SINEW_TASK", "`job`", "`JOB/NUMBER`, an idempotency key that is the same in every attempt of a task"],
-    ["SINEW_TOKEN", "`job`", "A fencing token that increases with every attempt"],
-    ["SINEW_TRY", "`job`", "The number of the attempt, starting at 1"],
+    [
+        "SINEW_TASK",
+        "`job`, `queue`",
+        "`JOB/NUMBER` or `QUEUE/ID`, an idempotency key that is the same in every attempt of a task",
+    ],
+    ["SINEW_TOKEN", "`job`, `queue`", "A fencing token that increases with every attempt"],
+    ["SINEW_TRY", "`job`, `queue`", "The number of the attempt, starting at 1"],
     ["SINEW_TARGET", "`job`", "The target key of the task; unset if it has none"],
-    ["SINEW_CHANGES", "`job`", "A file for `put` and `del` lines, which are committed with the [result](../jobs.md)"],
+    [
+        "SINEW_CHANGES",
+        "`job`, `queue`",
+        "A file for `put` and `del` lines, which are committed with the [result](../jobs.md)",
+    ],
 ];
 
 pub(super) fn page(root: &Command, literals: &[Literal]) -> Result<String, String> {

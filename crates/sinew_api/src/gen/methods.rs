@@ -85,6 +85,12 @@ impl Method {
             Self::PartitionsAddRule => &Declaration { path: "/sinew.v1.Partitions/AddRule", service: "sinew.v1.Partitions", name: "AddRule", kind: Kind::Unary },
             Self::PartitionsTransactions => &Declaration { path: "/sinew.v1.Partitions/Transactions", service: "sinew.v1.Partitions", name: "Transactions", kind: Kind::Unary },
             Self::PartitionsResolve => &Declaration { path: "/sinew.v1.Partitions/Resolve", service: "sinew.v1.Partitions", name: "Resolve", kind: Kind::Unary },
+            Self::QueuesOpen => &Declaration { path: "/sinew.v1.Queues/Open", service: "sinew.v1.Queues", name: "Open", kind: Kind::Unary },
+            Self::QueuesBacklog => &Declaration { path: "/sinew.v1.Queues/Backlog", service: "sinew.v1.Queues", name: "Backlog", kind: Kind::Unary },
+            Self::QueuesGetTask => &Declaration { path: "/sinew.v1.Queues/GetTask", service: "sinew.v1.Queues", name: "GetTask", kind: Kind::Unary },
+            Self::QueuesCancelTask => &Declaration { path: "/sinew.v1.Queues/CancelTask", service: "sinew.v1.Queues", name: "CancelTask", kind: Kind::Unary },
+            Self::QueuesRetryTask => &Declaration { path: "/sinew.v1.Queues/RetryTask", service: "sinew.v1.Queues", name: "RetryTask", kind: Kind::Unary },
+            Self::QueuesListFailed => &Declaration { path: "/sinew.v1.Queues/ListFailed", service: "sinew.v1.Queues", name: "ListFailed", kind: Kind::Unary },
             Self::ReplicationStatus => &Declaration { path: "/sinew.v1.Replication/Status", service: "sinew.v1.Replication", name: "Status", kind: Kind::Unary },
             Self::ReplicationReport => &Declaration { path: "/sinew.v1.Replication/Report", service: "sinew.v1.Replication", name: "Report", kind: Kind::Unary },
             Self::ReplicationForget => &Declaration { path: "/sinew.v1.Replication/Forget", service: "sinew.v1.Replication", name: "Forget", kind: Kind::Unary },
@@ -386,6 +392,30 @@ impl UnaryRequest for crate::sinew::v1::ListTransactionsRequest {
 impl UnaryRequest for crate::sinew::v1::ResolveRequest {
     const PATH: &'static str = Method::PartitionsResolve.declaration().path;
     type Response = crate::sinew::v1::ResolveResponse;
+}
+impl UnaryRequest for crate::sinew::v1::OpenQueueRequest {
+    const PATH: &'static str = Method::QueuesOpen.declaration().path;
+    type Response = crate::sinew::v1::OpenQueueResponse;
+}
+impl UnaryRequest for crate::sinew::v1::BacklogRequest {
+    const PATH: &'static str = Method::QueuesBacklog.declaration().path;
+    type Response = crate::sinew::v1::BacklogResponse;
+}
+impl UnaryRequest for crate::sinew::v1::GetTaskRequest {
+    const PATH: &'static str = Method::QueuesGetTask.declaration().path;
+    type Response = crate::sinew::v1::QueueTask;
+}
+impl UnaryRequest for crate::sinew::v1::CancelTaskRequest {
+    const PATH: &'static str = Method::QueuesCancelTask.declaration().path;
+    type Response = crate::sinew::v1::ChangeTaskResponse;
+}
+impl UnaryRequest for crate::sinew::v1::RetryTaskRequest {
+    const PATH: &'static str = Method::QueuesRetryTask.declaration().path;
+    type Response = crate::sinew::v1::ChangeTaskResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ListFailedRequest {
+    const PATH: &'static str = Method::QueuesListFailed.declaration().path;
+    type Response = crate::sinew::v1::ListFailedResponse;
 }
 impl UnaryRequest for crate::sinew::v1::ReplicationStatusRequest {
     const PATH: &'static str = Method::ReplicationStatus.declaration().path;

@@ -5,6 +5,7 @@
 
 mod bank;
 mod driver;
+mod orders;
 
 use sinew_client::BoxError;
 
@@ -14,6 +15,8 @@ async fn main() -> Result<(), BoxError> {
     match &arguments[..] {
         [role, root, name, job, flags @ ..] if role == "bank" => bank::run(root, name, job, flags).await,
         [role] if role == "driver" => driver::run().await,
-        _ => Err("usage: participant bank ROOT NAME JOB [--no-settle], or participant driver".into()),
+        [role, action, name] if role == "orders" && action == "produce" => orders::produce(name).await,
+        [role, action] if role == "orders" && action == "work" => orders::work().await,
+        _ => Err("usage: participant bank ROOT NAME JOB [--no-settle] | driver | orders (produce NAME | work)".into()),
     }
 }

@@ -10,8 +10,9 @@
 //! - `history`: notices a restored cluster.
 //! - `lease`: renewals. `queue`: locks and elections. `work_stream`: the workers of jobs.
 //! - `txn`: an open transaction, which has a `snapshot` and `writes`. `scan`: the pages of a list.
-//! - `records`: finds the outcome of a commit whose response was lost.
+//! - `records`: finds the outcome of a commit whose response was lost. `additions`: adds tasks to queues.
 
+pub mod additions;
 mod connector;
 mod encoded;
 mod errors;

@@ -73,6 +73,8 @@ pub enum ServerError {
     TooManyOperations,
     /// The request has too many bytes.
     RequestTooLarge,
+    /// A put has both a value and `ignore_value`. For the addition of a task, it means that the server has no queues.
+    ValueProvided,
     /// The server does not implement the method.
     Unimplemented,
     /// An error that etcd does not have.
@@ -80,7 +82,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 30] = [
+const PREFIXES: [(&str, ServerError); 31] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -102,6 +104,7 @@ const PREFIXES: [(&str, ServerError); 30] = [
     ("etcdserver: requested lease not found", ServerError::LeaseNotFound),
     ("etcdserver: too many operations", ServerError::TooManyOperations),
     ("etcdserver: request is too large", ServerError::RequestTooLarge),
+    ("etcdserver: value is provided", ServerError::ValueProvided),
     ("grpc: received message larger than max", ServerError::RequestTooLarge),
     // Parts of a successful response of Sinew, so they have no code.
     ("no leader in ", ServerError::PartitionsWithoutLeader),

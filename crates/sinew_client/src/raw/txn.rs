@@ -10,15 +10,16 @@ use std::time::Duration;
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use api::mvccpb::KeyValue;
+use api::sinew::v1::TaskAddition;
 use bytes::Bytes;
 
-use super::CallError;
 use super::records::{CommitError, Purpose, Records, Store};
 use super::requests::{op, random, revision};
 use super::scan::Scan;
 use super::snapshot::{Fields, Pairs, Reads, Snapshot};
 use super::spans::{Span, Spans};
 use super::writes::{Writes, deleted_span};
+use super::{CallError, additions};
 
 /// Every server accepts this many writes, also with the result of a task.
 const WRITES_ALWAYS_ACCEPTED: usize = 60;
@@ -148,6 +149,11 @@ impl<S: Store> Txn<S> {
     /// Deletes the keys that are in a range when the transaction commits.
     pub fn delete_range(&mut self, from: Bytes, end: Bytes) {
         self.writes.clear(Span::new(from, end));
+    }
+
+    /// Adds a task to a queue when the transaction commits.
+    pub(crate) fn add_task(&mut self, addition: &TaskAddition) {
+        self.writes.add_task(additions::put(addition));
     }
 
     pub(crate) fn has_writes(&self) -> bool {

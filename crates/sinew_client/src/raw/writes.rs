@@ -17,11 +17,13 @@ pub(super) struct Writes {
     pub(super) cleared: Spans,
     /// The values to write then; `None` deletes the key.
     pub(super) keys: BTreeMap<Bytes, Option<PutRequest>>,
+    /// The tasks to add, by the keys of their puts. Those keys are never stored, so reads and deletes ignore them.
+    additions: BTreeMap<Bytes, PutRequest>,
 }
 
 impl Writes {
     pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.cleared.all().is_empty()
+        self.keys.is_empty() && self.cleared.all().is_empty() && self.additions.is_empty()
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -39,6 +41,11 @@ impl Writes {
             put.ignore_lease = earlier.is_some_and(|earlier| earlier.ignore_lease);
         }
         self.keys.insert(put.key.clone(), Some(put));
+    }
+
+    /// The first addition of an ID wins, as it does between transactions.
+    pub(super) fn add_task(&mut self, put: PutRequest) {
+        self.additions.entry(put.key.clone()).or_insert(put);
     }
 
     pub(super) fn delete(&mut self, key: Bytes) {
@@ -60,6 +67,7 @@ impl Writes {
             Some(put) => op(Request::RequestPut(put.clone())),
             None => delete(key, &Bytes::new()),
         }));
+        operations.extend(self.additions.values().map(|put| op(Request::RequestPut(put.clone()))));
         exclude_puts(&mut operations);
         operations
     }

@@ -1,13 +1,13 @@
-//! Finds claimable tasks with one bounded read of the first keys of each kind, however long the queue is.
+//! Finds claimable tasks with one bounded read of the first keys of each kind, however many the job has.
 //!
 //! Invariant: a scan may be stale, and only decides what is attempted; the store checks each claim. So lagging members
 //! may serve scans, and any number of workers may scan the same window.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::Prng;
+use base::{Prng, Revision};
 use bytes::Bytes;
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, Txn, TxnResult};
+use mvcc::{KeyValue, Op, RangeRequest, Txn, TxnResult};
 
 use crate::clock::AHEAD_MS_MAX;
 use crate::keys::{self, Group, LaneKeys, State};
@@ -22,9 +22,9 @@ const WINDOW_OF_OTHERS: usize = 128;
 /// Slots read per scan. No lane runs more tasks than this.
 const SLOTS_MAX: usize = 10_000;
 
-/// One scan of a job's queue in one lane.
+/// One scan of a job in one lane.
 #[derive(Debug, Clone)]
-pub struct QueueScan {
+pub struct JobScan {
     record: JobRecord,
     lane: LaneKeys,
     now_ms: u64,
@@ -58,11 +58,13 @@ pub struct ScanResult {
     pub key_slots: BTreeMap<String, BTreeSet<u32>>,
     /// Where the next scan continues among the tasks that wait for a slot.
     pub blocked_from: Bytes,
+    /// Runs of a queue that have ended in the store, by number and token.
+    pub ended_runs: Vec<(u32, Revision)>,
     /// Tasks that cannot be read.
     pub damaged: Vec<Damaged>,
 }
 
-impl QueueScan {
+impl JobScan {
     /// Prepares a scan for the job as last read.
     #[must_use]
     pub fn new(record: &JobRecord, lane: &LaneKeys, now_ms: u64, blocked_from: Bytes) -> Self {
@@ -121,10 +123,7 @@ impl QueueScan {
     /// # Errors
     /// A damaged definition.
     pub fn read(&self, result: TxnResult, prng: &mut Prng) -> Result<ScanResult, Damaged> {
-        let mut ranges = result.responses.into_iter().map(|response| match response.result {
-            OpResult::Range(range) => range,
-            OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => mvcc::RangeResult::default(),
-        });
+        let mut ranges = txn::ranges(result);
         let mut next = || ranges.next().unwrap_or_default();
         let lane = &self.lane;
         let job = next().kvs.first().map(JobRecord::read).transpose()?;
@@ -179,7 +178,7 @@ impl QueueScan {
 }
 
 impl ScanResult {
-    fn idle(&mut self, lane: &LaneKeys, kvs: &[KeyValue]) -> Vec<IdleTask> {
+    pub(crate) fn idle(&mut self, lane: &LaneKeys, kvs: &[KeyValue]) -> Vec<IdleTask> {
         let mut tasks = Vec::with_capacity(kvs.len());
         for kv in kvs {
             match IdleTask::read(lane, kv) {

@@ -1,0 +1,270 @@
+//! Replaces the additions in a client's transaction with the steps that write their tasks (decision 0066).
+//!
+//! Invariant: a cached sample of a queue may accept an addition, but only one that was taken after the request arrived
+//! refuses it. Concurrent requests share a sample, so a full queue is counted at a bounded rate. Producers do not
+//! wait for the next sample of a queue that is at most half full, because a count may be slow or lack a partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::sinew::v1 as pb;
+use jobs::queue::addition::{self, Addition};
+use jobs::queue::{definition, status};
+use jobs::{JobRecord, keys};
+use member::errors::Error;
+use member::request::{Context, RequestPath};
+use mvcc::{Op, Put, RangeRequest, Reject};
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep_until};
+
+use super::client::Client;
+use super::queue_access::{QueueAccess, READ_WRITE, admit, refused};
+use super::range;
+
+/// An addition starts a new sample after this long.
+const SAMPLE_TTL: Duration = Duration::from_secs(1);
+/// For how long a sample serves while the next ones are pending or fail.
+const FALLBACK_TTL: Duration = Duration::from_secs(60);
+/// The minimum time between two samples of one queue.
+const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const SAMPLES_MAX: usize = 1024;
+
+/// Serves the additions of one client thread.
+pub(crate) struct Additions {
+    pub(super) access: Arc<QueueAccess>,
+    samples: Mutex<BTreeMap<String, Arc<Sample>>>,
+}
+
+/// The definitions on which the steps of one request rely.
+#[derive(Default)]
+pub(crate) struct Expanded(Vec<Arc<Queue>>);
+
+/// One read of a queue, which may not have happened yet.
+struct Sample {
+    name: String,
+    not_before: Instant,
+    queue: OnceCell<Result<Arc<Queue>, Error>>,
+    /// The result of the last successful sample before this one.
+    previous: Option<Arc<Queue>>,
+}
+
+struct Queue {
+    sampled_at: Instant,
+    record: JobRecord,
+    /// The ready and delayed tasks that were counted, and those that this thread has accepted since.
+    waiting: Mutex<u64>,
+}
+
+impl Additions {
+    pub(crate) fn new(path: &RequestPath) -> Self {
+        Self { access: Arc::new(QueueAccess::new(path)), samples: Mutex::default() }
+    }
+
+    /// Replaces each addition among `ops` in place. After an error, the request must not be executed.
+    pub(crate) async fn expand(&self, context: &Context, ops: &mut [Op]) -> Result<Expanded, Error> {
+        if !ops.iter().any(is_addition) {
+            return Ok(Expanded::default());
+        }
+        // Boxed, so that it does not enlarge the future of every transaction.
+        Box::pin(self.replace(context, ops)).await.map_err(not_applied)
+    }
+
+    /// The error to report for an expanded request that has failed with `error`.
+    pub(crate) async fn explain(&self, expanded: &Expanded, error: Error) -> Error {
+        if !matches!(error, Error::Rejected(Reject::KeyNotFound)) {
+            return error;
+        }
+        Box::pin(self.check_unchanged(expanded)).await.err().map_or(error, not_applied)
+    }
+
+    /// Makes the next addition read this queue again.
+    pub(super) fn forget(&self, name: &str) {
+        self.samples.lock().remove(name);
+    }
+
+    async fn replace(&self, context: &Context, ops: &mut [Op]) -> Result<Expanded, Error> {
+        let client = self.access.client(context.clone());
+        let mut expanded = Expanded::default();
+        for (name, tasks) in by_queue(ops)? {
+            admit(&client, &name, READ_WRITE).await?;
+            let mut ids: BTreeSet<String> = tasks.iter().map(|(_, task)| task.id.clone()).collect();
+            let queue = self.reserve(&client, &name, &ids).await?;
+            let now_ms = self.access.now_ms().await;
+            for (position, task) in tasks {
+                let step = task.step(&queue.record, now_ms).map_err(refused)?;
+                let is_first = ids.remove(&task.id);
+                ops[position] = Op::Txn(if is_first { step } else { addition::repeated(&queue.record, &task.id) });
+            }
+            expanded.0.push(queue);
+        }
+        Ok(expanded)
+    }
+
+    /// Returns the queue, if it accepts tasks with these IDs.
+    async fn reserve(&self, client: &Client, name: &str, ids: &BTreeSet<String>) -> Result<Arc<Queue>, Error> {
+        let arrived = Instant::now();
+        let recent = self.recent(name);
+        let cached = match recent.last_known() {
+            Some(queue) if queue.is_far_from_full(ids.len()) => Ok(queue),
+            _ => recent.result(&self.access).await,
+        };
+        if let Ok(queue) = cached
+            && queue.reserve(ids.len()).is_ok()
+        {
+            return Ok(queue);
+        }
+        let queue = self.sample(name, arrived).await?;
+        // A repeated addition needs no capacity, and a refusal would suggest that its task does not exist.
+        if let Err(full) = queue.reserve(ids.len())
+            && !has_all(client, &queue.record, ids).await?
+        {
+            return Err(full);
+        }
+        Ok(queue)
+    }
+
+    async fn check_unchanged(&self, expanded: &Expanded) -> Result<(), Error> {
+        let rejected_at = Instant::now();
+        for used in &expanded.0 {
+            let name = &used.record.name;
+            if self.sample(name, rejected_at).await?.record.created != used.record.created {
+                return Err(Error::conflict(format!("the queue {name:?} was removed and created again: retry")));
+            }
+        }
+        Ok(())
+    }
+
+    /// The queue as it was at `since` or later.
+    async fn sample(&self, name: &str, since: Instant) -> Result<Arc<Queue>, Error> {
+        let sample = match self.last(name) {
+            Some(last) if last.not_before >= since => last,
+            last => self.start(name, last.as_deref()),
+        };
+        sample.result(&self.access).await
+    }
+
+    /// The last sample if it is pending or recent, or else a new one.
+    fn recent(&self, name: &str) -> Arc<Sample> {
+        match self.last(name) {
+            Some(last) if !last.queue.initialized() || last.not_before.elapsed() < SAMPLE_TTL => last,
+            last => self.start(name, last.as_deref()),
+        }
+    }
+
+    fn last(&self, name: &str) -> Option<Arc<Sample>> {
+        self.samples.lock().get(name).cloned()
+    }
+
+    /// Starts the sample after `last`, which completes even if no request waits for it.
+    fn start(&self, name: &str, last: Option<&Sample>) -> Arc<Sample> {
+        let now = Instant::now();
+        let sample = Arc::new(Sample {
+            name: name.to_owned(),
+            not_before: last.map_or(now, |last| now.max(last.not_before + SAMPLE_INTERVAL_MIN)),
+            queue: OnceCell::new(),
+            previous: last.and_then(Sample::last_known),
+        });
+        let mut samples = self.samples.lock();
+        if samples.len() >= SAMPLES_MAX {
+            samples.clear();
+        }
+        samples.insert(name.to_owned(), Arc::clone(&sample));
+        let pending = Arc::clone(&sample);
+        let access = Arc::clone(&self.access);
+        tokio::spawn(async move { pending.result(&access).await });
+        sample
+    }
+}
+
+impl Sample {
+    /// The queue as it was last read, unless it has been removed since.
+    fn last_known(&self) -> Option<Arc<Queue>> {
+        match self.queue.get() {
+            Some(Ok(queue)) => Some(Arc::clone(queue)),
+            Some(Err(Error::Denied(_))) => None,
+            Some(Err(_)) | None => self.previous.clone(),
+        }
+    }
+
+    async fn result(&self, access: &QueueAccess) -> Result<Arc<Queue>, Error> {
+        self.queue.get_or_init(|| self.read(access)).await.clone()
+    }
+
+    async fn read(&self, access: &QueueAccess) -> Result<Arc<Queue>, Error> {
+        // A timer would wait for its next tick, even for a time that has just passed.
+        if Instant::now() < self.not_before {
+            sleep_until(self.not_before).await;
+        }
+        let record = access.find(&self.name).await?;
+        definition::check(&record).map_err(refused)?;
+        let backlog = access.backlog(&access.client(Context::MEMBER), &record).await?;
+        let waiting = Mutex::new(backlog.ready + backlog.delayed);
+        Ok(Arc::new(Queue { sampled_at: self.not_before, record, waiting }))
+    }
+}
+
+impl Queue {
+    fn is_far_from_full(&self, further_tasks: usize) -> bool {
+        let total = *self.waiting.lock() + further_tasks as u64;
+        total <= self.record.job.capacity / 2 && self.sampled_at.elapsed() < FALLBACK_TTL
+    }
+
+    /// Counts one or more further tasks, if all of them fit.
+    fn reserve(&self, tasks: usize) -> Result<(), Error> {
+        let mut waiting = self.waiting.lock();
+        let total = *waiting + tasks as u64;
+        addition::check_capacity(&self.record, total - 1).map_err(refused)?;
+        *waiting = total;
+        Ok(())
+    }
+}
+
+pub(super) fn is_addition(op: &Op) -> bool {
+    matches!(op, Op::Put(put) if addition::is_addition(put))
+}
+
+/// The additions to each queue, with their positions in `ops`.
+fn by_queue(ops: &[Op]) -> Result<BTreeMap<String, Vec<(usize, Addition)>>, Error> {
+    let mut queues: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for (position, op) in ops.iter().enumerate() {
+        if let Op::Put(put) = op
+            && addition::is_addition(put)
+        {
+            let (name, task) = decode(put)?;
+            queues.entry(name).or_default().push((position, task));
+        }
+    }
+    Ok(queues)
+}
+
+fn decode(put: &Put) -> Result<(String, Addition), Error> {
+    let pb::TaskAddition { queue, id, payload, delay_ms } = pb::TaskAddition::decode(put.value.clone())
+        .map_err(|error| Error::invalid(format!("the value of an addition must be a TaskAddition: {error}")))?;
+    addition::check_id(&id).map_err(refused)?;
+    if put.key != keys::addition(&queue, &id) || put.lease.0 != 0 {
+        return Err(Error::invalid("an addition must have the key sinew-jobs/QUEUE:0/add/ID, and no lease"));
+    }
+    Ok((queue, Addition { id, payload, delay_ms }))
+}
+
+/// Whether a queue has a task for each of these IDs.
+async fn has_all(client: &Client, record: &JobRecord, ids: &BTreeSet<String>) -> Result<bool, Error> {
+    for id in ids {
+        let request = RangeRequest { key: status::key(record, id), keys_only: true, ..RangeRequest::default() };
+        if range(client, request).await?.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// A read without a response says nothing about the write that needed it, which is known not to be applied.
+fn not_applied(error: Error) -> Error {
+    match error {
+        Error::Unknown(reason) => Error::unavailable(format!("sinew: cannot read a queue ({reason}): retry")),
+        other => other,
+    }
+}

@@ -1,0 +1,102 @@
+//! What all requests for queues share: their admission, definitions, counts and time.
+//!
+//! Invariant: a producer needs no permission for the definition of its queue, so the member reads it as itself. A
+//! request must therefore pass [`admit`] before it reveals anything about a queue.
+
+use std::sync::Arc;
+
+use api::sinew::v1 as pb;
+use base::ClusterVersion;
+use jobs::queue::backlog::{self, Backlog};
+use jobs::queue::definition::{self, Refusal};
+use jobs::{JobRecord, keys, txn};
+use member::errors::{self, Denial, Error};
+use member::request::{Context, RequestPath};
+use mvcc::{Need, Right, Span};
+use tokio::sync::OnceCell;
+
+use super::client::{Backend, Client};
+use super::member_clocks::MemberClocks;
+use super::{lookup, responses};
+
+pub(super) const READ: &[Right] = &[Right::Read];
+pub(super) const READ_WRITE: &[Right] = &[Right::Read, Right::Write];
+
+/// Reads queues.
+pub(super) struct QueueAccess {
+    backend: Arc<Backend>,
+    clocks: Arc<MemberClocks>,
+    first_comparison: OnceCell<()>,
+}
+
+impl QueueAccess {
+    pub(super) fn new(path: &RequestPath) -> Self {
+        Self {
+            backend: Arc::new(Backend::new(path)),
+            clocks: Arc::new(MemberClocks::new(path)),
+            first_comparison: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn client(&self, context: Context) -> Client {
+        Client::new(Arc::clone(&self.backend), context)
+    }
+
+    /// The cluster's time. Only the first call waits for other members, so that a silent one does not stall producers.
+    pub(super) async fn now_ms(&self) -> u64 {
+        let compare = || async {
+            self.clocks.current().await;
+        };
+        self.first_comparison.get_or_init(compare).await;
+        self.clocks.cached_now_ms()
+    }
+
+    /// Reads the definition of a queue, which may be in the process of removal.
+    pub(super) async fn find(&self, name: &str) -> Result<JobRecord, Error> {
+        let found = lookup(&self.client(Context::MEMBER), name).await?;
+        let record = found.ok_or_else(|| Error::not_found(format!("there is no queue {name:?}: create it first")))?;
+        if !record.job.is_queue() {
+            definition::check(&record).map_err(refused)?;
+        }
+        Ok(record)
+    }
+
+    /// Counts the tasks of a queue.
+    pub(super) async fn backlog(&self, client: &Client, record: &JobRecord) -> Result<pb::QueueBacklog, Error> {
+        let now_ms = self.now_ms().await;
+        let (_, result) = client.txn(backlog::request(record, now_ms)).await?;
+        let Backlog { ready, delayed, running, failed, oldest_age_ms } = backlog::read(record, result, now_ms);
+        let state = responses::state(record);
+        Ok(pb::QueueBacklog { queue: record.name.clone(), state, ready, delayed, running, failed, oldest_age_ms })
+    }
+}
+
+/// Checks the name of a queue, the caller's rights for its lanes, and the cluster version.
+pub(super) async fn admit(client: &Client, name: &str, rights: &[Right]) -> Result<(), Error> {
+    keys::check_name(name).map_err(Error::invalid)?;
+    let prefix = keys::queue_prefix(name);
+    let lanes = Span::new(&prefix, &txn::end_of(&prefix));
+    let needs = rights.iter().map(|right| Need::Keys(*right, lanes.clone())).collect();
+    client.authorize(needs).await?;
+    check_version(client).await
+}
+
+/// Checks that the cluster supports queues.
+pub(super) async fn check_version(client: &Client) -> Result<(), Error> {
+    if client.reaches_version(ClusterVersion::QUEUES).await {
+        Ok(())
+    } else if client.leader().is_none() {
+        // The version that this member knows may be outdated.
+        Err(errors::no_leader())
+    } else {
+        Err(Denial::QueuesUnsupported.into())
+    }
+}
+
+pub(super) fn refused(refusal: Refusal) -> Error {
+    match refusal {
+        Refusal::Invalid(reason) => Error::invalid(reason),
+        Refusal::Precondition(reason) => Error::precondition(reason),
+        Refusal::Full(reason) => Denial::QueueFull(reason).into(),
+    }
+}

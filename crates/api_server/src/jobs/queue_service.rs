@@ -1,0 +1,281 @@
+//! The `sinew.v1.Queues` service: creates queues, counts their tasks, and follows single ones.
+//!
+//! Invariant: tasks are read and changed with the caller's permissions.
+
+use std::sync::Arc;
+
+use api::sinew::v1 as pb;
+use base::Revision;
+use bytes::Bytes;
+use jobs::keys::Group;
+use jobs::queue::addition::check_id;
+use jobs::queue::definition::{self, Settings};
+use jobs::queue::status::{self, TaskStatus};
+use jobs::{JobRecord, reaper, txn};
+use member::errors::Error;
+use member::request::{Authorizer, Context, Fences, RequestPath};
+use member::shared::key_waits::On;
+use mvcc::{RangeRequest, Right};
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use super::additions::Additions;
+use super::client::Client;
+use super::queue_access::{QueueAccess, READ, READ_WRITE, admit, check_version, refused};
+use super::{data_loss, lookup, pages, range};
+
+/// How often a guarded step is attempted. A damaged task never passes its guard.
+const ATTEMPTS_MAX: usize = 16;
+const PAGE_TASKS_MAX: usize = 32;
+/// A page ends with the task that exceeds this size, so that it stays below gRPC's default limit of 4 MiB.
+const PAGE_BYTES: usize = 1024 * 1024;
+
+/// Serves `sinew.v1.Queues`.
+pub(crate) struct QueuesService {
+    authorizer: Arc<Authorizer>,
+    additions: Arc<Additions>,
+}
+
+#[derive(Clone, Copy)]
+enum Change {
+    Cancel,
+    Retry,
+}
+
+impl QueuesService {
+    pub(crate) fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
+        Self { authorizer: Arc::clone(&path.authorizer), additions: Arc::clone(additions) }
+    }
+
+    /// The backlogs of all queues, read with the permissions of `context`.
+    pub(crate) async fn list_for(&self, context: Context) -> Result<Vec<pb::QueueBacklog>, Error> {
+        let client = self.access().client(context);
+        let mut records = Vec::new();
+        pages(&client, reaper::list(), &mut |_, kv| {
+            // The reaper reports a damaged definition, which must not hide the other queues.
+            if let Ok(record) = JobRecord::read(&kv)
+                && record.job.is_queue()
+            {
+                records.push(record);
+            }
+            Ok(())
+        })
+        .await?;
+        let mut backlogs = Vec::with_capacity(records.len());
+        for record in &records {
+            backlogs.push(self.access().backlog(&client, record).await?);
+        }
+        Ok(backlogs)
+    }
+
+    fn access(&self) -> &QueueAccess {
+        &self.additions.access
+    }
+
+    fn client<M>(&self, request: &Request<M>) -> Client {
+        self.access().client(self.authorizer.context(request))
+    }
+
+    /// The definition of a queue, if the caller has these rights for it.
+    async fn find(&self, client: &Client, name: &str, rights: &[Right]) -> Result<JobRecord, Error> {
+        admit(client, name, rights).await?;
+        self.access().find(name).await
+    }
+
+    async fn change(
+        &self,
+        client: &Client,
+        fences: &Fences,
+        queue: &str,
+        id: &str,
+        change: Change,
+    ) -> Result<pb::ChangeTaskResponse, Error> {
+        let record = self.find(client, queue, READ_WRITE).await?;
+        definition::check(&record).map_err(refused)?;
+        for _ in 0..ATTEMPTS_MAX {
+            let (revision, task) = read_task(client, &record, id).await?;
+            let now_ms = self.access().now_ms().await;
+            let (step, next) = match change {
+                Change::Cancel => (task.cancel(revision), Group::Cancelled),
+                Change::Retry => (task.retry(now_ms), Group::Ready),
+            };
+            let Some(step) = step else {
+                return Ok(pb::ChangeTaskResponse { changed: false, state: task.state(now_ms).name().to_owned() });
+            };
+            if client.fenced_txn(step, fences).await?.1.succeeded {
+                return Ok(pb::ChangeTaskResponse { changed: true, state: next.name().to_owned() });
+            }
+        }
+        Err(Error::conflict(format!("the task {id:?} keeps changing, or one of its keys was edited by hand: retry")))
+    }
+}
+
+#[tonic::async_trait]
+impl pb::queues_server::Queues for QueuesService {
+    async fn open(&self, request: Request<pb::OpenQueueRequest>) -> Result<Response<pb::OpenQueueResponse>, Status> {
+        let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
+        let pb::OpenQueueRequest { queue, settings } = request.into_inner();
+        let requested = read_settings(settings.unwrap_or_default());
+        admit(&client, &queue, READ).await?;
+        let mut is_written = false;
+        for _ in 0..ATTEMPTS_MAX {
+            let found = lookup(&client.privileged(), &queue).await?;
+            let now_ms = self.access().now_ms().await;
+            match definition::open(&queue, found.as_ref(), &requested, now_ms).map_err(refused)? {
+                // A second write would undo the settings of a later request.
+                Some(step) if !is_written || found.is_none() => {
+                    is_written = client.fenced_txn(step, &fences).await?.1.succeeded;
+                    self.additions.forget(&queue);
+                }
+                _ => return Ok(Response::new(pb::OpenQueueResponse { settings: found.as_ref().map(settings_of) })),
+            }
+        }
+        Err(Error::conflict(format!("other requests keep changing the queue {queue:?}: retry")).into())
+    }
+
+    async fn backlog(&self, request: Request<pb::BacklogRequest>) -> Result<Response<pb::BacklogResponse>, Status> {
+        let context = self.authorizer.context(&request);
+        let client = self.access().client(context.clone());
+        let name = request.into_inner().queue;
+        let queues = if name.is_empty() {
+            check_version(&client).await?;
+            self.list_for(context).await?
+        } else {
+            let record = self.find(&client, &name, READ).await?;
+            let backlog = self.access().backlog(&client, &record).await?;
+            vec![backlog]
+        };
+        Ok(Response::new(pb::BacklogResponse { queues }))
+    }
+
+    async fn get_task(&self, request: Request<pb::GetTaskRequest>) -> Result<Response<pb::QueueTask>, Status> {
+        let client = self.client(&request);
+        let pb::GetTaskRequest { queue, id, wait } = request.into_inner();
+        let record = self.find(&client, &queue, READ).await?;
+        let (revision, task) =
+            if wait { finished_task(&client, &record, &id).await? } else { read_task(&client, &record, &id).await? };
+        let state = task.state(self.access().now_ms().await);
+        Ok(Response::new(describe(id, state, task, revision)))
+    }
+
+    async fn cancel_task(
+        &self,
+        request: Request<pb::CancelTaskRequest>,
+    ) -> Result<Response<pb::ChangeTaskResponse>, Status> {
+        let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
+        let pb::CancelTaskRequest { queue, id } = request.into_inner();
+        Ok(Response::new(self.change(&client, &fences, &queue, &id, Change::Cancel).await?))
+    }
+
+    async fn retry_task(
+        &self,
+        request: Request<pb::RetryTaskRequest>,
+    ) -> Result<Response<pb::ChangeTaskResponse>, Status> {
+        let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
+        let pb::RetryTaskRequest { queue, id } = request.into_inner();
+        Ok(Response::new(self.change(&client, &fences, &queue, &id, Change::Retry).await?))
+    }
+
+    async fn list_failed(
+        &self,
+        request: Request<pb::ListFailedRequest>,
+    ) -> Result<Response<pb::ListFailedResponse>, Status> {
+        let client = self.client(&request);
+        let pb::ListFailedRequest { queue, page_token } = request.into_inner();
+        let record = self.find(&client, &queue, READ).await?;
+        Ok(Response::new(failed_page(&client, &record, page_token).await?))
+    }
+}
+
+async fn read_task(client: &Client, record: &JobRecord, id: &str) -> Result<(Revision, TaskStatus), Error> {
+    check_id(id).map_err(refused)?;
+    let (revision, result) = client.txn(status::request(record, id)).await?;
+    match status::read(record, id, &result).map_err(|damaged| data_loss(&damaged))? {
+        Some(task) => Ok((revision, task)),
+        None => Err(Error::not_found(format!(
+            "the queue {:?} has no task {id:?}: it was never added, or has expired",
+            record.name
+        ))),
+    }
+}
+
+async fn finished_task(client: &Client, record: &JobRecord, id: &str) -> Result<(Revision, TaskStatus), Error> {
+    check_id(id).map_err(refused)?;
+    // Registered before the task is read, so that no change is missed.
+    let wait = client.wait_for(On::Key(status::key(record, id)))?;
+    loop {
+        let (revision, task) = read_task(client, record, id).await?;
+        if task.is_finished() {
+            return Ok((revision, task));
+        }
+        // Many requests may wait, and must not each hold a payload.
+        drop(task);
+        wait.changed_or_poll().await;
+    }
+}
+
+/// Reads failed tasks of one lane. A page token is the key at which to continue.
+async fn failed_page(client: &Client, record: &JobRecord, token: Bytes) -> Result<pb::ListFailedResponse, Error> {
+    let mut lanes = record.lane_keys().into_iter();
+    let lane = lanes.find(|lane| token.is_empty() || token.starts_with(&lane.group(Group::Failed)));
+    let lane = lane.ok_or_else(|| Error::invalid("the page token is not from this queue: start without one"))?;
+    let mut next_page_token = lanes.next().map(|next| next.group(Group::Failed)).unwrap_or_default();
+
+    let prefix = lane.group(Group::Failed);
+    let end = txn::end_of(&prefix);
+    let start = if token.is_empty() { prefix } else { token };
+    let request = RangeRequest { keys_only: true, ..txn::uncounted(start, end, PAGE_TASKS_MAX + 1) };
+    let mut tasks = Vec::new();
+    let mut bytes = 0;
+    for (position, kv) in range(client, request).await?.into_iter().enumerate() {
+        if position == PAGE_TASKS_MAX || bytes > PAGE_BYTES {
+            next_page_token = kv.key;
+            break;
+        }
+        let Some((_, _, id)) = lane.read_queued(&kv.key) else { continue };
+        if let Some(task) = failed_task(client, record, id).await? {
+            bytes += task.encoded_len();
+            tasks.push(task);
+        }
+    }
+    Ok(pb::ListFailedResponse { tasks, next_page_token })
+}
+
+/// Reads a task that was listed as failed, unless it has been retried or has expired since.
+async fn failed_task(client: &Client, record: &JobRecord, id: String) -> Result<Option<pb::QueueTask>, Error> {
+    let (revision, result) = client.txn(status::request(record, &id)).await?;
+    Ok(match status::read(record, &id, &result) {
+        Ok(Some(task)) if task.state(0) == Group::Failed => Some(describe(id, Group::Failed, task, revision)),
+        Ok(_) => None,
+        // One damaged task must not hide the others.
+        Err(damaged) => {
+            let state = Group::Failed.name().to_owned();
+            Some(pb::QueueTask { id, state, error: damaged.to_string(), ..Default::default() })
+        }
+    })
+}
+
+fn describe(id: String, state: Group, task: TaskStatus, revision: Revision) -> pb::QueueTask {
+    pb::QueueTask {
+        id,
+        state: state.name().to_owned(),
+        failures: task.past.tries(),
+        payload: task.payload,
+        result: task.result,
+        error: task.past.error,
+        revision: revision.0,
+    }
+}
+
+fn read_settings(settings: pb::QueueSettings) -> Settings {
+    let pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes } = settings;
+    Settings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes }
+}
+
+fn settings_of(record: &JobRecord) -> pb::QueueSettings {
+    let Settings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes } = Settings::of(&record.job);
+    pb::QueueSettings { tries, pause_ms, timeout_ms, keep_ms, capacity, lanes }
+}

@@ -1,0 +1,51 @@
+//! `queue work`: runs a command for each task that the server sends, until it is stopped or the queue is removed.
+
+use api::sinew::v1 as pb;
+use clap::Args;
+use connect::{Failure, Settings};
+use sinew_client::Tally;
+use sinew_client::raw::additions;
+
+use super::service::Service;
+use crate::job::command_flags::CommandArgs;
+use crate::job::connection::Connection;
+use crate::job::{lifecycle, stream};
+use crate::streams::Streams;
+
+/// Arguments of `queue work`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The command receives the task's payload on standard input. If it exits with 0, its standard output
+is the result. Exit code 65 fails the task permanently; after any other, the task is retried.
+Placeholders and environment variables are those of `sinew job work`, with QUEUE/ID as the task ID.
+Producers choose that ID, so in an inline script write \"$SINEW_TASK\" instead of {task}.
+
+The command can run more than once for a task. Only its result and the changes that it writes to
+the file $SINEW_CHANGES are committed exactly once.
+
+On SIGTERM, the worker finishes its running tasks and exits. SIGINT kills them, which counts as a
+failed attempt.
+
+Examples:
+  sinew queue work mail --parallel 8 -- ./send
+  sinew queue work greetings -- sh -c 'echo \"Hello, $1\"' sh {payload}")]
+pub(super) struct WorkArgs {
+    /// Name of the queue; it is created if it does not exist
+    queue: String,
+    #[command(flatten)]
+    run: CommandArgs,
+}
+
+/// Runs `queue work`.
+pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
+    let queue = &arguments.queue;
+    let options = arguments.run.options(streams)?;
+    Service::new(settings).open(queue, pb::QueueSettings::default()).await?;
+    let connection = Connection::new(settings);
+    let queues = [lifecycle::record(&connection, queue).await?];
+    writeln!(streams.err, "{queue}: waiting for tasks")?;
+    let mut tally = Tally::default();
+    let result = stream::run(&connection, &queues, &options, arguments.run.parallel, &mut tally, streams).await;
+    writeln!(streams.err, "{tally}")?;
+    result.unwrap_or_else(|| Err(Failure::Request(additions::UNSUPPORTED.to_owned())))
+}

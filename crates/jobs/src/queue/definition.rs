@@ -1,0 +1,148 @@
+//! Creates a queue, and changes its settings.
+//!
+//! Invariant: the lanes of a queue never change, because the ID of a task determines its lane.
+
+use bytes::Bytes;
+use mvcc::Txn;
+
+use crate::keys::{self, LaneKeys};
+use crate::lanes::{self, LANES_MAX};
+use crate::record::{Job, JobRecord, JobState, QUEUE_TASKS, Rules};
+use crate::{job, txn};
+
+/// The longest delay, backoff, timeout or retention: ten years.
+pub(super) const DURATION_MS_MAX: u64 = 3653 * DAY_MS;
+const DAY_MS: u64 = 24 * 3_600_000;
+const DEFAULT_KEEP_MS: u64 = DAY_MS;
+const DEFAULT_CAPACITY: u64 = 1_000_000;
+
+/// Why a request for a queue is not applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Refusal {
+    /// The request can never succeed.
+    Invalid(String),
+    /// The job of that name does not allow it.
+    Precondition(String),
+    /// The queue is at its capacity.
+    Full(String),
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Self::Invalid(reason) | Self::Precondition(reason) | Self::Full(reason)) = self;
+        out.write_str(reason)
+    }
+}
+
+/// The settings of a queue. In a request, 0 keeps the current value or the default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Settings {
+    /// See [`Rules::tries`].
+    pub tries: u32,
+    /// See [`Rules::pause_ms`].
+    pub pause_ms: u64,
+    /// See [`Rules::timeout_ms`].
+    pub timeout_ms: u64,
+    /// How long a finished task is kept.
+    pub keep_ms: u64,
+    /// How many tasks may be ready or delayed.
+    pub capacity: u64,
+    /// The number of lanes.
+    pub lanes: u32,
+}
+
+impl Settings {
+    /// The current settings of a queue.
+    #[must_use]
+    pub fn of(job: &Job) -> Self {
+        let Rules { tries, pause_ms, timeout_ms, keep_ms, .. } = job.rules;
+        let lanes = u32::try_from(job.more_lanes.len() + 1).unwrap_or(u32::MAX);
+        Self { tries, pause_ms, timeout_ms, keep_ms, capacity: job.capacity, lanes }
+    }
+
+    fn check(&self) -> Result<(), String> {
+        if self.lanes as usize > LANES_MAX {
+            return Err(format!("a queue has at most {LANES_MAX} lanes, not {}", self.lanes));
+        }
+        if self.pause_ms.max(self.timeout_ms).max(self.keep_ms) > DURATION_MS_MAX {
+            return Err("the pause, the timeout and the retention of a queue are at most ten years".to_owned());
+        }
+        Ok(())
+    }
+
+    fn applied_to(&self, mut job: Job) -> Result<Job, Refusal> {
+        maybe_set(&mut job.rules.tries, self.tries);
+        maybe_set(&mut job.rules.pause_ms, self.pause_ms);
+        maybe_set(&mut job.rules.timeout_ms, self.timeout_ms);
+        maybe_set(&mut job.rules.keep_ms, self.keep_ms);
+        maybe_set(&mut job.capacity, self.capacity);
+        job.rules.check().map_err(Refusal::Invalid)?;
+        Ok(job)
+    }
+}
+
+/// The step after which the queue exists with these settings, or `None` if it does. `found` is the job of that name.
+///
+/// # Errors
+/// The name or a setting is invalid, or does not fit what was found.
+pub fn open(name: &str, found: Option<&JobRecord>, settings: &Settings, now_ms: u64) -> Result<Option<Txn>, Refusal> {
+    keys::check_name(name).map_err(Refusal::Invalid)?;
+    settings.check().map_err(Refusal::Invalid)?;
+    let Some(record) = found else { return create(name, settings, now_ms).map(Some) };
+    check(record)?;
+    let lanes = Settings::of(&record.job).lanes;
+    if settings.lanes != 0 && settings.lanes != lanes {
+        return Err(Refusal::Precondition(format!(
+            "the number of lanes of the queue {name:?} is {lanes}, and cannot be changed: use another queue"
+        )));
+    }
+    let changed = settings.applied_to(record.job.clone())?;
+    Ok((changed != record.job).then(|| job::change(record, &changed, Vec::new())))
+}
+
+/// Checks that a job is a queue that can be used.
+///
+/// # Errors
+/// It is an ordinary job, or is being removed.
+pub fn check(record: &JobRecord) -> Result<(), Refusal> {
+    let name = &record.name;
+    if !record.job.is_queue() {
+        return Err(Refusal::Precondition(format!("{name:?} is a job, not a queue: use another name")));
+    }
+    if record.job.state == JobState::Removing {
+        return Err(Refusal::Precondition(format!("the queue {name:?} is being removed: create it again afterwards")));
+    }
+    Ok(())
+}
+
+/// The value of [`LaneKeys::lane_count`].
+pub(super) fn lane_count(job: &Job) -> Bytes {
+    Bytes::from(Settings::of(job).lanes.to_string())
+}
+
+fn create(name: &str, settings: &Settings, now_ms: u64) -> Result<Txn, Refusal> {
+    let mut lanes = lanes::spread(name, QUEUE_TASKS, settings.lanes as usize);
+    for (at, lane) in lanes.iter_mut().enumerate() {
+        lane.name = keys::queue_lane(name, at);
+    }
+    let queue = settings.applied_to(Job {
+        state: JobState::Open,
+        tasks: QUEUE_TASKS,
+        capacity: DEFAULT_CAPACITY,
+        has_begun: true,
+        ..Job::new(lanes.clone(), Rules { keep_ms: DEFAULT_KEEP_MS, ..Rules::default() }, now_ms)
+    })?;
+    let mut step = job::create(name, &queue);
+    for lane in &lanes {
+        let lane = LaneKeys::new(name, &lane.name);
+        step.success.push(txn::put(lane.open(), Bytes::new()));
+        step.success.push(txn::put(lane.lane_count(), lane_count(&queue)));
+    }
+    Ok(step)
+}
+
+fn maybe_set<T: Default + PartialEq>(setting: &mut T, requested: T) {
+    if requested != T::default() {
+        *setting = requested;
+    }
+}

@@ -1,0 +1,325 @@
+//! The steps of a queue, applied to the real state machine.
+
+use base::{Prng, Revision};
+use bytes::Bytes;
+use mvcc::{Command, Engine, KeyValue, Machine, MemEngine, Op, OutcomeResult, Reject, Txn, TxnResult};
+
+use super::addition::{Addition, PAYLOAD_BYTES_MAX};
+use super::backlog::{self, Backlog};
+use super::definition::{self, Refusal, Settings};
+use super::expiry::{self, PAGE_TASKS, Sweep};
+use super::status::{self, TaskStatus};
+use super::window::{TASKS_MAX, Window};
+use crate::keys::{self, Group, LaneKeys};
+use crate::record::{Holder, JobRecord, Slots};
+use crate::task::{self, Changes, IdleTask, Run};
+use crate::{Effect, End, PoolSet, StoreResponse, job, reaper, run_status, txn};
+
+struct Queue {
+    engine: MemEngine,
+    machine: Machine,
+    window: Window,
+}
+
+fn lane() -> LaneKeys {
+    LaneKeys::new("m", "m:0")
+}
+
+fn addition(id: &str, delay_ms: u64) -> Addition {
+    Addition { id: id.to_owned(), payload: "p".into(), delay_ms }
+}
+
+fn ids(tasks: &[IdleTask]) -> Vec<&str> {
+    tasks.iter().filter_map(|idle| idle.past.id()).collect()
+}
+
+impl Queue {
+    fn new() -> Self {
+        Self::with(&Settings::default())
+    }
+
+    fn with(settings: &Settings) -> Self {
+        let engine = MemEngine::new();
+        let machine = Machine::open(&engine).unwrap();
+        let mut queue = Self { engine, machine, window: Window::new(lane(), 0, u64::MAX) };
+        queue.apply(definition::open("m", None, settings, 0).unwrap().unwrap());
+        queue
+    }
+
+    fn try_apply(&mut self, step: Txn) -> (Revision, OutcomeResult) {
+        let mut apply = self.machine.begin(self.engine.view()).unwrap();
+        apply.keep_changes();
+        let outcome = apply.command(&Command::Txn(step).encode(), true).unwrap().unwrap();
+        let (batch, changes) = apply.finish(Bytes::from_static(b"position"));
+        self.engine.write(batch).unwrap();
+        let events = changes.iter().flat_map(|change| &change.events);
+        self.window.on_changes(&events.map(|event| event.kv.key.clone()).collect());
+        (outcome.revision, outcome.result)
+    }
+
+    fn apply(&mut self, step: Txn) -> (Revision, TxnResult) {
+        match self.try_apply(step) {
+            (revision, OutcomeResult::Txn(result)) => (revision, result),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn stored(&self, prefix: Bytes) -> Vec<KeyValue> {
+        mvcc::range(&*self.engine.view(), &txn::first_of(prefix, 0)).unwrap().result.kvs
+    }
+
+    fn record(&self) -> JobRecord {
+        JobRecord::read(&self.stored(keys::job("m"))[0]).unwrap()
+    }
+
+    fn add(&mut self, id: &str, now_ms: u64, delay_ms: u64) -> bool {
+        self.apply(addition(id, delay_ms).step(&self.record(), now_ms).unwrap()).1.succeeded
+    }
+
+    fn due(&mut self, now_ms: u64) -> Vec<IdleTask> {
+        let scan = self.window.scan(&mut std::iter::empty(), 0, now_ms);
+        let (_, result) = self.apply(scan.request(&lane()));
+        self.window.read(&scan, result).unwrap().tasks
+    }
+
+    fn claim(&mut self) -> Option<Run> {
+        let idle = self.due(1000).remove(0);
+        let holder = Holder { session: "s".into(), since_ms: 0, slots: Slots::default(), past: idle.past.clone() };
+        let (revision, result) = self.apply(task::claim(&lane(), &idle, &holder));
+        task::claimed(&idle, &holder, revision, &result).unwrap()
+    }
+
+    fn commit(&mut self, run: &Run, ops: Vec<Op>) -> bool {
+        self.apply(task::commit(&lane(), run, b"r", &Changes { conditions: Vec::new(), ops })).1.succeeded
+    }
+
+    fn status(&mut self, id: &str) -> TaskStatus {
+        let (_, result) = self.apply(status::request(&self.record(), id));
+        status::read(&self.record(), id, &result).unwrap().unwrap()
+    }
+}
+
+#[test]
+fn stored_keys_are_golden() {
+    let mut queue = Queue::new();
+    queue.add("a/b", 10, 6);
+    let text = |kv: &KeyValue| String::from_utf8([&kv.key[..], b" ", &kv.value[..]].concat()).unwrap();
+    let stored: Vec<String> = queue.stored(keys::queue_prefix("m")).iter().map(text).collect();
+    let expected = [
+        "sinew-jobs/m:0/m/lanes 1",
+        "sinew-jobs/m:0/m/open ",
+        "sinew-jobs/m:0/m/s/a/b {\"state\":\"delayed\",\"past\":{\"queued\":{\"id\":\"a/b\",\"position\":16}}}\n",
+        "sinew-jobs/m:0/m/t/a/b p",
+        "sinew-jobs/m:0/m/w/0000000000000010/a/b {}",
+    ];
+    assert_eq!(stored, expected);
+    assert_eq!(keys::number_of("123456789"), 0xe306_9283);
+    assert!(!text(&queue.stored(keys::job("m"))[0]).contains("\"tasks\""));
+}
+
+#[test]
+fn opening_changes_only_the_given_settings() {
+    let mut queue = Queue::new();
+    let open = |queue: &Queue, settings: Settings| definition::open("m", Some(&queue.record()), &settings, 0);
+    let before = Settings::of(&queue.record().job);
+    let step = open(&queue, Settings { tries: 2, ..Settings::default() }).unwrap().unwrap();
+    queue.apply(step);
+    assert_eq!(Settings::of(&queue.record().job), Settings { tries: 2, ..before });
+    assert_eq!(open(&queue, Settings::default()), Ok(None));
+    assert!(matches!(open(&queue, Settings { lanes: 2, ..before }), Err(Refusal::Precondition(_))));
+    assert!(matches!(open(&queue, Settings { timeout_ms: u64::MAX, ..before }), Err(Refusal::Invalid(_))));
+}
+
+#[test]
+fn invalid_tasks_are_refused() {
+    let record = Queue::new().record();
+    let large = Addition { payload: vec![0; PAYLOAD_BYTES_MAX + 1].into(), ..addition("a", 0) };
+    for invalid in [addition("", 0), addition("\n", 0), addition(&"a".repeat(129), 0), addition("a", u64::MAX), large] {
+        assert!(matches!(invalid.step(&record, 0), Err(Refusal::Invalid(_))));
+    }
+}
+
+#[test]
+fn a_repeated_id_adds_nothing_even_from_its_own_commit() {
+    let mut queue = Queue::new();
+    assert!(queue.add("a", 1, 0));
+    assert!(!queue.add("a", 2, 0));
+    let run = queue.claim().unwrap();
+    let ops = ["a", "b"].map(|id| Op::Txn(addition(id, 0).step(&queue.record(), 3).unwrap()));
+    assert!(queue.commit(&run, ops.into()));
+    assert!(!queue.add("a", 4, 0));
+    assert_eq!(ids(&queue.due(1000)), ["b"]);
+    assert_eq!(queue.status("a").result, "r");
+    let named = (run.index, run.token);
+    let (_, result) = queue.apply(run_status::request(&queue.record(), [named].into_iter()));
+    assert_eq!(run_status::read(&queue.record(), result)[&named].counts(), Some(true));
+}
+
+#[test]
+fn an_addition_to_a_removed_queue_fails_the_whole_request() {
+    let mut queue = Queue::new();
+    let step = addition("a", 0).step(&queue.record(), 0).unwrap();
+    queue.apply(job::remove(&queue.record(), 0));
+    let (_, result) = queue.try_apply(txn::always(vec![txn::put("order".into(), Bytes::new()), Op::Txn(step)]));
+    assert_eq!(result, OutcomeResult::Rejected(Reject::KeyNotFound));
+    assert!(queue.stored("order".into()).is_empty());
+}
+
+#[test]
+fn tasks_are_found_in_due_order_also_behind_the_cursors() {
+    let mut queue = Queue::new();
+    assert!(queue.due(100).is_empty());
+    for (id, now_ms, delay_ms) in [("c", 30, 0), ("b", 5, 15), ("a", 10, 0), ("later", 1, 100), ("ahead", 9000, 0)] {
+        queue.add(id, now_ms, delay_ms);
+    }
+    assert_eq!(ids(&queue.due(100)), ["a", "b", "c", "ahead"]);
+    assert_eq!(ids(&queue.due(101)), ["a", "b", "c", "later", "ahead"]);
+    queue.claim().unwrap();
+    let (_, result) = queue.apply(backlog::request(&queue.record(), 100));
+    let expected = Backlog { ready: 3, delayed: 1, running: 1, failed: 0, oldest_age_ms: 80 };
+    assert_eq!(backlog::read(&queue.record(), result, 100), expected);
+}
+
+#[test]
+fn malformed_keys_hide_no_task() {
+    let mut queue = Queue::new();
+    let junk = (0..=TASKS_MAX).map(|at| txn::put(format!("sinew-jobs/m:0/m/q/!{at}").into(), Bytes::new()));
+    queue.apply(txn::always(junk.collect()));
+    queue.add("a", 1, 0);
+    assert!(queue.due(10).is_empty());
+    assert_eq!(ids(&queue.due(10)), ["a"]);
+}
+
+#[test]
+fn a_cancelled_run_is_noticed_and_cannot_commit_after_a_retry() {
+    let mut queue = Queue::new();
+    queue.add("a", 1, 0);
+    let run = queue.claim().unwrap();
+    let cancel = queue.status("a").cancel(run.token).unwrap();
+    queue.apply(cancel);
+    assert_eq!(queue.status("a").state(1), Group::Cancelled);
+    let scan = queue.window.scan(&mut std::iter::once(&run), 0, 1);
+    let (_, result) = queue.apply(scan.request(&lane()));
+    assert_eq!(queue.window.read(&scan, result).unwrap().ended_runs, [(run.index, run.token)]);
+    let retry = queue.status("a").retry(2).unwrap();
+    queue.apply(retry);
+    let second = queue.claim().unwrap();
+    assert!(!queue.commit(&run, Vec::new()));
+    assert!(queue.commit(&second, Vec::new()));
+    assert_eq!(queue.status("a").cancel(second.token), None);
+}
+
+#[test]
+fn tasks_with_one_number_run_in_turn() {
+    let [first, second] = ["ccpurhcx", "auoabkoi"];
+    assert_eq!(keys::number_of(first), keys::number_of(second));
+    let mut queue = Queue::new();
+    queue.add(first, 1, 0);
+    queue.add(second, 2, 0);
+    let run = queue.claim().unwrap();
+    assert_eq!(queue.claim(), None);
+    assert_eq!(queue.status(second).state(2), Group::Ready);
+    assert!(queue.commit(&run, Vec::new()));
+    assert_eq!(queue.claim().unwrap().holder.past.id(), Some(second));
+}
+
+#[test]
+fn one_worker_serves_all_lanes_in_due_order() {
+    let mut queue = Queue::with(&Settings { lanes: 4, ..Settings::default() });
+    for due_ms in 0..20_u64 {
+        queue.add(&due_ms.to_string(), due_ms, 0);
+    }
+    let mut pools = PoolSet::new(&[queue.record()], 1, 30_000);
+    let mut started = Vec::new();
+    for now_ms in 100..300 {
+        if now_ms % 10 == 5 {
+            pools.add_workers(1);
+        }
+        for (number, effect) in pools.poll(now_ms) {
+            let pool = pools.at(number);
+            let mut send = |request: Txn| {
+                let (revision, result) = queue.apply(request);
+                StoreResponse::Done(revision, result)
+            };
+            match effect {
+                Effect::Scan(scan) => pool.on_scan(send(scan), now_ms),
+                Effect::Write(batch, write) => pool.on_response(batch, send(write), now_ms),
+                Effect::OpenSession => {
+                    send(txn::always(vec![txn::put(pool.lane().session("s"), Bytes::new())]));
+                    pool.session_opened("s");
+                }
+                Effect::Start(run) => {
+                    started.push(run.holder.past.queued.as_ref().unwrap().position);
+                    pool.finished(run.index, run.token, End::Done(Bytes::new(), Changes::default()));
+                }
+                Effect::Reported(..) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+    assert_eq!(started, (0..20).collect::<Vec<u64>>());
+}
+
+/// The steps of a whole sweep, none of which is applied yet.
+fn sweep(queue: &mut Queue, horizon: Revision) -> Vec<Txn> {
+    let mut sweep = Sweep::new(&queue.record(), horizon);
+    let mut steps = Vec::new();
+    while let Some(read) = sweep.request() {
+        steps.extend(sweep.step(queue.apply(read).1));
+    }
+    steps
+}
+
+#[test]
+fn a_sweep_passes_long_runs_and_keeps_a_task_that_is_retried_meanwhile() {
+    let mut queue = Queue::new();
+    let mut runs = Vec::new();
+    for number in 0..PAGE_TASKS + 100 {
+        queue.add(&number.to_string(), 0, 0);
+        runs.extend(queue.claim());
+    }
+    let (long, short) = runs.split_at(PAGE_TASKS + 10);
+    assert!(short.iter().all(|run| queue.commit(run, Vec::new())));
+    queue.add("again", 0, 0);
+    let cancel = queue.status("again").cancel(Revision(1)).unwrap();
+    let (horizon, _) = queue.apply(cancel);
+    assert!(long.iter().all(|run| queue.commit(run, Vec::new())));
+
+    let steps = sweep(&mut queue, horizon);
+    let retry = queue.status("again").retry(0).unwrap();
+    queue.apply(retry);
+    for step in steps.into_iter().flat_map(expiry::divided) {
+        queue.apply(step);
+    }
+    assert_eq!(queue.stored(lane().all()).len(), 2 + 3 * (long.len() + 1));
+    assert_eq!(queue.status("again").payload, "p");
+    assert_eq!(queue.status("99").result, "r");
+}
+
+/// Applies the steps of one pass of the reaper, and returns their number; `None` if it reports damage.
+fn reap(queue: &mut Queue) -> Option<usize> {
+    let mut prng = Prng::new(1);
+    let record = queue.record();
+    let (_, result) = queue.apply(reaper::scan(&record, &mut prng));
+    let steps = reaper::steps(&record, &reaper::Jobs::new(), result, 0, &mut prng).ok()?;
+    for step in &steps {
+        queue.apply(step.clone());
+    }
+    Some(steps.len())
+}
+
+#[test]
+fn the_reaper_leaves_an_empty_queue_open_and_reclaims_runs_beside_a_damaged_one() {
+    let mut queue = Queue::new();
+    assert_eq!(reap(&mut queue), Some(0));
+    queue.add("lost", 0, 0);
+    queue.claim().unwrap();
+    for seed in 0..20 {
+        let (_, result) = queue.apply(reaper::scan(&queue.record(), &mut Prng::new(seed)));
+        assert!(reaper::has_runs(&queue.record(), &result), "seed {seed}");
+    }
+    queue.apply(txn::always(vec![txn::put(lane().state(&keys::State::Running, 7), "?".into())]));
+    assert_eq!(reap(&mut queue), Some(1));
+    assert_eq!(queue.status("lost").past.losses, 1);
+    assert_eq!(reap(&mut queue), None);
+}

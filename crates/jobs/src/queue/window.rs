@@ -1,0 +1,209 @@
+//! Finds the tasks of a queue that have been due for longest, at a cost that depends on neither its backlog nor its
+//! past. A read from the start of the lane would step over the engine's tombstones of all claimed tasks.
+//!
+//! Invariant: every waiting task is at or after a cursor, is covered by the scan in flight, or has a change that the
+//! host has yet to report. In case a report is lost, the cursors return to the start periodically.
+
+use std::collections::BTreeSet;
+
+use base::{Prng, Revision};
+use bytes::Bytes;
+use mvcc::{Op, RangeRequest, RangeResult, Txn, TxnResult};
+
+use crate::candidates::ScanResult;
+use crate::keys::{self, Group, LaneKeys};
+use crate::record::{Damaged, JobRecord};
+use crate::task::Run;
+use crate::txn;
+
+/// The most tasks that one scan returns.
+pub(crate) const TASKS_MAX: usize = 256;
+/// The keys that are read to find the next due time. One would suffice if none could be malformed.
+const UPCOMING_MAX: usize = 4;
+/// The most runs that one scan checks. Further ones take turns.
+const CHECKED_RUNS_MAX: usize = 100;
+/// A lost claim widens the choice by this many tasks, and a successful one narrows it by one.
+const SPREAD_STEP: usize = 8;
+const SPREAD_MAX: usize = 64;
+
+/// Where one worker pool looks for tasks in its lane.
+#[derive(Debug)]
+pub(crate) struct Window {
+    lane: LaneKeys,
+    /// The cursors.
+    ready_from: Bytes,
+    delayed_from: Bytes,
+    rewinds: Period,
+    checks: Period,
+    /// The number of the run with which the next check begins.
+    checked_from: u32,
+    /// Among how many of the first tasks the next claim chooses.
+    spread: usize,
+}
+
+/// One scan of a queue in one lane.
+#[derive(Debug)]
+pub(crate) struct QueueScan {
+    ready_from: Bytes,
+    delayed_from: Bytes,
+    unix_ms: u64,
+    /// The number, token and status key of each run to check.
+    runs: Vec<(u32, Revision, Bytes)>,
+}
+
+#[derive(Debug)]
+struct Period {
+    interval_ms: u64,
+    next_ms: u64,
+}
+
+impl Period {
+    fn take_due(&mut self, now_ms: u64) -> bool {
+        let is_due = now_ms >= self.next_ms;
+        if is_due {
+            self.next_ms = now_ms.saturating_add(self.interval_ms);
+        }
+        is_due
+    }
+}
+
+impl Window {
+    pub(crate) fn new(lane: LaneKeys, check_interval_ms: u64, rewind_interval_ms: u64) -> Self {
+        Self {
+            ready_from: lane.group(Group::Ready),
+            delayed_from: lane.group(Group::Delayed),
+            lane,
+            rewinds: Period { interval_ms: rewind_interval_ms, next_ms: 0 },
+            checks: Period { interval_ms: check_interval_ms, next_ms: 0 },
+            checked_from: 0,
+            spread: 1,
+        }
+    }
+
+    /// Makes the next scan begin at the start. This must follow a scan that has failed.
+    pub(crate) fn rewind(&mut self) {
+        self.rewinds.next_ms = 0;
+    }
+
+    /// Makes the next scan cover these keys. Returns the numbers of the tasks that have begun or ceased to wait.
+    pub(crate) fn on_changes(&mut self, changed: &BTreeSet<Bytes>) -> BTreeSet<u32> {
+        let mut numbers = BTreeSet::new();
+        for (group, cursor) in [(Group::Ready, &mut self.ready_from), (Group::Delayed, &mut self.delayed_from)] {
+            for key in changed.range(self.lane.group(group)..end(&self.lane, group)) {
+                lower(cursor, key);
+                numbers.extend(self.lane.read_queued(key).map(|(_, _, id)| keys::number_of(&id)));
+            }
+        }
+        numbers
+    }
+
+    /// Begins a scan. `held` are the pool's runs, in the order of their numbers.
+    pub(crate) fn scan(&mut self, held: &mut dyn Iterator<Item = &Run>, now_ms: u64, unix_ms: u64) -> QueueScan {
+        if self.rewinds.take_due(now_ms) {
+            self.ready_from = self.lane.group(Group::Ready);
+            self.delayed_from = self.lane.group(Group::Delayed);
+        }
+        let runs = if self.checks.take_due(now_ms) { self.runs_to_check(held) } else { Vec::new() };
+        // The response, and the changes until then, lower the cursors again.
+        let ready_from = std::mem::replace(&mut self.ready_from, self.lane.queued(Group::Ready, unix_ms, ""));
+        let delayed_from = std::mem::replace(&mut self.delayed_from, self.lane.queued(Group::Delayed, u64::MAX, ""));
+        QueueScan { ready_from, delayed_from, unix_ms, runs }
+    }
+
+    fn runs_to_check(&mut self, held: &mut dyn Iterator<Item = &Run>) -> Vec<(u32, Revision, Bytes)> {
+        let from = std::mem::take(&mut self.checked_from);
+        let mut runs = Vec::new();
+        for run in held.filter(|run| run.index >= from) {
+            if runs.len() == CHECKED_RUNS_MAX {
+                self.checked_from = run.index;
+                break;
+            }
+            runs.extend(run.holder.past.id().map(|id| (run.index, run.token, self.lane.status(id))));
+        }
+        runs
+    }
+
+    /// Parses the response to a scan. It fails only for a damaged definition.
+    pub(crate) fn read(&mut self, scan: &QueueScan, result: TxnResult) -> Result<ScanResult, Damaged> {
+        let lane = &self.lane;
+        let mut ranges = txn::ranges(result);
+        let mut next = || ranges.next().unwrap_or_default();
+        let job = next().kvs.first().map(JobRecord::read).transpose()?;
+        let mut scanned = ScanResult { job, is_open: !next().kvs.is_empty(), ..ScanResult::default() };
+        for cursor in [&mut self.ready_from, &mut self.delayed_from] {
+            let found = next();
+            if let Some(key) = resume_key(lane, &found) {
+                lower(cursor, key);
+            }
+            let tasks = scanned.idle(lane, &found.kvs);
+            scanned.tasks.extend(tasks);
+            scanned.has_more |= found.more;
+        }
+        scanned.tasks.sort_by_key(|idle| idle.past.queued.as_ref().map(|queued| queued.position));
+        // Beyond this length, one of the two ranges may have earlier tasks that were not read.
+        scanned.has_more |= scanned.tasks.len() > TASKS_MAX;
+        scanned.tasks.truncate(TASKS_MAX);
+        let upcoming = next();
+        if let Some(key) = resume_key(lane, &upcoming) {
+            lower(&mut self.delayed_from, key);
+        }
+        scanned.next_due_ms = upcoming.kvs.iter().find_map(|kv| lane.read_queued(&kv.key)).map(|(_, due_ms, _)| due_ms);
+        for (index, token, _) in &scan.runs {
+            // A missing run would prove nothing, because the scan may be older than its claim.
+            if next().kvs.first().is_some_and(|status| status.mod_revision > *token) {
+                scanned.ended_runs.push((*index, *token));
+            }
+        }
+        if scanned.tasks.is_empty() {
+            self.spread = 1;
+        }
+        Ok(scanned)
+    }
+
+    /// Which of so many tasks to claim: the first, unless other pools compete for it.
+    pub(crate) fn choose(&self, tasks: usize, prng: &mut Prng) -> usize {
+        prng.below(tasks.clamp(1, self.spread) as u64) as usize
+    }
+
+    pub(crate) fn on_claim(&mut self, has_succeeded: bool) {
+        let spread = if has_succeeded { self.spread - 1 } else { self.spread + SPREAD_STEP };
+        self.spread = spread.clamp(1, SPREAD_MAX);
+    }
+}
+
+impl QueueScan {
+    /// What to read.
+    pub(crate) fn request(&self, lane: &LaneKeys) -> Txn {
+        let get = |key: Bytes| RangeRequest { key, ..RangeRequest::default() };
+        let names = |request: RangeRequest| RangeRequest { keys_only: true, ..request };
+        let future = lane.queued(Group::Delayed, self.unix_ms.saturating_add(1), "");
+        let due_from = self.delayed_from.clone().min(lane.queued(Group::Delayed, self.unix_ms, ""));
+        let upcoming_from = self.delayed_from.clone().max(future.clone());
+        let mut reads = vec![
+            get(keys::job(lane.job())),
+            get(lane.open()),
+            txn::uncounted(self.ready_from.clone(), end(lane, Group::Ready), TASKS_MAX),
+            txn::uncounted(due_from, future, TASKS_MAX),
+            names(txn::uncounted(upcoming_from, end(lane, Group::Delayed), UPCOMING_MAX)),
+        ];
+        reads.extend(self.runs.iter().map(|(_, _, status)| names(get(status.clone()))));
+        txn::always(reads.into_iter().map(|read| Op::Range(RangeRequest { serializable: true, ..read })).collect())
+    }
+}
+
+/// Where the next scan must begin at the latest. It skips malformed keys, which could otherwise hide all tasks.
+fn resume_key<'a>(lane: &LaneKeys, found: &'a RangeResult) -> Option<&'a Bytes> {
+    let first_task = found.kvs.iter().find(|kv| lane.read_queued(&kv.key).is_some());
+    let resumed = if found.more { first_task.or(found.kvs.last()) } else { first_task };
+    resumed.map(|kv| &kv.key)
+}
+
+fn lower(cursor: &mut Bytes, key: &Bytes) {
+    if *key < *cursor {
+        cursor.clone_from(key);
+    }
+}
+
+fn end(lane: &LaneKeys, group: Group) -> Bytes {
+    txn::end_of(&lane.group(group))
+}

@@ -1,0 +1,189 @@
+//! The rows that a claim reads do not grow with the other tasks of its queue.
+//!
+//! The first claim of a pool is measured apart, because its scan begins at the start and passes all tombstones.
+
+use jobs::queue::addition::Addition;
+use jobs::queue::definition::{self, Settings};
+use jobs::queue::{backlog, status};
+use jobs::{Changes, Effect, End, JobRecord, LaneKeys, Run, StoreResponse, WorkerPool, keys, txn};
+use mvcc::{Op, Txn};
+
+use crate::meter::Meter;
+use crate::store::{Planted, Store};
+
+const NAME: &str = "mail";
+/// More than one scan returns.
+const CLAIMS: usize = 300;
+const BATCH: usize = 100;
+const DAY_MS: u64 = 24 * 3_600_000;
+
+/// The state of the tasks that fill the queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Filling {
+    Waiting,
+    Delayed,
+    Finished,
+    /// Cancelled long before they were due.
+    Cancelled,
+}
+
+/// Rows read.
+#[derive(Debug)]
+struct Cost {
+    first_claim: usize,
+    further_claims: usize,
+    backlog: usize,
+}
+
+struct Queue {
+    store: Store,
+    record: JobRecord,
+    now_ms: u64,
+    added: u64,
+}
+
+impl Queue {
+    fn new() -> Self {
+        let mut store = Store::new(vec![LaneKeys::new("none", "0000")], Planted::Nothing);
+        store.meter = Some(Meter::default());
+        store.apply(definition::open(NAME, None, &Settings::default(), 0).expect("valid").expect("a new queue"));
+        let record = JobRecord::read(&store.get(keys::job(NAME)).expect("a queue")).expect("readable");
+        Self { store, record, now_ms: 1000, added: 0 }
+    }
+
+    fn rows(&self) -> usize {
+        self.store.meter.as_ref().expect("a meter").rows()
+    }
+
+    fn pool(&self) -> WorkerPool {
+        WorkerPool::new(self.record.clone(), self.record.lane_of(0), 1, DAY_MS)
+    }
+
+    fn add(&mut self, tasks: usize, delay_ms: u64) -> Vec<String> {
+        let mut ids = Vec::new();
+        let mut steps = Vec::new();
+        for _ in 0..tasks {
+            self.added += 1;
+            let addition = Addition { id: format!("{:032x}", self.added), payload: "payload".into(), delay_ms };
+            steps.push(Op::Txn(addition.step(&self.record, self.now_ms).expect("valid")));
+            ids.push(addition.id);
+        }
+        self.store.apply(txn::always(steps));
+        ids
+    }
+
+    fn cancel(&mut self, ids: &[String]) {
+        let mut steps = Vec::new();
+        for id in ids {
+            let (revision, result) = self.store.apply(status::request(&self.record, id));
+            let task = status::read(&self.record, id, &result).expect("readable").expect("a task");
+            steps.extend(task.cancel(revision).map(Op::Txn));
+        }
+        self.store.apply(txn::always(steps));
+    }
+
+    /// Runs this many tasks at once, and returns the rows that were read until they had started.
+    fn work(&mut self, pool: &mut WorkerPool, tasks: usize) -> usize {
+        let before = self.rows();
+        pool.add_workers(tasks);
+        let runs = self.run_until(pool, |pool| pool.idle_workers() == 0);
+        let rows = self.rows() - before;
+        for run in runs {
+            pool.finished(run.index, run.token, End::Done("".into(), Changes::default()));
+        }
+        self.run_until(pool, WorkerPool::is_done);
+        rows
+    }
+
+    /// Returns the runs that have started.
+    fn run_until(&mut self, pool: &mut WorkerPool, condition: fn(&WorkerPool) -> bool) -> Vec<Run> {
+        let mut runs = Vec::new();
+        for _ in 0..1000 {
+            self.now_ms += 1;
+            let changed = std::mem::take(&mut self.store.changed);
+            if !changed.is_empty() {
+                pool.on_changes(&changed);
+            }
+            // The effects of the last response follow in this poll.
+            let is_last = condition(pool);
+            for effect in pool.poll(self.now_ms) {
+                match effect {
+                    Effect::Scan(scan) => pool.on_scan(self.response(scan), self.now_ms),
+                    Effect::Write(number, write) => pool.on_response(number, self.response(write), self.now_ms),
+                    Effect::OpenSession => {
+                        self.store.apply(txn::always(vec![txn::put(pool.lane().session("1"), "".into())]));
+                        pool.session_opened("1");
+                    }
+                    Effect::Start(run) => runs.push(*run),
+                    Effect::Reported(..) => {}
+                    other => panic!("{other:?}"),
+                }
+            }
+            if is_last {
+                return runs;
+            }
+        }
+        panic!("the pool is stuck: {pool:?}");
+    }
+
+    fn response(&mut self, request: Txn) -> StoreResponse {
+        let (revision, result) = self.store.apply(request);
+        StoreResponse::Done(revision, result)
+    }
+}
+
+fn cost(filling: Filling, tasks: usize) -> Cost {
+    let mut queue = Queue::new();
+    let mut earlier_pool = queue.pool();
+    for _ in 0..tasks / BATCH {
+        let ids = queue.add(BATCH, if matches!(filling, Filling::Delayed | Filling::Cancelled) { DAY_MS } else { 0 });
+        match filling {
+            Filling::Waiting | Filling::Delayed => {}
+            Filling::Finished => {
+                queue.work(&mut earlier_pool, BATCH);
+            }
+            Filling::Cancelled => queue.cancel(&ids),
+        }
+        queue.store.changed.clear();
+    }
+    let mut pool = queue.pool();
+    let mut claim = || {
+        queue.add(1, 0);
+        queue.work(&mut pool, 1)
+    };
+    let first_claim = claim();
+    let further_claims = std::iter::repeat_with(claim).take(CLAIMS).sum();
+    let before = queue.rows();
+    queue.store.apply(backlog::request(&queue.record, queue.now_ms));
+    Cost { first_claim, further_claims, backlog: queue.rows() - before }
+}
+
+/// Compares a queue of this many tasks with one of 1,000, and returns the figures.
+fn check(tasks: usize) -> String {
+    let fillings = [Filling::Waiting, Filling::Delayed, Filling::Finished, Filling::Cancelled];
+    let costs = fillings.map(|it| (it, cost(it, 1000), cost(it, tasks)));
+    let figures = format!("rows with 1000 and {tasks} tasks, for {CLAIMS} further claims: {costs:?}");
+    for (filling, few, many) in costs {
+        assert!(many.further_claims <= 2 * few.further_claims, "{figures}");
+        if matches!(filling, Filling::Waiting | Filling::Delayed) {
+            assert!(many.first_claim <= 2 * few.first_claim, "{figures}");
+            assert!(many.backlog < 20_000, "a count visits more than a few buckets: {figures}");
+        }
+    }
+    figures
+}
+
+#[test]
+fn a_claim_reads_no_more_rows_in_a_longer_queue() {
+    check(5000);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_claim_reads_no_more_rows_with_100_000_tasks() {
+        eprintln!("{}", check(100_000));
+    }
+}

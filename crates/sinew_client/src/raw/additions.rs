@@ -1,0 +1,41 @@
+//! The operation that adds a task to a queue, and the IDs of tasks (decision 0066).
+//!
+//! Invariant: an addition has both a value and `ignore_value`, so a server without queues rejects its whole request.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use api::etcdserverpb::PutRequest;
+use api::sinew::v1::TaskAddition;
+use parking_lot::Mutex;
+use prost::Message as _;
+
+use super::requests::random;
+
+/// The explanation of `ServerError::ValueProvided` for an addition, and of a missing `Queues` service.
+pub const UNSUPPORTED: &str = "queues need Sinew 0.6 or later on every member: this server is etcd or an older release";
+
+/// The time in the last generated ID.
+static LAST_NS: Mutex<u64> = Mutex::new(0);
+
+/// The put that adds a task. It must be directly in the success branch of a transaction.
+pub fn put(addition: &TaskAddition) -> PutRequest {
+    PutRequest {
+        key: format!("sinew-jobs/{}:0/add/{}", addition.queue, addition.id).into(),
+        value: addition.encode_to_vec().into(),
+        ignore_value: true,
+        ..Default::default()
+    }
+}
+
+/// A unique ID that sorts after all earlier ones of this process, because tasks that are due together start by ID.
+pub fn new_id() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now_ns = u64::try_from(now.as_nanos()).unwrap_or_default();
+    let mut last_ns = LAST_NS.lock();
+    *last_ns = now_ns.max(last_ns.saturating_add(1));
+    format!("{:016x}{:016x}", *last_ns, random())
+}
+
+pub(crate) fn is_addition(put: &PutRequest) -> bool {
+    put.ignore_value && !put.value.is_empty()
+}

@@ -1,0 +1,69 @@
+//! Until all members have queues, an addition fails its whole transaction, and the clients say why.
+
+use api::etcdserverpb::TxnRequest;
+use api::sinew::v1 as pb;
+use base::ClusterVersion;
+use sinew_client::{Addition, Error, ErrorKind, QueueSettings};
+use tonic::Code;
+
+use crate::support::client::put_op;
+use crate::support::cluster::Cluster;
+use crate::support::library::{connect, kind};
+use crate::support::queues::{Queue, addition};
+use crate::support::releases::{start_as, start_with_release};
+use crate::support::scenario::run;
+
+fn order() -> TxnRequest {
+    TxnRequest { success: vec![put_op("order", ""), addition("mail", "1", "", 0)], ..Default::default() }
+}
+
+async fn check_refused(cluster: &Cluster, at: usize, code: Code, mail: &sinew_client::Queue) {
+    let client = cluster.client(at);
+    let db = connect(&[cluster.nodes[at].endpoint()]).await;
+    let ordered = db.transact(async |tx| {
+        tx.put("order", "");
+        Ok::<_, Error>(mail.add_in(tx, Addition::new("")))
+    });
+    // A member waits some seconds for the cluster version before each refusal.
+    let (raw, opened, ordered, created, added) = tokio::join!(
+        client.txn(order()),
+        db.queue("mail", QueueSettings::default()),
+        ordered,
+        cluster.command(at, &["queue", "create", "mail", "--command-timeout=60s"]),
+        cluster.command(at, &["queue", "add", "mail", "payload", "--command-timeout=60s"]),
+    );
+    let status = raw.expect_err("a refusal");
+    assert_eq!(status.code(), code, "{status}");
+    assert_eq!([kind(opened), kind(ordered)], [Some(ErrorKind::Unsupported); 2], "member {at}");
+    for ran in [created, added] {
+        assert!(ran.code == Some(1) && ran.err.contains("queues need"), "member {at}: {ran:?}");
+    }
+    assert_eq!(client.get("order").await.expect("a get").count, 0);
+    assert!(db.list("sinew-jobs/").await.expect("a list").is_empty());
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn additions_fail_as_a_whole_until_the_upgrade_is_complete() {
+        run(async {
+            // Only a current cluster can provide the library's handle of a queue.
+            let current = Cluster::start(1).await;
+            Queue::open(&current.client(0), "mail", pb::QueueSettings::default()).await;
+            let db = connect(&current.endpoints()).await;
+            let mail = db.queue("mail", QueueSettings::default()).await.expect("a queue");
+
+            let mut cluster = start_with_release(ClusterVersion(ClusterVersion::QUEUES.0 - 1), 2, &[]).await;
+            start_as(&mut cluster, 0, None).await;
+            check_refused(&cluster, 0, Code::FailedPrecondition, &mail).await;
+            check_refused(&cluster, 1, Code::InvalidArgument, &mail).await;
+
+            start_as(&mut cluster, 1, None).await;
+            let queue = Queue::open(&cluster.client(0), "mail", pb::QueueSettings::default()).await;
+            queue.client.txn(order()).await.expect("an order");
+            assert_eq!(queue.task("1").await.expect("a task").state, "ready");
+        });
+    }
+}
