@@ -1,12 +1,13 @@
 """The examples, run outside the checkout from a wheel, and beside other etcd clients."""
 
 import os
+import subprocess
 import sys
 import tomllib
 from pathlib import Path
 
 import pytest
-from cluster import PACKAGE, Cluster, run
+from cluster import PACKAGE, TIMEOUT_SECONDS, Cluster, run
 
 EXAMPLES = PACKAGE.parent / "examples/python"
 OUTPUTS = {
@@ -29,6 +30,23 @@ def test_example(server: Cluster, wheel: Path, example: Path) -> None:
     environment = server.environment() | {"PYTHONPATH": str(wheel)}
     assert run(sys.executable, example, env=environment, cwd=wheel.parent) == OUTPUTS[example.stem]
     assert len([line for line in example.read_text().splitlines()[1:] if line]) <= 15
+
+
+def test_orders_example(server: Cluster, wheel: Path) -> None:
+    def place(order: str, quantity: str) -> str:
+        return run(sys.executable, EXAMPLES / "orders/place.py", order, quantity, env=environment)
+
+    environment = server.environment() | {"PYTHONPATH": str(wheel)}
+    with subprocess.Popen([sys.executable, EXAMPLES / "orders/ship.py"], env=environment) as worker:
+        try:
+            assert place("large", "101") == "aborted: out of stock\n"
+            assert place("small", "2") == "shipped 2 items of small\n"
+            worker.terminate()
+            assert worker.wait(TIMEOUT_SECONDS) == 0
+        finally:
+            worker.kill()
+    with server.connect() as db:
+        assert [entry[:2] for entry in db.list("store/orders/")] == [(b"store/orders/small", b"shipped")]
 
 
 @pytest.mark.parametrize("other", ["etcd3", "aetcd"])

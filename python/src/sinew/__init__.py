@@ -5,6 +5,7 @@ from ._aio_transaction import AsyncTransaction
 from ._cache import Cache
 from ._changes import Changes
 from ._client import Client, Held
+from ._codecs import BYTES, JSON, Codec
 from ._connect import connect
 from ._counter import Counter
 from ._decorators import transactional
@@ -19,6 +20,10 @@ from ._errors import (
     JobFailed,
     LeaseLost,
     Outcome,
+    QueueFull,
+    TaskCancelled,
+    TaskFailed,
+    TaskNotFound,
     Timeout,
     Unavailable,
     Unsupported,
@@ -27,10 +32,12 @@ from ._jobs import Job, JobSettings, NewTask, Progress
 from ._keys import KeyValue
 from ._lease import Lease
 from ._observer import Observer
+from ._queued_task import QueuedTask, TaskStatus
+from ._queues import Backlog, Queue, QueueSettings
 from ._registration import Registration
+from ._task import PermanentFailure, Task
 from ._transaction import Transaction
 from ._watch import Event, Watch
-from ._worker import PermanentFailure, Task
 
 __all__ = [
     "AlreadyCommitted",
@@ -38,10 +45,13 @@ __all__ = [
     "AsyncHeld",
     "AsyncTransaction",
     "AsyncWatch",
+    "BYTES",
+    "Backlog",
     "Cache",
     "Changes",
     "Client",
     "Closed",
+    "Codec",
     "Compacted",
     "Conflict",
     "Counter",
@@ -50,6 +60,7 @@ __all__ = [
     "Event",
     "FenceLost",
     "Held",
+    "JSON",
     "Job",
     "JobFailed",
     "JobSettings",
@@ -61,8 +72,16 @@ __all__ = [
     "Outcome",
     "PermanentFailure",
     "Progress",
+    "Queue",
+    "QueueFull",
+    "QueueSettings",
+    "QueuedTask",
     "Registration",
     "Task",
+    "TaskCancelled",
+    "TaskFailed",
+    "TaskNotFound",
+    "TaskStatus",
     "Timeout",
     "Transaction",
     "Unavailable",

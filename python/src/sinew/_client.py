@@ -7,6 +7,7 @@ from typing import Any, Concatenate, ParamSpec, Self, SupportsInt, TypeVar, Unpa
 
 from ._aio import AsyncClient
 from ._cache import Cache
+from ._codecs import BYTES, Codec
 from ._connection import Kind, after
 from ._decorators import ClientDecorator
 from ._errors import HistoryChanged
@@ -17,10 +18,12 @@ from ._lock import Contender, first
 from ._observer import Observer
 from ._options import Ack, CommitProtocol, Isolation, Options
 from ._proto import Message, pb
+from ._queues import Queue, QueueSettings
 from ._registration import Registration
+from ._task import Handler
 from ._transaction import Transaction, Transactions, warn_if_nested
 from ._watch import Watch
-from ._worker import Handler, Worker
+from ._worker import Worker
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -186,6 +189,12 @@ class Client:
         With `follow` and the name of a schedule, it waits for further jobs until the schedule is removed.
         """
         Worker(self._transactions, self._options, job, handler, parallel, stop or threading.Event()).work(follow)
+
+    def queue(self, name: str, *, codec: Codec = BYTES, **settings: Unpack[QueueSettings]) -> Queue:
+        """Creates a queue unless it exists, and applies the given settings. `codec` converts payloads and results."""
+        queue = Queue(self._transactions, self._options, name, codec)
+        queue._open(settings)
+        return queue
 
     def close(self) -> None:
         """Closes the connection, for all clients that share it. Its leases and locks are left to expire."""

@@ -43,7 +43,9 @@ class Commits:
             id, sequence = self._idle_ids.pop()
         except IndexError:
             id, sequence = secrets.token_bytes(16), 0
-        keys = (write.request_put.key or write.request_delete_range.key for write in request.success)
+        # The key of an addition may be in another partition than its task.
+        writes = [write for write in request.success if not write.request_put.ignore_value] or request.success
+        keys = (write.request_put.key or write.request_delete_range.key for write in writes)
         return pb.CommitRecord(key=min(keys, key=len), id=id, sequence=sequence + 1, ticket=ticket)
 
     def send(self, record: Message, txn: Message, metadata: Metadata, deadline: float, epoch: int | None) -> int | None:

@@ -11,6 +11,8 @@ from typing import cast
 import grpc
 from grpc import StatusCode
 
+NEEDS_QUEUES = "queues need Sinew 0.6 or later on every member"
+
 
 class Outcome(enum.Enum):
     """What became of the write of a failed call. A failed read is `NOT_APPLIED`."""
@@ -82,7 +84,7 @@ class AlreadyCommitted(Error):
 
 
 class Timeout(Error):
-    """A wait for a lock, a job or a revision has timed out."""
+    """A wait for a lock, a job, a task or a revision has timed out."""
 
 
 class UnavailableAtTimeout(Unavailable, Timeout):
@@ -91,6 +93,25 @@ class UnavailableAtTimeout(Unavailable, Timeout):
 
 class JobFailed(Error):
     """A job has ended with failed or cancelled tasks."""
+
+
+class QueueFull(Error):
+    """A queue has reached its capacity, so nothing of the transaction was applied."""
+
+
+class TaskFailed(Error):
+    """A task has no attempts left. `error` and `traceback` describe its last run."""
+
+    error = ""
+    traceback = ""
+
+
+class TaskCancelled(Error):
+    """A task was cancelled."""
+
+
+class TaskNotFound(Error):
+    """The addition of a task was not committed, or the task has expired or was removed with its queue."""
 
 
 class Closed(Error):
@@ -134,6 +155,8 @@ class AuthenticationDisabled(Error):
     """The cluster needs no token."""
 
 
+# A server without queues rejects an addition with this text. No other request of this package sets `ignore_value`.
+_ADDITION_REJECTED = "etcdserver: value is provided"
 # Each of these requests was not applied.
 _BY_TEXT: dict[str, type[Error]] = {
     "etcdserver: invalid auth token": StaleToken,
@@ -186,6 +209,10 @@ def classify(status: StatusCode, text: str, code: str | None) -> tuple[type[Erro
         return Error, Outcome.APPLIED
     if code in ("read-too-large", "response-too-large"):
         return TooLarge, Outcome.NOT_APPLIED
+    if code == "queue-full":
+        return QueueFull, Outcome.NOT_APPLIED
+    if code == "queues-unsupported" or text == _ADDITION_REJECTED:
+        return Unsupported, Outcome.NOT_APPLIED
     if "Client sent an HTTP request to an HTTPS server" in text:
         return Unreachable, Outcome.NOT_APPLIED
     for prefix, kind in _BY_TEXT.items():
@@ -207,6 +234,10 @@ def from_call(address: str, failure: grpc.RpcError) -> Error:
     trailers = dict(cast(Iterable[tuple[str, str]], failure.trailing_metadata() or ()))
     text, code = failure.details() or "", trailers.get("sinew-error")
     kind, outcome = classify(failure.code(), text, code)
+    if text == _ADDITION_REJECTED:
+        text = NEEDS_QUEUES
+    if kind is Unreachable:
+        text = _CONNECT_PREAMBLE.sub("", text).removeprefix(f"{address}: ")
     error = kind(f"{address}: {text}", outcome)
     error.status, error.code = failure.code().name, code
     if limit := trailers.get("sinew-limit"):

@@ -1,12 +1,14 @@
 """Submits, inspects and controls jobs."""
 
-from collections.abc import Iterable
-from typing import Any, NamedTuple, TypedDict
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple, TypedDict, TypeVar
 
 from ._connection import Connection, Kind, after, remaining
 from ._errors import JobFailed, Outcome, Timeout, Unavailable
 from ._keys import Data, encode
 from ._proto import Message, pb
+
+T = TypeVar("T")
 
 # A message of `Submit` takes no further task beyond this size.
 CHUNK_BYTES = 128 * 1024
@@ -66,18 +68,13 @@ class Job:
 
     def wait(self, timeout: float | None = None) -> Progress:
         """Waits until the job has ended, with any outcome."""
-        deadline = after(timeout)
-        try:
-            # Such a timeout may be too short for any response.
-            if timeout is not None and timeout < self._connection.failover_seconds:
-                progress = self._progress(False, self._connection.failover_seconds)
-                if progress.state == "ended":
-                    return progress
-            return self._progress(True, remaining(deadline))
-        except Unavailable as error:
-            if error.status == "DEADLINE_EXCEEDED" or after(0) >= deadline:
-                raise Timeout(f"the job {self.name} has not ended within {timeout} s") from error
-            raise
+        return wait_for_end(
+            self._progress,
+            lambda progress: progress.state == "ended",
+            f"the job {self.name}",
+            timeout,
+            self._connection.failover_seconds,
+        )
 
     def results(self, timeout: float | None = None) -> list[bytes]:
         """Waits for the results of all tasks, in task order. Raises `JobFailed` unless all are committed."""
@@ -154,6 +151,33 @@ class Job:
         self._connection.call("Jobs/Change", request, after(self._timeout), kind=Kind.WRITE)
 
 
+def wait_for_end(
+    read: Callable[[bool, float | None], T],
+    has_ended: Callable[[T], bool],
+    name: str,
+    timeout: float | None,
+    failover_seconds: float,
+) -> T:
+    """The final state of a job or a task. `read` receives whether the server should wait, and a timeout."""
+    deadline = after(timeout)
+    try:
+        # Such a timeout may be too short for any response.
+        if timeout is not None and timeout < failover_seconds:
+            state = read(False, failover_seconds)
+            if has_ended(state):
+                return state
+        return read(True, remaining(deadline))
+    except Unavailable as error:
+        if error.status == "DEADLINE_EXCEEDED" or after(0) >= deadline:
+            raise Timeout(f"{name} has not ended within {timeout} s") from error
+        raise
+
+
+def duration_ms(seconds: float) -> int:
+    """The value of a setting. It is never 0, which would select the default."""
+    return round(seconds * 1000) or 1
+
+
 def _definition(name: str, settings: JobSettings) -> Message:
     fields: dict[str, Any] = dict(settings)
     if isinstance(fields.get("after"), str) or isinstance(fields.get("after_any"), str):
@@ -164,8 +188,7 @@ def _definition(name: str, settings: JobSettings) -> Message:
         fields["after"] = list(fields["after_any"])
         fields["after_any"] = bool(fields["after"])
     for duration in fields.keys() & {"pause", "timeout", "deadline", "keep"}:
-        # 0 would select the default.
-        fields[f"{duration}_ms"] = round(fields.pop(duration) * 1000) or 1
+        fields[f"{duration}_ms"] = duration_ms(fields.pop(duration))
     for setting in fields:
         if setting not in pb.Definition.DESCRIPTOR.fields_by_name:
             raise ValueError(f"a job has no setting {setting}: use {', '.join(JobSettings.__annotations__)}")

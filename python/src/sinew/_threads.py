@@ -45,6 +45,17 @@ async def request(function: Callable[[], T], timeout: float) -> T:
     return future.result()
 
 
+async def wait_in_thread(function: Callable[[threading.Event], T]) -> T:
+    """Calls a function in its own thread, with an event that is set on cancellation."""
+    cancelled = threading.Event()
+    future = _spawn(lambda: function(cancelled))
+    try:
+        await _wait(future, None)
+    finally:
+        cancelled.set()
+    return future.result()
+
+
 async def release(function: Callable[[], object], *, is_cancelled: bool = False) -> None:
     """Calls a function in its own thread, which continues if the task is cancelled."""
     future = _spawn(function)

@@ -110,6 +110,10 @@ class Transaction(Reader):
     def __delitem__(self, key: Data) -> None:
         self.delete(key)
 
+    def _add_task(self, addition: Message) -> None:
+        self._check_open()
+        self._writes.additions.setdefault((addition.queue, addition.id), addition)
+
     def _check_open(self) -> None:
         if not self._is_open:
             raise Closed("the transaction has ended: write only inside its function")
@@ -277,6 +281,8 @@ class Transactions:
                 "etcd). Each key that was read needs a guard, also inside a range: pass a limit, read through "
                 "tx.snapshot, or write less"
             )
+            if tx._writes.additions:
+                error.message += ". Each new task takes several operations: add at most 1,800 tasks in one transaction"
             raise
 
     def _after_fork(self) -> None:

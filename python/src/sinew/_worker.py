@@ -8,52 +8,23 @@ and is not charged to its tasks.
 import inspect
 import math
 import threading
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
+from ._codecs import Codec
 from ._connection import after, log
 from ._ended import Ended
 from ._endpoint import Endpoint, Metadata
 from ._errors import Error, FenceLost, Outcome, Unavailable
-from ._keys import Data, encode, is_created_at
+from ._keys import Data, encode
 from ._options import Options
 from ._proto import Message, pb
 from ._stream import Stream
-from ._transaction import Transaction, Transactions
+from ._task import QueueHandler, Task, handle, run_of
+from ._transaction import Transactions
 
-# A report above the server's request limit would end the stream, instead of failing its task.
-REPORT_BYTES_MAX = 1_400_000
-ERROR_CHARACTERS_MAX = 1000
 STOP_POLL_INTERVAL_SECONDS = 0.1
 REOPEN_DELAY_SECONDS = 0.2
-
-
-class PermanentFailure(Exception):
-    """Raised by a task to fail without a retry."""
-
-
-@dataclass(frozen=True)
-class Task:
-    """One run of a task."""
-
-    id: str
-    """The same in every run: an idempotency key."""
-    number: int
-    token: int
-    """Higher in every run: a fencing token."""
-    attempt: int
-    """1 in the first run."""
-    payload: bytes
-    target: str
-    tx: Transaction
-    """Commits atomically with the result. After a conflict, the task is retried."""
-    stop: threading.Event = field(default_factory=threading.Event)
-    """Set when the result can no longer count, for example after a cancellation."""
-
-
-Handler: TypeAlias = Callable[[Task], Data | None]
 
 
 class Worker(Stream):
@@ -62,15 +33,17 @@ class Worker(Stream):
         transactions: Transactions,
         options: Options,
         job: str,
-        handler: Handler,
+        handler: QueueHandler,
         parallel: int,
         stop: threading.Event,
+        codec: Codec | None = None,
     ) -> None:
         if inspect.iscoroutinefunction(handler) or inspect.isgeneratorfunction(handler):
             raise TypeError("a handler cannot be a coroutine or a generator: call asyncio.run in a plain function")
         super().__init__(transactions.connection, "Jobs/Work")
         self._transactions, self._options, self._job, self._handler = transactions, options, job, handler
         self._parallel, self._stop = parallel, stop
+        self._codec = codec
         self._pool = ThreadPoolExecutor(parallel, "sinew task")
         # A stopped run occupies its thread until the handler returns.
         self._busy = 0
@@ -182,9 +155,7 @@ class Worker(Stream):
                 self._busy += 1
                 self._pool.submit(self._execute, task)
             case "outcome":
-                if not response.outcome.counts:
-                    log.warning("the report of task %d of %s was refused", response.outcome.run.task, self._job)
-                self._forget(response.outcome.run)
+                self._on_outcome(response.outcome)
             case "stop":
                 self._forget(response.stop)
             case "ended" if self._follows:
@@ -201,6 +172,13 @@ class Worker(Stream):
         self._reports[run.task, run.token] = report
         self._requests.put(report)
 
+    def _on_outcome(self, outcome: Message) -> None:
+        task = self._runs.get((outcome.run.task, outcome.run.token))
+        if task and not outcome.counts:
+            hint = "a key that it read may have changed; see the status of the task"
+            log.warning("the report of task %s was refused in attempt %d: %s", task.id, task.attempt, hint)
+        self._forget(outcome.run)
+
     def _forget_all(self) -> None:
         for run in self._held():
             self._forget(run)
@@ -212,7 +190,7 @@ class Worker(Stream):
             self._transactions.end(task.tx)
 
     def _execute(self, task: Task) -> None:
-        run = pb.Run(task=task.number, token=task.token)
+        run = run_of(task)
         try:
             self._check_fences()
         except Error as error:
@@ -222,7 +200,7 @@ class Worker(Stream):
             else:
                 self._fault = self._fault or error
         else:
-            report = self._handle(run, task)
+            report = self._handle(task)
         with self._changed:
             self._busy -= 1
             if not task.stop.is_set():
@@ -243,25 +221,5 @@ class Worker(Stream):
         found = self._connection.call("KV/Range", request, after(self._options.timeout)).kvs
         return int(found[0].create_revision) if found else 0
 
-    def _handle(self, run: Message, task: Task) -> Message:
-        try:
-            return self._done(run, self._handler(task), task.tx)
-        except BaseException as error:
-            log.warning("task %s has failed", task.id, exc_info=True)
-            text = f"{type(error).__name__}: {error}"[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
-            return pb.WorkRequest(failed={"run": run, "error": text, "final": isinstance(error, PermanentFailure)})
-
-    def _done(self, run: Message, result: Data | None, tx: Transaction) -> Message:
-        try:
-            result = b"" if result is None else encode(result)
-        except TypeError:
-            kind = type(result).__name__
-            raise PermanentFailure(f"the result of a handler must be str, bytes or None, not {kind}") from None
-        # A denied report would fail the attempt.
-        tx._narrow_denied_deletes()
-        commit = tx._finish()
-        conditions = [*commit.compare, *(is_created_at(*fence) for fence in self._options.fences)]
-        done = pb.Done(run=run, result=result, conditions=conditions, changes=commit.success)
-        if done.ByteSize() > REPORT_BYTES_MAX:
-            raise PermanentFailure(f"the result and the changes exceed {REPORT_BYTES_MAX} bytes: store them elsewhere")
-        return pb.WorkRequest(done=done)
+    def _handle(self, task: Task) -> Message:
+        return handle(task, self._handler, self._codec)

@@ -14,6 +14,8 @@ class Writes:
     def __init__(self) -> None:
         self.cleared = Spans()
         self.keys: dict[bytes, KeyValue | None] = {}
+        # The new tasks, by queue and ID. Reads and deletes do not see them.
+        self.additions: dict[tuple[str, str], Message] = {}
 
     def has(self, key: bytes) -> bool:
         return key in self.keys or self.cleared.has(key)
@@ -37,6 +39,9 @@ class Writes:
             else:
                 request.success.add(request_delete_range={"key": key})
         exclude_puts(request)
+        for (queue, id), addition in self.additions.items():
+            key = f"sinew-jobs/{queue}:0/add/{id}".encode()
+            request.success.add(request_put={"key": key, "value": addition.SerializeToString(), "ignore_value": True})
         return request
 
 

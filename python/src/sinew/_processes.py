@@ -1,0 +1,203 @@
+"""A child process that runs one task at a time. It reads through its own connection, and its parent sends the reports.
+
+Children are spawned, because gRPC does not support a fork beside an open stream. Pickled data passes only through the
+pipe between the two processes. Invariant: a child outlives neither its parent nor a run that was stopped.
+"""
+
+import io
+import multiprocessing
+import os
+import pickle
+import signal
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import closing, suppress
+from multiprocessing.connection import Connection as Pipe
+from time import monotonic
+from types import FrameType
+from typing import Any
+
+from ._codecs import Codec
+from ._connection import Connection, after
+from ._dialer import Dialer
+from ._options import Options
+from ._proto import Message, pb
+from ._task import QueueHandler, Task, handle
+from ._transaction import Transaction, Transactions
+
+POLL_INTERVAL_SECONDS = 0.1
+# How long an idle child may take to flush its files and exit.
+EXIT_TIMEOUT_SECONDS = 5
+
+# Starting a process also reaps all others, which would race with a thread that reads an exit status.
+_reaping = threading.Lock()
+
+
+class Child:
+    """It is used by one thread at a time."""
+
+    def __init__(self, setup: bytes, epoch: int) -> None:
+        # The epoch of the parent's connection. In a later one, the child's next transaction would fail.
+        self.epoch = epoch
+        self._setup = setup
+        context = multiprocessing.get_context("spawn")
+        self._pipe, remote = context.Pipe()
+        self._process = context.Process(target=_serve, args=[remote], name="sinew task", daemon=False)
+        with remote, _reaping:
+            self._process.start()
+
+    def load(self, is_stopped: Callable[[], bool]) -> bool:
+        """Waits until the child has imported the handler. Returns False if it has exited, or if the wait is stopped."""
+        return self._call(self._setup, is_stopped) is not None
+
+    def run(self, task: Task) -> Message | None:
+        """The report, or None if the child has exited or the run was stopped."""
+        fields = (task.id, task.number, task.token, task.attempt, task.payload, task.target)
+        report = self._call(pickle.dumps((fields, task.tx._writer)), task.stop.is_set)
+        if report is not None:
+            return pb.WorkRequest.FromString(report)
+        # Subprocesses must not run beside the next attempt, even if the child has exited.
+        if self._process.pid:
+            _kill_group(self._process.pid)
+        return None
+
+    def is_alive(self) -> bool:
+        with _reaping:
+            return self._process.is_alive()
+
+    def kill(self) -> str:
+        """Kills the child with its subprocesses, unless it has exited. Returns how it has ended."""
+        with _reaping:
+            # The ID of a child that died while it was idle may have been reused.
+            if self._process.is_alive() and self._process.pid:
+                _kill_group(self._process.pid)
+                self._process.kill()
+            self._process.join()
+            status = self._process.exitcode or 0
+        self._pipe.close()
+        return f"was killed by signal {-status}" if status < 0 else f"exited with status {status}"
+
+    def _call(self, request: bytes, is_stopped: Callable[[], bool]) -> bytes | None:
+        try:
+            self._pipe.send_bytes(request)
+            while not self._pipe.poll(POLL_INTERVAL_SECONDS):
+                # A process that the handler has forked keeps the pipe open.
+                if is_stopped() or not self.is_alive():
+                    return None
+            return self._pipe.recv_bytes()
+        except (EOFError, OSError):
+            self._wait_for_exit(after(EXIT_TIMEOUT_SECONDS))
+            return None
+
+    def _wait_for_exit(self, deadline: float) -> None:
+        multiprocessing.connection.wait([self._process.sentinel], max(deadline - monotonic(), 0))
+
+
+def close_all(children: list[Child]) -> None:
+    """Lets idle children exit, and kills those that do not."""
+    deadline = after(EXIT_TIMEOUT_SECONDS)
+    try:
+        for child in children:
+            child._pipe.close()
+        for child in children:
+            child._wait_for_exit(deadline)
+    finally:
+        for child in children:
+            child.kill()
+
+
+def catch_signal(number: int, handler: Callable[[int, FrameType | None], None]) -> None:
+    """Sets a handler for this process only. A fork, as in a task's `multiprocessing.Pool`, can still be terminated."""
+    pid = os.getpid()
+    previous = signal.getsignal(number)
+
+    def on_signal(_: int, frame: FrameType | None) -> None:
+        if os.getpid() == pid:
+            handler(number, frame)
+        else:
+            signal.signal(number, previous)
+            signal.raise_signal(number)
+
+    signal.signal(number, on_signal)
+
+
+def pack_setup(transactions: Transactions, options: Options, handler: QueueHandler, codec: Codec) -> bytes:
+    """What a child needs for all tasks. If the handler holds this client or its queues, they get the child's."""
+
+    class Pickler(pickle.Pickler):
+        def persistent_id(self, value: object) -> str | None:
+            return names.get(id(value))
+
+    connection = transactions.connection
+    names = {id(value): name for name, value in _per_process(transactions).items()}
+    setup = io.BytesIO()
+    pickle.dump((connection._dialer.targets, connection.failover_seconds, connection._credentials), setup)
+    try:
+        Pickler(setup).dump((options, handler, codec))
+    except (pickle.PicklingError, AttributeError, TypeError) as error:
+        advice = "define them at the top level of a module"
+        raise TypeError(f"the handler and the codec cannot be sent to a process ({error}): {advice}") from error
+    return setup.getvalue()
+
+
+def _unpack_setup(packed: bytes) -> tuple[Transactions, Options, QueueHandler, Codec]:
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, name: Any) -> object:
+            return _per_process(transactions)[name]
+
+    setup = io.BytesIO(packed)
+    targets, failover_seconds, credentials = pickle.load(setup)
+    # It connects at its first use.
+    transactions = Transactions(Connection(Dialer(targets, failover_seconds), credentials))
+    options, handler, codec = Unpickler(setup).load()
+    return transactions, options, handler, codec
+
+
+def _per_process(transactions: Transactions) -> dict[str, object]:
+    return {"transactions": transactions, "connection": transactions.connection}
+
+
+def _serve(pipe: Pipe) -> None:
+    """The main function of a child."""
+    # A service manager may signal all processes, but only the parent decides when to stop. Unlike a handler, `SIG_IGN`
+    # would be inherited by subprocesses.
+    for ignored in signal.SIGTERM, signal.SIGINT:
+        catch_signal(ignored, lambda *_: None)
+    if sys.platform != "win32":
+        os.setsid()
+    threading.Thread(target=_exit_with_parent, name="sinew parent", daemon=True).start()
+    if (setup := _next_request(pipe, None)) is None:
+        return
+    transactions, options, handler, codec = _unpack_setup(setup)
+    response = b""
+    with closing(transactions.connection):
+        while request := _next_request(pipe, response):
+            (task_id, number, token, attempt, payload, target), writer = pickle.loads(request)
+            # The parent reserves the writer's name until the outcome of the report is known.
+            task = Task(task_id, number, token, attempt, payload, target, Transaction(transactions, options, writer))
+            response = handle(task, handler, codec).SerializeToString()
+
+
+def _next_request(pipe: Pipe, response: bytes | None) -> bytes | None:
+    """First sends the response to the previous request. Returns None when the parent has closed the pipe."""
+    try:
+        if response is not None:
+            pipe.send_bytes(response)
+        return pipe.recv_bytes()
+    except (EOFError, ConnectionError):
+        return None
+
+
+def _exit_with_parent() -> None:
+    if parent := multiprocessing.parent_process():
+        parent.join()
+        _kill_group(os.getpid())
+        os._exit(1)
+
+
+def _kill_group(pid: int) -> None:
+    if sys.platform != "win32":
+        # A child that is starting has no group yet, and macOS refuses to signal one that is exiting.
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(pid, signal.SIGKILL)

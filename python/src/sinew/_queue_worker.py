@@ -1,0 +1,158 @@
+"""The worker of a queue, as a service: it drains on SIGTERM, and may run its handler in child processes.
+
+Invariant: a task is charged for the death of a child only if it was sent to that child. A child that cannot start ends
+the worker instead.
+"""
+
+import atexit
+import queue
+import signal
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from types import FrameType
+
+from ._codecs import Codec
+from ._connection import log
+from ._options import Options
+from ._processes import Child, catch_signal, close_all, pack_setup
+from ._proto import Message, pb
+from ._task import QueueHandler, Task, run_of
+from ._transaction import Transactions
+from ._worker import STOP_POLL_INTERVAL_SECONDS, Worker
+
+
+def work(
+    transactions: Transactions,
+    options: Options,
+    name: str,
+    codec: Codec,
+    handler: QueueHandler,
+    parallel: int,
+    processes: int,
+    stop: threading.Event | None,
+) -> None:
+    """Runs tasks until the queue is removed, or until `stop` is set and the running tasks are reported."""
+    if parallel < 1 or processes < 0:
+        raise ValueError(f"parallel must be at least 1, and processes at least 0, not {parallel} and {processes}")
+    if processes and parallel > 1:
+        raise ValueError("pass either parallel for threads or processes: a process runs one task at a time")
+    stop = stop or threading.Event()
+    kind = ProcessWorker if processes else Worker
+    worker = kind(transactions, options, name, handler, processes or parallel, stop, codec)
+    with _stopping_on_sigterm(stop):
+        worker.work(follow=False)
+
+
+class ProcessWorker(Worker):
+    """Each thread of the pool passes its task to an idle child, and waits for the report."""
+
+    def __init__(
+        self,
+        transactions: Transactions,
+        options: Options,
+        name: str,
+        handler: QueueHandler,
+        processes: int,
+        stop: threading.Event,
+        codec: Codec,
+    ) -> None:
+        super().__init__(transactions, options, name, handler, processes, stop, codec)
+        self._setup = pack_setup(transactions, options, handler, codec)
+        self._children: list[Child] = []
+        self._idle: queue.SimpleQueue[Child] = queue.SimpleQueue()
+
+    def work(self, follow: bool) -> None:
+        # If this is a daemon thread, `multiprocessing` would otherwise wait for the children at exit.
+        atexit.register(self._close_children)
+        try:
+            for _ in range(self._parallel):
+                self._idle.put(self._spawn())
+            if all(self._load(child) for child in self._children):
+                super().work(follow)
+        finally:
+            atexit.unregister(self._close_children)
+            self._close_children()
+
+    def _handle(self, task: Task) -> Message:
+        child = self._idle.get()
+        try:
+            if not child.is_alive() or child.epoch != self._epoch:
+                log.warning("replacing an idle process, which %s", child.kill())
+                child = self._replace(child)
+            if not child.is_alive() or task.stop.is_set():
+                return pb.WorkRequest(release=run_of(task))
+            if (report := child.run(task)) is not None:
+                return report
+            ending = child.kill()
+            state = "was stopped" if task.stop.is_set() else "has failed"
+            log.warning("task %s %s: its process %s", task.id, state, ending)
+            # The thread stays busy meanwhile, so that the start does not count towards the timeout of the next task.
+            child = self._replace(child)
+            return pb.WorkRequest(failed={"run": run_of(task), "error": f"ProcessDied: the handler's process {ending}"})
+        finally:
+            self._idle.put(child)
+
+    def _replace(self, child: Child) -> Child:
+        """Replaces a dead child. The result is dead too only if the worker is ending."""
+        if self._is_ending():
+            return child
+        try:
+            self._children.remove(child)
+            child = self._spawn()
+            self._load(child)
+        except Exception as error:
+            self._fault = self._fault or error
+        return child
+
+    def _spawn(self) -> Child:
+        child = Child(self._setup, self._epoch)
+        self._children.append(child)
+        return child
+
+    def _load(self, child: Child) -> bool:
+        """Returns False if the worker ends first."""
+        if child.load(self._is_ending):
+            return True
+        ending = child.kill()
+        # A SIGTERM for all processes kills a starting child, perhaps before the main thread has handled it.
+        time.sleep(2 * STOP_POLL_INTERVAL_SECONDS)
+        if self._is_ending():
+            return False
+        raise RuntimeError(
+            f"a process of the worker {ending} while starting; see its output. It must be able to import the handler "
+            'and the main module: define the handler in a file, and call work under `if __name__ == "__main__":`'
+        )
+
+    def _is_ending(self) -> bool:
+        return self._is_stopping() or self._error is not None
+
+    def _close_children(self) -> None:
+        close_all(self._children)
+
+
+@contextmanager
+def _stopping_on_sigterm(stop: threading.Event) -> Iterator[None]:
+    """The application's own handler is still called."""
+    is_first = True
+    previous = signal.getsignal(signal.SIGTERM)
+
+    def on_sigterm(number: int, frame: FrameType | None) -> None:
+        nonlocal is_first
+        # A second signal may interrupt this function while it holds the lock of the event.
+        if is_first:
+            is_first = False
+            stop.set()
+        if callable(previous):
+            previous(number, frame)
+
+    # Only the main thread can set a handler, and one that was set outside Python could not be restored.
+    if threading.current_thread() is not threading.main_thread() or previous is None:
+        yield
+        return
+    catch_signal(signal.SIGTERM, on_sigterm)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)

@@ -1,0 +1,123 @@
+"""One run of a task: what its handler receives, and the report that its result or its exception becomes.
+
+Invariant: whatever a handler or a codec does, there is a report that the server accepts, so a bad task fails alone.
+"""
+
+import threading
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from traceback import TracebackException
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+
+from ._codecs import Codec
+from ._connection import log
+from ._keys import Data, encode, is_created_at
+from ._proto import Message, pb
+from ._transaction import Transaction
+
+# The standard library has defaults for type variables only since Python 3.13.
+if TYPE_CHECKING:
+    import typing_extensions
+
+    Payload = typing_extensions.TypeVar("Payload", default=bytes)
+else:
+    Payload = TypeVar("Payload")
+
+# A report above the server's request limit would end the stream, instead of failing its task.
+REPORT_BYTES_MAX = 1_400_000
+# The server keeps this much of an error.
+ERROR_BYTES_MAX = 4096
+SUMMARY_CHARACTERS_MAX = 1000
+# The limit for each message or frame of a traceback.
+PART_BYTES_MAX = 1024
+
+
+class PermanentFailure(Exception):
+    """Raised by a task to fail without a retry."""
+
+
+@dataclass(frozen=True)
+class Task(Generic[Payload]):
+    """One run of a task."""
+
+    id: str
+    """The same in every run: an idempotency key."""
+    number: int
+    token: int
+    """Higher in every run: a fencing token."""
+    attempt: int
+    """1 in the first run."""
+    payload: Payload
+    """Bytes, or what the codec of a queue has decoded."""
+    target: str
+    tx: Transaction
+    """Commits atomically with the result. After a conflict, the task is retried."""
+    stop: threading.Event = field(default_factory=threading.Event)
+    """Set when the result can no longer count, for example after a cancellation."""
+
+
+Handler: TypeAlias = Callable[[Task], Data | None]
+QueueHandler: TypeAlias = Callable[[Task[Any]], Any]
+
+
+def run_of(task: Task) -> Message:
+    return pb.Run(task=task.number, token=task.token)
+
+
+def handle(task: Task, handler: QueueHandler, codec: Codec | None) -> Message:
+    """Calls the handler, and returns the report. Only a queue has a codec."""
+    try:
+        result = handler(task if codec is None else _decoded(task, codec))
+        return _done(task, _encoded(result, codec))
+    except BaseException as error:
+        log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=True)
+        text = _describe(error, with_traceback=codec is not None)
+        return pb.WorkRequest(failed={"run": run_of(task), "error": text, "final": isinstance(error, PermanentFailure)})
+
+
+def _decoded(task: Task, codec: Codec) -> Task[Any]:
+    try:
+        return replace(task, payload=codec.decode(task.payload))
+    except Exception as error:
+        raise PermanentFailure(f"the payload cannot be decoded: {error}") from error
+
+
+def _encoded(result: Any, codec: Codec | None) -> bytes:
+    if result is None:
+        return b""
+    if codec is None:
+        if not isinstance(result, str | bytes):
+            raise PermanentFailure(f"the result of a handler must be str, bytes or None, not {type(result).__name__}")
+        return encode(result)
+    try:
+        return encode(codec.encode(result))
+    except Exception as error:
+        raise PermanentFailure(f"the result cannot be encoded: {error}") from error
+
+
+def _done(task: Task, result: bytes) -> Message:
+    # A denied report would fail the attempt.
+    task.tx._narrow_denied_deletes()
+    commit = task.tx._finish()
+    conditions = [*commit.compare, *(is_created_at(*fence) for fence in task.tx._options.fences)]
+    done = pb.Done(run=run_of(task), result=result, conditions=conditions, changes=commit.success)
+    if done.ByteSize() > REPORT_BYTES_MAX:
+        raise PermanentFailure(f"the result and the changes exceed {REPORT_BYTES_MAX} bytes: store them elsewhere")
+    return pb.WorkRequest(done=done)
+
+
+def _describe(error: BaseException, *, with_traceback: bool) -> str:
+    """With a traceback, the first line is the summary, and the others are as much of its end as fits."""
+    # Unlike `str`, this tolerates an exception that cannot be formatted.
+    details = TracebackException.from_exception(error)
+    summary = f"{type(error).__name__}: {details}"[:SUMMARY_CHARACTERS_MAX].encode(errors="replace")
+    if not with_traceback:
+        return summary.decode()
+    first_line = _shortened(b" ".join(summary.splitlines()) + b"\n")
+    # A long message must not displace the frames.
+    traceback = b"".join(_shortened(part.encode(errors="replace")) for part in details.format())
+    return (first_line + traceback[len(first_line) - ERROR_BYTES_MAX :]).decode(errors="ignore")
+
+
+def _shortened(part: bytes) -> bytes:
+    return part if len(part) <= PART_BYTES_MAX else part[:PART_BYTES_MAX] + b"...\n"
