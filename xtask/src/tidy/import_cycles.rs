@@ -33,6 +33,7 @@ const LAYERED_CRATES: &[&str] = &[
     "node",
     "offline",
     "placement",
+    "platform",
     "server",
     "sinew",
     "storage",
