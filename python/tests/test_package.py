@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import tomllib
+from importlib.metadata import distributions
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,12 @@ def test_works_beside(server: Cluster, wheel: Path, other: str) -> None:
     program = f"import {other}\n" + "".join((EXAMPLES / f"{name}.py").read_text() for name in OUTPUTS)
     environment = server.environment() | {"PYTHONPATH": str(wheel)}
     assert run(python, "-c", program, env=environment, cwd=wheel.parent) == "".join(OUTPUTS.values())
+
+
+def test_distribution_is_not_named_after_the_module(wheel: Path) -> None:
+    (distribution,) = distributions(path=[str(wheel)])
+    assert distribution.name == "sinew-client"
+    assert "sinew/__init__.py" in map(str, distribution.files or [])
 
 
 def test_version_is_that_of_the_workspace(wheel: Path) -> None:
