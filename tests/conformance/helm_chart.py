@@ -21,6 +21,8 @@ Object = dict[str, Any]
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/sinew"
 ARCHIVE = "backup.enabled=true,backup.url=/backups"
+# The prefix of each pod's own values.
+PODS = {"StatefulSet/sinew": "", "Deployment/sinew-backup": "backup.", "Deployment/sinew-migrate": "standby."}
 # With every new value in use, and only one value of each group set.
 EVERYTHING = [
     ARCHIVE,
@@ -68,6 +70,7 @@ def lint() -> None:
         "tls.clientCertAuth=true",
         "tls.generate=true,tls.secretName=tls",
         "quota=4Gi,extraArgs={--quota-backend-bytes=1}",
+        "scratch.className=fast",
         "restore.toTime=10m",
         "restore.toTime=10m,restore.toRevision=5,restore.from=/backups",
     ):
@@ -127,7 +130,7 @@ def unknown_flags(arguments: list[str]) -> set[str]:
 def pods(objects: dict[str, Object]) -> None:
     same("a planted flag", {"--planted"}, unknown_flags(["serve", "--name=a", "--planted=1"]))
     same("the common label", {"a"}, {each["metadata"]["labels"].get("team") for each in objects.values()})
-    for owner in ("StatefulSet/sinew", "Deployment/sinew-backup", "Deployment/sinew-migrate"):
+    for owner in PODS:
         labels = {**objects[owner]["spec"]["selector"]["matchLabels"], "team": "a", "tier": "b"}
         same(f"the labels of {owner}", labels, objects[owner]["spec"]["template"]["metadata"]["labels"])
         spec = pod(objects, owner)
@@ -140,6 +143,54 @@ def pods(objects: dict[str, Object]) -> None:
     affinity = pod(render("affinity.nodeAffinity.a=b"))["affinity"]
     same("an added affinity", {"nodeAffinity", "podAntiAffinity"}, set(affinity))
     same("a replaced one", {"podAntiAffinity": {"a": "b"}}, pod(render("affinity.podAntiAffinity.a=b"))["affinity"])
+
+
+def pod_values(chart: Path) -> None:
+    """Each pod has its own volumes, annotations and scratch space, and those of one pod change no other."""
+    base = [ARCHIVE, "restore.from=/backups,standby.from=source:2379"]
+    before = render(*base, chart=chart)
+    for owner, prefix in PODS.items():
+        same(f"the default /tmp of {owner}", True, {"name": "tmp", "emptyDir": {}} in pod(before, owner)["volumes"])
+        values = (
+            "podAnnotations.team=a",
+            "extraVolumes[0].name=ca",
+            "extraVolumes[0].configMap.name=bucket-ca",
+            "extraVolumeMounts[0].name=ca",
+            "extraVolumeMounts[0].mountPath=/etc/bucket",
+            "scratch.size=100Gi",
+            "scratch.className=fast",
+        )
+        objects = render(*base, *(prefix + value for value in values), chart=chart)
+        same("the changed objects", [owner], [name for name in objects if objects[name] != before[name]])
+        same("its annotations", {"team": "a"}, objects[owner]["spec"]["template"]["metadata"]["annotations"])
+        spec = pod(objects, owner)
+        same("its added volume", True, {"name": "ca", "configMap": {"name": "bucket-ca"}} in spec["volumes"])
+        claim = {
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "100Gi"}},
+            "storageClassName": "fast",
+        }
+        scratch = {"name": "tmp", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}}
+        same("its scratch space", [scratch], [each for each in spec["volumes"] if each["name"] == "tmp"])
+        for container in spec["containers"]:
+            mounts = {each["name"]: each["mountPath"] for each in container["volumeMounts"]}
+            same(f"the mounts of {container['name']}", ("/etc/bucket", "/tmp"), (mounts.get("ca"), mounts.get("tmp")))
+
+
+def chart_label(directory: Path) -> None:
+    """Flux appends a revision to the chart's version. A label has at most 63 characters, and no plus sign."""
+    for version, expected in (
+        ("1.2.3", "sinew-1.2.3"),
+        ("1.2.3+0123456789ab", "sinew-1.2.3_0123456789ab"),
+        (f"1.2.3+{'a' * 64}", f"sinew-1.2.3_{'a' * 51}"),
+        (f"1.2.3-{'a' * 50}+b", f"sinew-1.2.3-{'a' * 50}"),
+        (f"1.2.3+{'a' * 49}-.b", f"sinew-1.2.3_{'a' * 49}"),
+    ):
+        result = helm(f"package --version={version} --destination={directory}")
+        same(f"the exit code of helm package ({result.stderr})", 0, result.returncode)
+        objects = render(*EVERYTHING, chart=directory / f"sinew-{version}.tgz")
+        labels = {each["metadata"]["labels"]["helm.sh/chart"] for each in objects.values()}
+        same(f"the label of version {version}", {expected}, labels)
 
 
 def access(objects: dict[str, Object]) -> None:
@@ -200,6 +251,7 @@ def reused_values(chart: Path, everything: dict[str, Object]) -> None:
     same("the objects with the values of 0.4", render(*values), render(*values, chart=chart))
     for name, each in render(*EVERYTHING, "image.repository=localhost/sinew", chart=chart).items():
         same(f"{name} with new values added to them", everything[name].get("spec"), each.get("spec"))
+    pod_values(chart)
 
 
 def main() -> None:
@@ -207,10 +259,12 @@ def main() -> None:
     defaults()
     space()
     backups()
+    pod_values(CHART)
     everything = render(*EVERYTHING)
     for check in (update_guard, pods, access, monitoring):
         check(everything)
     with tempfile.TemporaryDirectory() as directory:
+        chart_label(Path(directory))
         subchart(Path(directory) / "app")
         reused_values(Path(directory) / "sinew", everything)
 

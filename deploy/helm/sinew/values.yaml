@@ -33,6 +33,11 @@ extraArgs: []
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+# The nodes' /tmp. With a size, each pod gets a volume that is deleted with it; an empty class selects the default one.
+# Without a size, /tmp is on the disk of the Kubernetes node.
+scratch:
+  size: ""
+  className: ""
 
 # The volume of each node (fixed). An empty class selects the default one.
 storage:
@@ -111,6 +116,7 @@ priorityClassName: ""
 # Labels for all objects and pods, and for the pods only.
 commonLabels: {}
 podLabels: {}
+# For the nodes' pods. `backup` and `standby` have their own.
 podAnnotations: {}
 podSecurityContext:
   runAsNonRoot: true
@@ -145,9 +151,16 @@ backup:
     requests:
       cpu: 100m
       memory: 256Mi
+  # Like the top-level values of the same names. /tmp needs space for two snapshots, and a restore for three.
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
+  scratch:
+    size: ""
+    className: ""
 
-# Starts from a backup if the volumes of all nodes are empty, and has no effect otherwise. It uses the envSecret, the
-# volume and the resources of `backup`, even if that is not enabled.
+# Starts from a backup if the volumes of all nodes are empty, and has no effect otherwise. It runs in the backup pod,
+# with the envSecret, volumes, resources, annotations and scratch space of `backup`, even if that is not enabled.
 restore:
   # An archive, s3://BUCKET/PREFIX or /backups, or a snapshot file in the backup pod, /backups/FILE or /tmp/FILE.
   from: ""
@@ -169,6 +182,13 @@ standby:
     requests:
       cpu: 100m
       memory: 256Mi
+  # Like the top-level values of the same names. /tmp may have to hold a snapshot of the source.
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
+  scratch:
+    size: ""
+    className: ""
 
 # Run idle pods instead of nodes, to restore or recover their volumes. The cluster is down meanwhile.
 maintenance: false

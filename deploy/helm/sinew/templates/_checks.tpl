@@ -23,6 +23,11 @@
     {{- fail (printf "%s is set, and extraArgs or extraEnv has --%s: remove one of them" $value $flag) }}
   {{- end }}
 {{- end }}
+{{- range $prefix, $own := dict "" .Values "backup." .Values.backup "standby." (.Values.standby | default dict) }}
+  {{- if and ($own.scratch).className (not ($own.scratch).size) }}
+    {{- fail (printf "%[1]sscratch.className needs %[1]sscratch.size: set it to the size of the volume" $prefix) }}
+  {{- end }}
+{{- end }}
 {{- with .Values.restore }}
   {{- if and .toTime .toRevision }}
     {{- fail "restore.toTime and restore.toRevision exclude each other: remove one of them" }}

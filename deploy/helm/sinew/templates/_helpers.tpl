@@ -53,15 +53,22 @@ labels: {{- include "sinew.labels" . | nindent 2 }}
 {{- $root := first . }}
 {{- $own := include "sinew.releaseSelector" $root | fromYaml }}
 {{- $_ := set $own "app.kubernetes.io/managed-by" $root.Release.Service }}
-{{- $_ := set $own "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version) }}
+{{- /* Flux appends +REVISION to the version. A label has at most 63 characters, and ends with a letter or digit. */}}
+{{- $chart := printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
+{{- $_ := set $own "helm.sh/chart" $chart }}
 {{- merge $own (last . | default dict) ($root.Values.commonLabels | default dict) | toYaml }}
 {{- end }}
 
-{{/* The labels of a pod. Takes the root context and the component. No value replaces a label of a selector. */}}
-{{- define "sinew.podLabels" -}}
+{{/* The metadata of a pod. Takes the root context, the component and the pod's own values: the top-level ones for a
+node, `backup` or `standby`. No value replaces a label of a selector. */}}
+{{- define "sinew.podMetadata" -}}
 {{- $root := first . }}
-{{- $own := set (include "sinew.releaseSelector" $root | fromYaml) "app.kubernetes.io/component" (last .) }}
-{{- merge $own ($root.Values.podLabels | default dict) ($root.Values.commonLabels | default dict) | toYaml }}
+{{- $own := set (include "sinew.releaseSelector" $root | fromYaml) "app.kubernetes.io/component" (index . 1) }}
+{{- $labels := merge $own ($root.Values.podLabels | default dict) ($root.Values.commonLabels | default dict) -}}
+labels: {{- toYaml $labels | nindent 2 }}
+{{- with (last .).podAnnotations }}
+annotations: {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* The settings that all pods share. Service links would add variables such as SINEW_PORT, which look like flags. */}}
@@ -112,22 +119,35 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/* The mounts of every container. Takes the root context and the pod's own values. */}}
 {{- define "sinew.volumeMounts" -}}
 - {name: tmp, mountPath: /tmp}
-{{- if include "sinew.tlsSecret" . }}
+{{- if include "sinew.tlsSecret" (first .) }}
 - {name: tls, mountPath: /etc/sinew/tls, readOnly: true}
 {{- end }}
+{{- with (last .).extraVolumeMounts }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}
 
+{{/* The volumes of every pod, with the same arguments. Nothing in /tmp may outlive its pod, which would otherwise find
+the receipt of an earlier restore. */}}
 {{- define "sinew.volumes" -}}
-- {name: tmp, emptyDir: {}}
-{{- with include "sinew.tlsSecret" . }}
+{{- $own := last . -}}
+- name: tmp
+  {{- if ($own.scratch).size }}
+  ephemeral:
+    volumeClaimTemplate:
+      spec: {{- include "sinew.claim" $own.scratch | nindent 8 }}
+  {{- else }}
+  emptyDir: {}
+  {{- end }}
+{{- with include "sinew.tlsSecret" (first .) }}
 - name: tls
   secret: {secretName: {{ quote . }}, defaultMode: 0440}
 {{- end }}
+{{- with $own.extraVolumes }}{{ toYaml . | nindent 0 }}{{ end }}
 {{- end }}
 
-{{/* The specification of a claim. Takes a `storage` value. */}}
+{{/* The specification of a claim. Takes a `storage` or `scratch` value. */}}
 {{- define "sinew.claim" -}}
 accessModes: [ReadWriteOnce]
 resources:

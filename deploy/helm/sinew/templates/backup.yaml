@@ -18,8 +18,7 @@ spec:
       {{- include "sinew.releaseSelector" . | nindent 6 }}
       app.kubernetes.io/component: backup
   template:
-    metadata:
-      labels: {{- include "sinew.podLabels" (list . "backup") | nindent 8 }}
+    metadata: {{- include "sinew.podMetadata" (list . "backup" $backup) | nindent 6 }}
     spec:
       {{- include "sinew.pod" . | nindent 6 }}
       containers:
@@ -80,7 +79,7 @@ spec:
             {{- if $hasVolume }}
             - {name: backups, mountPath: /backups}
             {{- end }}
-            {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- include "sinew.volumeMounts" (list . $backup) | nindent 12 }}
         {{- end }}
         {{- if $restore.from }}
         - name: restore
@@ -112,7 +111,7 @@ spec:
             {{- if $hasVolume }}
             - {name: backups, mountPath: /backups, readOnly: true}
             {{- end }}
-            {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- include "sinew.volumeMounts" (list . $backup) | nindent 12 }}
             {{- include "sinew.peerVolumeMount" . | nindent 12 }}
         {{- end }}
       volumes:
@@ -122,7 +121,7 @@ spec:
           persistentVolumeClaim:
             claimName: {{ $backup.existingClaim | default (printf "%s-backup" $name) | quote }}
         {{- end }}
-        {{- include "sinew.volumes" . | nindent 8 }}
+        {{- include "sinew.volumes" (list . $backup) | nindent 8 }}
 {{- if and $hasVolume (not $backup.existingClaim) }}
 ---
 apiVersion: v1

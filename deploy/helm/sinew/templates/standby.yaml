@@ -12,8 +12,7 @@ spec:
       {{- include "sinew.releaseSelector" . | nindent 6 }}
       app.kubernetes.io/component: migrate
   template:
-    metadata:
-      labels: {{- include "sinew.podLabels" (list . "migrate") | nindent 8 }}
+    metadata: {{- include "sinew.podMetadata" (list . "migrate" $standby) | nindent 6 }}
     spec:
       {{- include "sinew.pod" . | nindent 6 }}
       containers:
@@ -37,11 +36,11 @@ spec:
             {{- if $standby.tlsSecret }}
             - {name: source, mountPath: /etc/sinew/source, readOnly: true}
             {{- end }}
-            {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- include "sinew.volumeMounts" (list . $standby) | nindent 12 }}
       volumes:
         {{- with $standby.tlsSecret }}
         - name: source
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
-        {{- include "sinew.volumes" . | nindent 8 }}
+        {{- include "sinew.volumes" (list . $standby) | nindent 8 }}
 {{- end }}

@@ -26,9 +26,7 @@ spec:
     - metadata: {name: data}
       spec: {{- include "sinew.claim" .Values.storage | nindent 8 }}
   template:
-    metadata:
-      labels: {{- include "sinew.podLabels" (list . "node") | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+    metadata: {{- include "sinew.podMetadata" (list . "node" .Values) | nindent 6 }}
     spec:
       {{- include "sinew.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: 60
@@ -164,10 +162,8 @@ spec:
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/sinew}
-            {{- include "sinew.volumeMounts" . | nindent 12 }}
+            {{- include "sinew.volumeMounts" (list . .Values) | nindent 12 }}
             {{- include "sinew.peerVolumeMount" . | nindent 12 }}
-            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
-        {{- include "sinew.volumes" . | nindent 8 }}
+        {{- include "sinew.volumes" (list . .Values) | nindent 8 }}
         {{- include "sinew.peerVolume" . | nindent 8 }}
-        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
