@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# release.sh TAG [FLAG...]: builds all files of a release in target/release-files, and publishes nothing. The flags go
-# to `cargo xtask dist`. Needs Podman, Helm, and Python with venv.
+# release.sh TAG [FLAG...]: builds the files of a release for this machine's architecture in target/release-files, and
+# publishes nothing. The flags go to `cargo xtask dist`. Needs Podman, and on amd64 also Helm and Python with venv.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -35,9 +35,12 @@ trap 'rm -rf "$scratch"' EXIT
 rm -rf "$output"
 mkdir -p "$output"
 
-helm package deploy/helm/sinew --destination "$output"
-python3 -m venv "$scratch/python"
-"$scratch/python/bin/pip" wheel --quiet --no-deps --wheel-dir "$output" ./python
+# The chart and the wheel serve all architectures, and a release can have only one file of each name.
+if [ "$architecture" = amd64 ]; then
+  helm package deploy/helm/sinew --destination "$output"
+  python3 -m venv "$scratch/python"
+  "$scratch/python/bin/pip" wheel --quiet --no-deps --wheel-dir "$output" ./python
+fi
 
 cargo xtask dist "${@:2}"
 cp "$target/dist/sinew_${version}_$architecture.deb" "$target/dist/$stem"{,-symbols}.tar.gz "$output"

@@ -8,7 +8,7 @@ on:
         type: string
         required: true
       artifact:
-        description: A directory to attach to the run
+        description: A directory to attach to the run, as sinew-X64 or sinew-ARM64
         type: string
         default: ""
       runner:
@@ -67,6 +67,6 @@ jobs:
       - if: inputs.artifact != ''
         uses: actions/upload-artifact@v6
         with:
-          name: sinew-${{ github.ref_name }}
+          name: sinew-${{ runner.arch }}
           path: ${{ inputs.artifact }}
           if-no-files-found: error
