@@ -118,6 +118,15 @@ def test_delayed_task_is_cancelled_and_retried(db: Client) -> None:
     assert task.result(0) == b"later"
 
 
+def test_cancellation_with_a_lost_response_does_not_undo_a_retry(db: Client, relayed: Client, relay: Relay) -> None:
+    task = db.queue("recancelled").add(db, "", id="MARK")
+    relay.lose_response(b"MARK", lambda: task.status().state == "cancelled", then=task.retry)
+    with pytest.raises(sinew.Unavailable) as raised:
+        relayed.queue("recancelled").task("MARK").cancel()
+    assert raised.value.outcome is Outcome.UNKNOWN
+    assert task.status().state == "ready"
+
+
 def test_failed_tasks_are_listed_and_retried(db: Client) -> None:
     def divide(task: Task[int]) -> float:
         return task.payload / 0

@@ -62,7 +62,8 @@ class QueuedTask:
     def cancel(self) -> bool:
         """Cancels the task unless it has finished. Returns whether it is cancelled, so that no run can commit."""
         request = pb.CancelTaskRequest(queue=self._queue, id=self.id)
-        response = self._call("Queues/CancelTask", request, self._timeout, Kind.IDEMPOTENT_WRITE)
+        # A repetition after an unknown outcome could undo a later retry.
+        response = self._call("Queues/CancelTask", request, self._timeout, Kind.WRITE)
         return bool(response.state == "cancelled")
 
     def retry(self) -> bool:
