@@ -1,5 +1,6 @@
 """A worker whose payloads say what its handler does: python queue_service.py QUEUE PROCESSES"""
 
+import ctypes
 import functools
 import os
 import signal
@@ -34,6 +35,11 @@ def handle(db: sinew.Client, queue: sinew.Queue, task: sinew.Task[Any]) -> int:
         case {"hang": key}:
             with subprocess.Popen(["sleep", str(2 * TIMEOUT_SECONDS)]) as sleeper:
                 db.put(key, f"{os.getpid()} {sleeper.pid}")
+        case {"hang_in_c": key}:
+            with subprocess.Popen(["sleep", str(2 * TIMEOUT_SECONDS)]) as sleeper:
+                db.put(key, f"{os.getpid()} {sleeper.pid}")
+                # Like a long computation in an extension module, this keeps the interpreter's lock.
+                ctypes.PyDLL(None).system(f"touch stuck; sleep {2 * TIMEOUT_SECONDS}".encode())
         case {"started": key, "until": path}:
             db.put(key, str(os.getpid()))
             wait_until(Path(path).exists)

@@ -1,18 +1,20 @@
 """The workers of queues: their reports, SIGTERM, and child processes that hang, die or cannot start."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import PACKAGE, TIMEOUT_SECONDS, USER, Cluster, wait_until
+from cluster import PACKAGE, SERVE_UNPARTITIONED, TIMEOUT_SECONDS, USER, Cluster, wait_until
+from relay import Relay
 
 import sinew
 from sinew import Client, Task
@@ -163,6 +165,35 @@ def test_child_and_its_subprocesses_end_with_the_run_or_the_parent(db: Client, s
         pids = started_processes(db, "stuck/orphan")
         worker.kill()
         wait_for_exit(*pids)
+
+
+def test_child_that_is_stuck_in_native_code_ends_with_its_parent(db: Client, server: Cluster, tmp_path: Path) -> None:
+    db.queue("native", codec=sinew.JSON, tries=1).add(db, {"hang_in_c": "native"})
+    with service(server, tmp_path, "native") as worker:
+        pids = started_processes(db, "native")
+        wait_until((tmp_path / "stuck").exists)
+        worker.kill()
+        wait_for_exit(*pids)
+
+
+def test_children_continue_in_a_new_history(tmp_path: Path) -> None:
+    def count_once(server: Cluster) -> None:
+        with server.connect() as db:
+            task = db.queue("refounded", codec=sinew.JSON, tries=1).add(db, {"count": "counted/"})
+            relay.is_cut = False
+            task.result(TIMEOUT_SECONDS)
+            assert sinew.Counter("counted/").value(db) == 1
+
+    with (
+        Cluster(tmp_path, command=SERVE_UNPARTITIONED) as server,
+        closing(Relay(server.endpoints[0])) as relay,
+        service(server, tmp_path, "refounded", endpoints=relay.endpoint),
+    ):
+        count_once(server)
+        relay.cut()
+        with server.killed(0):
+            shutil.rmtree(tmp_path / "m0")
+        count_once(server)
 
 
 def test_timeout_frees_the_only_child(db: Client, server: Cluster, tmp_path: Path) -> None:

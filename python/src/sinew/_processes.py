@@ -166,7 +166,7 @@ def _serve(pipe: Pipe) -> None:
         catch_signal(ignored, lambda *_: None)
     if sys.platform != "win32":
         os.setsid()
-    threading.Thread(target=_exit_with_parent, name="sinew parent", daemon=True).start()
+    _exit_with_parent()
     if (setup := _next_request(pipe, None)) is None:
         return
     transactions, options, handler, codec = _unpack_setup(setup)
@@ -190,10 +190,23 @@ def _next_request(pipe: Pipe, response: bytes | None) -> bytes | None:
 
 
 def _exit_with_parent() -> None:
-    if parent := multiprocessing.parent_process():
-        parent.join()
+    """Ends this child and its subprocesses once its parent has exited."""
+
+    def wait_and_exit(sentinel: int) -> None:
+        multiprocessing.connection.wait([sentinel])
         _kill_group(os.getpid())
         os._exit(1)
+
+    if not (parent := multiprocessing.parent_process()):
+        return
+    if sys.platform == "linux":
+        import fcntl
+
+        # No thread runs while a handler is stuck in native code, so the kernel signals the group when this pipe closes.
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid())
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
+        fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
+    threading.Thread(target=wait_and_exit, args=[parent.sentinel], name="sinew parent", daemon=True).start()
 
 
 def _kill_group(pid: int) -> None:
