@@ -21,7 +21,8 @@ ROOT = "shop/queue/"
 PAUSE_SECONDS = 0.05
 DELAY_SECONDS = 0.3
 
-db = sinew.connect(timeout=60).options(records=f"{ROOT}txn/")
+# The server keeps the records of these commits, while those of the Rust participant are keys.
+db = sinew.connect(timeout=60)
 queue = db.queue("orders")
 
 
