@@ -115,7 +115,7 @@ mod slow {
             for number in 0..pairs {
                 client.put(&format!("large/{number:03}"), vec![b'v'; 1 << 20]).await.expect("a put");
             }
-            fails(&endpoint, &["del", "large/", "--prefix"], 1, "delete smaller ranges, or add --in-parts");
+            fails(&endpoint, &["del", "large/", "--prefix", "--prev-kv"], 1, "or omit prev_kv, or add --in-parts");
             let counted = || prints(&endpoint, &["get", "large/", "--prefix", "--count-only", "-w", "fields"], "");
             assert!(counted().contains("\"Count\" : 130"), "{}", counted());
             assert_eq!(prints(&endpoint, &["del", "large/", "--prefix", "--in-parts"], ""), "130\n");

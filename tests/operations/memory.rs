@@ -76,7 +76,7 @@ fn with_256_mib_a_response_of_16_mb_succeeds_and_larger_reads_and_deletes_are_re
         }
 
         let RangeRequest { key, range_end, .. } = prefix_request("big/");
-        let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+        let delete = DeleteRangeRequest { key, range_end, prev_kv: true };
         let txn = TxnRequest {
             success: vec![RequestOp { request: Some(Request::RequestDeleteRange(delete.clone())) }],
             ..Default::default()
@@ -371,7 +371,66 @@ async fn read_and_replace_large_values(cluster: &Cluster) -> u64 {
 }
 
 mod slow {
+    use api::etcdserverpb::WatchCreateRequest;
+    use api::mvccpb::Event;
+
     use super::*;
+
+    /// As Kamaji removes a tenant. The previous values of all keys fit a response only without the memory limit.
+    #[test]
+    #[ignore = "slow"]
+    fn a_prefix_of_150_mb_is_deleted_at_one_revision_beside_watches_of_previous_values() {
+        const KEYS: usize = 1500;
+        let value = |number: usize| vec![number as u8; MB / 10];
+        let with_values = |keys: &str| WatchCreateRequest { prev_kv: true, ..prefix(keys) };
+        let check = async |flags: &[&str]| {
+            let cluster = Cluster::start_with(1, flags).await;
+            wait_for_ordered_transactions(&cluster).await;
+            let client = cluster.client(0).with_timeout(TIMEOUT);
+            for number in 0..KEYS {
+                put(&client, &format!("tenant/{number:04}"), value(number)).await;
+            }
+            let mut keys = Stream::open(&client).await;
+            keys.created(prefix("tenant/")).await;
+            let mut last_values = Stream::open(&client).await;
+            last_values.created(with_values("tenant/14")).await;
+            let mut all_values = Stream::open(&client).await;
+            all_values.created(with_values("tenant/")).await;
+
+            let RangeRequest { key, range_end, .. } = prefix_request("tenant/");
+            let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+            let refusal = client.kv().delete_range(DeleteRangeRequest { prev_kv: true, ..delete.clone() }).await;
+            let refusal = refusal.map(drop).expect_err("150 MB in the response");
+            assert!(refusal.message().contains("sinew del --in-parts"), "{refusal}");
+            let deleted = client.kv().delete_range(delete).await.expect("a delete").into_inner();
+            assert_eq!(deleted.deleted, KEYS as i64);
+            let revision = deleted.header.expect("a header").revision;
+
+            let assert_values = |events: Vec<Event>, count: usize| {
+                assert_eq!(revisions(&events), vec![revision; count]);
+                for event in events {
+                    let previous = event.prev_kv.expect("a previous pair");
+                    let key = String::from_utf8_lossy(&previous.key);
+                    let number: usize = key["tenant/".len()..].parse().expect("a number");
+                    assert!(previous.value == value(number), "{key} had another value");
+                }
+            };
+            assert_eq!(revisions(&keys.next().await.events), vec![revision; KEYS]);
+            assert_values(last_values.next().await.events, 100);
+            let response = all_values.next().await;
+            if flags.contains(&LIMITED) {
+                assert_eq!((response.canceled, response.compact_revision), (true, revision + 1));
+                let peak = cluster.peak_resident_bytes(0);
+                assert!(peak < 256 << 20, "the member has used {peak} bytes");
+            } else {
+                assert_values(response.events, KEYS);
+            }
+        };
+        run(async {
+            check(&[]).await;
+            check(&LIMITED_PARTITIONS).await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -48,7 +48,7 @@ async fn size_errors(cluster: &Cluster) -> [(ErrorCode, Status); 2] {
         put(&client, &format!("large/{number}"), vec![7; 1_000_000]).await;
     }
     let RangeRequest { key, range_end, .. } = prefix_request("large/");
-    let deleted = client.kv().delete_range(DeleteRangeRequest { key, range_end, prev_kv: false }).await;
+    let deleted = client.kv().delete_range(DeleteRangeRequest { key, range_end, prev_kv: true }).await;
     let read = RequestOp { request: Some(Request::RequestRange(prefix_request("large/"))) };
     let success = vec![put_op("written", ""), read.clone(), read];
     let executed = client.txn(TxnRequest { success, ..Default::default() }).await;

@@ -110,6 +110,8 @@ impl ClusterVersion {
     pub const QUEUES: Self = Self(6);
     /// Every node compresses the snapshots that it receives, and reports the size of its replicas on disk.
     pub const DISK_SIZES: Self = Self(6);
+    /// Values count towards the limit of a delete only with `prev_kv`, and may be copied to history ahead of it.
+    pub const LARGE_DELETES: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-/// Maximum bytes that one request may delete, since every member holds all deleted pairs in memory at once. Each pair
-/// counts [`DELETE_PAIR_BYTES`] extra. etcd has no such limit.
+/// Maximum bytes that one request may delete, since every member holds all deleted keys in memory at once. Each key
+/// counts [`DELETE_PAIR_BYTES`] extra. From [`LARGE_DELETES`](crate::ClusterVersion::LARGE_DELETES) on, the values of a
+/// range count only if the request has `prev_kv`. etcd has no such limit.
 pub const DELETE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The memory overhead of a deleted pair.
 pub const DELETE_PAIR_BYTES: usize = 512;
+/// Bytes of deleted values that a batch holds in memory. Further ones are read again when they are needed.
+pub const DELETE_HELD_BYTES_MAX: usize = APPLY_BYTES_MAX;
 /// Largest encoded client request in bytes (etcd `--max-request-bytes`): above it "request is too large".
 pub const REQUEST_BYTES_MAX: usize = 1_572_864;
 /// The largest value of that flag, above which etcd warns as well.

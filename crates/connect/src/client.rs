@@ -21,6 +21,7 @@ use api::sinew::v1::{
     ListTransactionsResponse, LocateRequest, LocateResponse, ResolveRequest, ResolveResponse, ScrubRequest,
     ScrubResponse, TopRequest, TopResponse,
 };
+use base::limits::DELETE_BYTES_MAX;
 use base::{Ack, Consistency};
 use bytes::Bytes;
 use sinew_client::raw::{Call, Config, Connection, Connector, Feature};
@@ -148,6 +149,10 @@ impl Client {
             let part =
                 RangeRequest { key: from, range_end: to, limit: keys_max, keys_only: true, ..Default::default() };
             let part = self.range(part).await?;
+            if self.has_large_values(&part).await? {
+                keys_max /= 10;
+                continue;
+            }
             // The first part of a small range is the whole, and needs no bar.
             if part.more {
                 set_progress(&bar, all.deleted.unsigned_abs(), (all.deleted + part.count).unsigned_abs());
@@ -170,6 +175,17 @@ impl Client {
             let Some(next) = next else { return Ok(all) };
             key = next;
         }
+    }
+
+    /// Whether a part has so many keys with such large values that deleting it might time out. A list of keys shows no
+    /// sizes, so the first value stands for all.
+    async fn has_large_values(&self, part: &RangeResponse) -> Result<bool, Failure> {
+        let keys = part.kvs.len();
+        if keys <= PART_KEYS_MAX as usize / 10 {
+            return Ok(false);
+        }
+        let first = self.range(RangeRequest { key: part.kvs[0].key.clone(), ..Default::default() }).await?;
+        Ok(first.kvs.iter().any(|pair| keys * pair.value.len() > DELETE_BYTES_MAX))
     }
 
     /// Runs a transaction.

@@ -98,7 +98,8 @@ impl Store {
         let writer = Writer { machine: Machine::open(&engine)?, journal: None, confirmed: None };
         // The file is removed with the copy, which therefore needs no incarnation.
         let timers = Timers::open(&files.path, 0);
-        Ok(Self { engine, timers, writer: Mutex::new(writer), event_cache: EventCache::default(), files })
+        let event_cache = EventCache::new(member::memory::response_bytes_max);
+        Ok(Self { engine, timers, writer: Mutex::new(writer), event_cache, files })
     }
 
     /// Makes the store durable, and journals later changes.
@@ -139,6 +140,11 @@ impl Store {
         self.execute(&Command::Import(Box::new(Import::Changes(changes))), keeps_changes)
     }
 
+    /// Whether the last import, which began at revision `before`, has omitted events because it deleted much.
+    fn has_dropped_changes(&self, before: Revision) -> bool {
+        self.writer.lock().machine.has_dropped_changes(before)
+    }
+
     /// Raises the compaction floor.
     pub(crate) fn compact(&self, revision: Revision) -> Result<(), ReadError> {
         let command = Command::Compact(Compact { revision });
@@ -162,8 +168,11 @@ impl Store {
     ) -> Result<Vec<Change>, E> {
         let writer = &mut *self.writer.lock();
         let mut apply = writer.machine.begin(self.engine.view())?;
+        apply.defer_history(limits::DELETE_HELD_BYTES_MAX);
         stage(&mut apply, writer.journal.as_mut())?;
+        let copies = apply.take_history_copies();
         let (batch, changes) = apply.finish(MARK);
+        copies.write(&self.engine, &|| ())?;
         self.engine.write(batch)?;
         self.maybe_checkpoint(writer)?;
         Ok(changes)
@@ -269,7 +278,8 @@ impl LocalCopy {
         let (before, is_wanted) = (self.store.state().revision, self.publisher.is_wanted(GroupId::META));
         let changes = self.store.import(changes, is_wanted)?;
         let after = self.store.state().revision;
-        self.publisher.publish(GroupId::META, before, after, is_wanted.then_some(changes));
+        let has_changes = is_wanted && !self.store.has_dropped_changes(before);
+        self.publisher.publish(GroupId::META, before, after, has_changes.then_some(changes));
         Ok(after)
     }
 

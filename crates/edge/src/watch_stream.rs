@@ -25,6 +25,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use member::convert;
 use member::errors::{self, Error};
+use member::request::PagePermit;
 use member::shared::clients::ConnectionId;
 use member::shared::requester::Requester;
 use member::watch::{LocalHub, Stopping};
@@ -53,7 +54,9 @@ const ROUNDS_MAX: usize = 64;
 const REQUESTS_AHEAD: usize = 16;
 
 /// A page of history that is being read for a watch.
-type PendingPage = BoxFuture<'static, (WatcherId, Result<Result<EventPage, Revision>, Error>)>;
+type PendingPage = BoxFuture<'static, (WatcherId, Result<(Page, Option<PagePermit>), Error>)>;
+/// A page, or the compaction floor if the page is below it.
+type Page = Result<EventPage, Revision>;
 
 /// What a stream needs from its client thread.
 pub(crate) struct Origin {
@@ -89,6 +92,8 @@ struct Local {
     stream: StreamId,
     requester: Requester,
     read: Option<PendingPage>,
+    /// The memory of the last page, until it has been sent.
+    page_permit: Option<PagePermit>,
     /// Completes when the edge has been cut off for too long, if the client requires a leader.
     cut_off: Option<BoxFuture<'static, ()>>,
 }
@@ -252,9 +257,14 @@ impl WatchStream {
         let Some(local) = &mut self.local else { return Ok(false) };
         if let Some(Poll::Ready((watcher, page))) = local.read.as_mut().map(|read| read.poll_unpin(task)) {
             local.read = None;
-            local.hub.page(local.stream, watcher, page?);
+            let (page, permit) = page?;
+            local.page_permit = permit;
+            local.hub.page(local.stream, watcher, page);
         }
         let (next, edge) = (local.hub.next(local.stream, task.waker()), &self.origin.edge);
+        if !matches!(next, Ok(Next::Response(_))) {
+            local.page_permit = None;
+        }
         let (is_admitted, header) = {
             let status = edge.status.borrow();
             (status.standing.admits(self.origin.caller), edge.header(&status))
@@ -355,16 +365,21 @@ impl Local {
         let hub = copy.hub(origin.thread);
         let stream = hub.open(origin.connection).ok_or_else(errors::too_many_watch_streams)?;
         let cut_off = origin.caller.needs_leader.then(|| origin.edge.leadership.is_missed(ELECTION_TIMEOUT).boxed());
-        Ok(Self { copy, hub, stream, requester: origin.requester.clone(), read: None, cut_off })
+        Ok(Self { copy, hub, stream, requester: origin.requester.clone(), read: None, page_permit: None, cut_off })
     }
 
     fn start_read(&mut self, edge: &Arc<EdgeState>, read: PageRead) {
         let (edge, hub, watcher) = (Arc::clone(edge), Arc::clone(&self.hub), read.watcher);
-        let reading = async move { edge.permits.read_history(move || Ok(hub.read(&read)?)).await? };
+        let reading = async move { edge.permits.read_page(|| read_copy(&edge, Arc::clone(&hub), read.clone())).await };
         // On its own task, because the stream of a slow client is not polled, and would keep its turn to read.
         let task = AbortOnDropHandle::new(tokio::spawn(self.requester.clone().scope(reading)));
         self.read = Some(Box::pin(async move { (watcher, task.await.unwrap_or_else(|_| Err(errors::stopped()))) }));
     }
+}
+
+/// Reads a page of history from the copy that `hub` belongs to.
+async fn read_copy(edge: &EdgeState, hub: Arc<LocalHub>, read: PageRead) -> Result<Page, Error> {
+    edge.permits.read_history(move || hub.read(&read)).await?.map_err(Error::from)
 }
 
 impl Upstream {

@@ -118,9 +118,14 @@ pub enum Denial {
     /// A delete needs more than the bytes that the memory limit allows. Its message starts like that of
     /// [`Reject::TooMuchToDelete`].
     #[error("etcdserver: too much to delete at once: the member's memory limit allows {} MiB, write fewer keys at \
-        once or delete smaller ranges",
+        once or delete smaller ranges, as `sinew del --in-parts` does",
         .0 >> 20)]
     DeleteTooLarge(usize),
+    /// Likewise, for the bytes that can be deleted without disk space.
+    #[error("etcdserver: too much to delete at once: the member's full disk allows {} MiB, delete smaller ranges, as \
+        `sinew del --in-parts` does",
+        .0 >> 20)]
+    NoSpaceToDelete(usize),
     /// Not all of these fences hold.
     #[error("sinew: fence does not hold, nothing was done: {0}")]
     FenceLost(String),
@@ -264,7 +269,7 @@ impl Error {
         match self {
             Self::Rejected(reject) => REJECT_CODES.iter().find(|(own, _)| own == reject).map(|&(_, code)| code),
             Self::Denied(Denial::ResponseTooLarge) => Some(ErrorCode::ResponseTooLarge),
-            Self::Denied(Denial::DeleteTooLarge(_)) => Some(ErrorCode::DeleteTooLarge),
+            Self::Denied(Denial::DeleteTooLarge(_) | Denial::NoSpaceToDelete(_)) => Some(ErrorCode::DeleteTooLarge),
             Self::Denied(Denial::FenceLost(_)) => Some(ErrorCode::FenceLost),
             Self::Denied(Denial::RateLimited(_)) => Some(ErrorCode::RateLimited),
             Self::Denied(Denial::QuotaExceeded(_)) => Some(ErrorCode::QuotaExceeded),
@@ -281,7 +286,9 @@ impl Error {
     fn code(&self) -> Code {
         match self {
             Self::Rejected(reject) => code_of(*reject),
-            Self::Denied(Denial::Invalid(_) | Denial::DeleteTooLarge(_)) => Code::InvalidArgument,
+            Self::Denied(Denial::Invalid(_) | Denial::DeleteTooLarge(_) | Denial::NoSpaceToDelete(_)) => {
+                Code::InvalidArgument
+            }
             Self::Denied(Denial::Precondition(_) | Denial::FenceLost(_) | Denial::Learner) => Code::FailedPrecondition,
             Self::Denied(Denial::QueuesUnsupported) => Code::FailedPrecondition,
             Self::Denied(Denial::QueueFull(_)) => Code::ResourceExhausted,

@@ -110,6 +110,7 @@ pub use snapshot::verify::Verifier;
 pub use store::cluster_version::cluster_version;
 pub use store::engine::{Batch, Engine, MemEngine, Scan, View, bounds_cross};
 pub use store::group_prefix::{FIRST_ROW, GroupEngine, Space, kind as row_kind};
+pub use store::history_copies::HistoryCopies;
 pub use store::keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
     HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS, STATE as STATE_ROW,

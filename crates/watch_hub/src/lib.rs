@@ -248,6 +248,8 @@ impl PageRead {
     fn read(&self, view: &dyn View, cache: &EventCache) -> Result<Result<EventPage, Revision>, ReadError> {
         match cache.events(self.source.partitions().unwrap_or_default(), view, &self.query, self.budget) {
             Err(ReadError::Reject(Reject::Compacted)) => Ok(Err(mvcc::state(view)?.compacted)),
+            // The previous values of a delete fit no response. As after a compaction, the client must list again.
+            Err(ReadError::Reject(Reject::TooMuchToRead)) => Ok(Err(Revision(self.query.from.0 + 1))),
             Err(ReadError::Reject(Reject::Moved)) => Ok(Ok(self.postponed())),
             page => page.map(Ok),
         }

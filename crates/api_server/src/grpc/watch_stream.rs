@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::Peekable;
 use member::convert;
 use member::errors::{self, Error};
-use member::request::{self, Authorizer, BlockingReads, Feeds, RequestPath};
+use member::request::{self, Authorizer, BlockingReads, Feeds, PagePermit, RequestPath};
 use member::shared::clients::ConnectionId;
 use member::state::MemberState;
 use member::watch::{LocalHub, Stopping};
@@ -44,7 +44,7 @@ pub type WatchRequests = Peekable<Streaming<pb::WatchRequest>>;
 
 /// A page of history that is being read for a watch. It has its own task, because the stream of a slow client is not
 /// polled, and would keep its turn to read.
-type PendingPage = AbortOnDropHandle<(WatcherId, Result<Page, Error>)>;
+type PendingPage = AbortOnDropHandle<(WatcherId, Result<(Page, Option<PagePermit>), Error>)>;
 
 /// A watch whose creation is pending, with the revision that it starts after, if that had to be fetched. Before this
 /// member refuses a watch, it catches up and checks the permission again.
@@ -69,6 +69,21 @@ impl WatchService {
             feeds: Arc::clone(&path.feeds),
         }
     }
+
+    /// Reads a page of history from the holders, or from the local stores if this member has no feed.
+    async fn page(&self, read: &PageRead) -> Result<Page, Error> {
+        loop {
+            if self.hub.has_feed() {
+                return self.feeds.page(&self.hub, read).await;
+            }
+            let (reader, request) = (Arc::clone(&self.hub), read.clone());
+            match self.blocking.read_history(move || Ok(reader.read(&request)?)).await.and_then(|page| page) {
+                // The feed was enabled, and a replica deleted, in the meantime.
+                Err(_) if self.hub.has_feed() => {}
+                page => return page,
+            }
+        }
+    }
 }
 
 /// A client's stream.
@@ -82,6 +97,8 @@ pub(crate) struct WatchStream {
     /// The client has closed its sending side, but still receives.
     is_input_closed: bool,
     read: Option<PendingPage>,
+    /// The memory of the last page, until it has been sent.
+    page_permit: Option<PagePermit>,
     verdict: Option<PendingVerdict>,
     /// The generation of users and roles that the watches were last authorized against.
     authorized_at: u64,
@@ -110,6 +127,7 @@ impl WatchStream {
             input: InputReadiness::new(),
             is_input_closed: false,
             read: None,
+            page_permit: None,
             verdict: None,
             authorized_at,
             pieces: VecDeque::new(),
@@ -209,26 +227,18 @@ impl WatchStream {
         let Poll::Ready(read) = read.poll_unpin(task) else { return Ok(false) };
         let (watcher, page) = read.map_err(|_| errors::stopped())?;
         self.read = None;
-        self.hub.page(self.stream, watcher, page?);
+        let (page, permit) = page?;
+        self.page_permit = permit;
+        self.hub.page(self.stream, watcher, page);
         Ok(true)
     }
 
     fn start_read(&mut self, read: PageRead) {
-        let (service, hub) = (Arc::clone(&self.service), Arc::clone(&self.hub));
+        let service = Arc::clone(&self.service);
         self.service.state.metrics.watch_history_reads.add(1);
         let reading = self.context.requester.clone().scope(async move {
-            let page = loop {
-                if hub.has_feed() {
-                    break service.feeds.page(&hub, &read).await;
-                }
-                let (reader, request) = (Arc::clone(&hub), read.clone());
-                match service.blocking.read_history(move || Ok(reader.read(&request)?)).await.and_then(|page| page) {
-                    // The feed was enabled, and a replica deleted, in the meantime.
-                    Err(_) if hub.has_feed() => {}
-                    page => break page,
-                }
-            };
-            if matches!(&page, Ok(Ok(page)) if *page == read.postponed()) {
+            let page = service.blocking.read_page(|| service.page(&read)).await;
+            if matches!(&page, Ok((Ok(page), _)) if *page == read.postponed()) {
                 tokio::time::sleep(POSTPONED_BACKOFF).await;
             }
             (read.watcher, page)
@@ -247,6 +257,9 @@ impl WatchStream {
             // Checked after the page of history, which may contain changes that the client may not receive any more.
             self.check_access_again()?;
             let next = self.hub.next(self.stream, task.waker()).map_err(|Stopping| errors::stopped())?;
+            if !matches!(next, Next::Response(_)) {
+                self.page_permit = None;
+            }
             match next {
                 Next::Response(response) => {
                     let may_split = matches!(response.kind, ResponseKind::Events { fragment: true, .. });

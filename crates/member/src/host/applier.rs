@@ -3,10 +3,12 @@
 //! replaces, adds or removes the state machine of one group while the others continue.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Fault, GroupId, Index, Revision};
+use base::limits::DELETE_HELD_BYTES_MAX;
+use base::{ClusterVersion, Fault, GroupId, Index, Revision};
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Machine, ScanLimit, Space, View};
 use node::moves::ReplicaChange;
@@ -15,6 +17,7 @@ use parking_lot::Mutex;
 use placement::Topology;
 use storage::disk::is_full;
 use storage::{Built, DataDir, Pressure};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::access::state::AuthState;
@@ -34,6 +37,8 @@ use crate::watch::Publisher;
 
 /// Enough for the encoded mark of a group with five members.
 const MARK_BYTES: usize = 192;
+/// How long apply pauses at a time while the engine's flushes catch up.
+const STALL_PAUSE: Duration = Duration::from_millis(1);
 
 /// Decided commands of one group, and its position after them.
 pub(crate) struct Decided {
@@ -125,6 +130,15 @@ enum Replacement {
     Failed(Fault),
 }
 
+/// The thread that runs a batch.
+#[derive(Clone, Copy)]
+enum Thread<'a> {
+    /// It may wait for the engine, until this signals that the node stops.
+    Apply(&'a watch::Receiver<bool>),
+    /// It must neither wait nor scan much.
+    Node,
+}
+
 /// The result of running a batch of commands.
 enum Batch {
     /// So many of them are applied.
@@ -167,22 +181,39 @@ impl Applier {
         self.dependencies.stores.engine().write_stall()
     }
 
-    /// How long to wait before more commands are applied, so that compaction can keep up.
-    pub(crate) fn take_write_delay(&self) -> Duration {
-        self.dependencies.stores.engine().take_write_delay()
+    /// Waits until the engine's flushes and compactions can keep up with another write. Breaks if the node stops,
+    /// because the flushing thread may be gone.
+    pub(crate) fn wait_for_engine(&self, stop: &watch::Receiver<bool>) -> ControlFlow<()> {
+        std::thread::sleep(self.dependencies.stores.engine().take_write_delay());
+        while self.pressure() == Pressure::Full {
+            if *stop.borrow() {
+                return ControlFlow::Break(());
+            }
+            self.dependencies.maintenance.wake();
+            std::thread::sleep(STALL_PAUSE);
+        }
+        ControlFlow::Continue(())
     }
 
-    /// Wakes the maintenance thread.
-    pub(crate) fn wake_maintenance(&self) {
+    /// Lets the engine catch up between the history copies of a large delete.
+    fn pause_copying(&self, stop: &watch::Receiver<bool>) {
         self.dependencies.maintenance.wake();
+        // A batch that has begun is finished even if the node stops. The writer then flushes by itself.
+        let _ = self.wait_for_engine(stop);
     }
 
     /// Runs the commands of each group in one atomic batch and responds to the clients that wait for them. Returns
     /// early after a full batch, and leaves the rest in the round.
-    pub(crate) fn apply(&self, round: &mut Round, outbox: &mut Outbox) -> Result<(), Fault> {
+    pub(crate) fn apply(
+        &self,
+        round: &mut Round,
+        outbox: &mut Outbox,
+        stop: &watch::Receiver<bool>,
+    ) -> Result<(), Fault> {
         let mut machines = self.machines.lock();
         while let Some(decided) = round.groups.front_mut() {
-            let Batch::Applied(count) = self.apply_group(&mut machines, decided, None, outbox, &mut round.events)?
+            let Batch::Applied(count) =
+                self.apply_group(&mut machines, decided, Thread::Apply(stop), outbox, &mut round.events)?
             else {
                 round.blocked.extend(round.groups.pop_front());
                 continue;
@@ -207,7 +238,7 @@ impl Applier {
         let mut events = Vec::new();
         let is_applied = self.pressure() == Pressure::None
             && matches!(
-                self.apply_group(&mut machines, decided, Some(ScanLimit::BRIEF), outbox, &mut events)?,
+                self.apply_group(&mut machines, decided, Thread::Node, outbox, &mut events)?,
                 Batch::Applied(_)
             );
         if is_applied {
@@ -378,7 +409,7 @@ impl Applier {
         &self,
         machines: &mut Machines,
         decided: &Decided,
-        limit: Option<ScanLimit>,
+        thread: Thread<'_>,
         outbox: &mut Outbox,
         events: &mut Vec<Event>,
     ) -> Result<Batch, Fault> {
@@ -397,6 +428,11 @@ impl Applier {
             Err(fault) => return interrupted(fault),
         };
         apply.bound_responses(crate::memory::responses_bytes_max());
+        // The target of a split learns its version only when it opens.
+        let reached = version_before.max(self.dependencies.member_list.cluster_version());
+        if matches!(thread, Thread::Apply(_)) && reached >= ClusterVersion::LARGE_DELETES {
+            apply.defer_history(DELETE_HELD_BYTES_MAX);
+        }
         // What a target imports is not news.
         let has_waits = || self.dependencies.key_waits.any() && (group == GroupId::META || stores.is_live(group));
         let waited_for = has_waits();
@@ -416,7 +452,10 @@ impl Applier {
             }
             Ok(())
         };
-        let result = if let Some(limit) = limit { limit.apply(run) } else { Some(run()) };
+        let result = match thread {
+            Thread::Apply(_) => Some(run()),
+            Thread::Node => ScanLimit::BRIEF.apply(run),
+        };
         match result {
             Some(Ok(())) => {}
             Some(Err(fault)) => return interrupted(fault),
@@ -444,8 +483,15 @@ impl Applier {
             self.publish_rules(group, &rules_before, apply.rules())?;
         }
         let usage_changes = apply.take_usage_changes();
+        let copies = apply.take_history_copies();
         let (batch, changes) = apply.finish(encoded.into());
-        store.write(batch)?;
+        match thread {
+            Thread::Apply(stop) if !copies.is_empty() => stores.engine().keeping_sizes(|| {
+                copies.write(&*store, &|| self.pause_copying(stop))?;
+                store.write(batch)
+            })?,
+            Thread::Apply(_) | Thread::Node => store.write(batch)?,
+        }
         meters.applied(group, index, machine.state().newest(), usage_changes.as_deref());
         if let Some(first_stamp) = revisions.first().filter(|_| is_stamped) {
             self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);

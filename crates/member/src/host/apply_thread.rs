@@ -7,10 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
-use std::time::Duration;
 
 use base::{Fault, GroupId};
-use storage::Pressure;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
@@ -20,8 +18,6 @@ use crate::shared::mailbox::Outbox;
 
 /// The maximum number of commands per round. Bounds the latency of the first response.
 const BATCH_COMMANDS_MAX: usize = 2048;
-/// How long apply pauses at a time while the engine's flushes catch up.
-const STALL_PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) struct ApplyThread {
     pub(crate) applier: Arc<Applier>,
@@ -71,12 +67,11 @@ impl ApplyThread {
                 }
             }
             while !round.groups.is_empty() {
-                std::thread::sleep(self.applier.take_write_delay());
-                if self.wait_for_flushes().is_break() {
+                if self.applier.wait_for_engine(&self.stop).is_break() {
                     // No more commands: the next batch depends on this one. The next start applies both from the log.
                     return Ok(ControlFlow::Break(()));
                 }
-                self.applier.apply(&mut round, &mut self.outbox)?;
+                self.applier.apply(&mut round, &mut self.outbox, &self.stop)?;
             }
             self.blocked.extend(round.blocked.into_iter().map(|decided| (decided.group, decided)));
         }
@@ -86,18 +81,6 @@ impl ApplyThread {
     fn hand_over(&self, job: InstallJob) {
         // The install thread is gone only when it failed, which stops the node, or while the process stops.
         drop(self.installs.send(job));
-    }
-
-    /// Waits until the engine's flushes catch up. Breaks if the node stops, because the flushing thread may be gone.
-    fn wait_for_flushes(&self) -> ControlFlow<()> {
-        while self.applier.pressure() == Pressure::Full {
-            if *self.stop.borrow() {
-                return ControlFlow::Break(());
-            }
-            self.applier.wake_maintenance();
-            std::thread::sleep(STALL_PAUSE);
-        }
-        ControlFlow::Continue(())
     }
 }
 

@@ -1,48 +1,72 @@
-//! Refuses a client's write that would delete or replace more than the [memory limit](crate::memory) allows.
+//! Refuses a client's write that would delete or replace more than the [memory limit](crate::memory) or a full disk
+//! allows.
 //!
 //! The state machine has a fixed limit, because all replicas must decide alike. A lower one is therefore checked before
 //! the proposal, by reading the keys. Keys that are written in between are not counted.
 
-use base::limits::DELETE_PAIR_BYTES;
+use base::ClusterVersion;
+use base::limits::{DELETE_BYTES_MAX, DELETE_PAIR_BYTES};
 use bytes::Bytes;
-use mvcc::{Command, Op, RangeRequest};
+use mvcc::{Command, DeleteRange, Op, RangeRequest};
 
 use super::{Context, Reader, accesses};
 use crate::errors::{Denial, Error};
+use crate::memory;
+use crate::state::MemberState;
 
-/// Counts the writes of both branches of a transaction, since it is not known which will run. A stored pair has up to
-/// `pair_bytes_max`.
-pub(super) async fn check(
-    reader: &Reader,
-    command: &Command,
+/// What one write may delete or replace.
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
     bytes_max: usize,
+    /// The largest size of a stored pair.
     pair_bytes_max: usize,
-) -> Result<(), Error> {
+    /// Whether deleted values count even without `prev_kv`.
+    counts_values: bool,
+    is_disk_full: bool,
+}
+
+impl Limit {
+    /// The present limit of a member, if it is lower than that of the state machine.
+    pub(super) fn of(state: &MemberState) -> Option<Self> {
+        let has_large_deletes = state.member_list.cluster_version() >= ClusterVersion::LARGE_DELETES;
+        // Deleted values are copied to history. Without disk space, the copies have to fit into memory.
+        let is_disk_full = has_large_deletes && state.quota.is_disk_full();
+        let bytes_max = memory::delete_bytes_max().or(is_disk_full.then_some(DELETE_BYTES_MAX))?;
+        let counts_values = !has_large_deletes || is_disk_full;
+        Some(Self { bytes_max, pair_bytes_max: state.config.max_request_bytes, counts_values, is_disk_full })
+    }
+}
+
+/// Counts the writes of both branches of a transaction, since it is not known which will run.
+pub(super) async fn check(reader: &Reader, command: &Command, limit: Limit) -> Result<(), Error> {
+    let Limit { bytes_max, pair_bytes_max, counts_values, is_disk_full } = limit;
+    let omits_values = |delete: &DeleteRange| !counts_values && !delete.prev_kv;
     let (mut ranges, single) = (Vec::new(), Bytes::new());
     match command {
-        Command::DeleteRange(delete) => ranges.push((&delete.key, &delete.range_end)),
+        Command::DeleteRange(delete) => ranges.push((&delete.key, &delete.range_end, omits_values(delete))),
         Command::Txn(txn) => accesses::operations(txn, &mut |op| match op {
-            Op::DeleteRange(delete) => ranges.push((&delete.key, &delete.range_end)),
-            Op::Put(put) => ranges.push((&put.key, &single)),
+            Op::DeleteRange(delete) => ranges.push((&delete.key, &delete.range_end, omits_values(delete))),
+            Op::Put(put) => ranges.push((&put.key, &single, false)),
             Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => {}
         }),
         _ => {}
     }
     // A few single keys fit in any case, and reading them would slow down the usual writes.
     if ranges.len() <= bytes_max / pair_bytes_max.max(1) {
-        ranges.retain(|(_, range_end)| !range_end.is_empty());
+        ranges.retain(|(_, range_end, _)| !range_end.is_empty());
     }
     let (mut bytes, mut pairs) = (0, 0);
-    for (key, range_end) in ranges {
+    for (key, range_end, keys_only) in ranges {
         let (key, range_end) = (key.clone(), range_end.clone());
-        let range = RangeRequest { key, range_end, serializable: true, ..RangeRequest::default() };
+        let range = RangeRequest { key, range_end, keys_only, serializable: true, ..RangeRequest::default() };
         let mut cursor = reader.open_cursor(Context::MEMBER, range).await?;
         while let Some((rest, chunk)) = reader.next_chunk(cursor, bytes_max / DELETE_PAIR_BYTES).await? {
             bytes += chunk.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + DELETE_PAIR_BYTES).sum::<usize>();
             pairs += chunk.kvs.len();
             // One pair must always be deletable.
             if bytes > bytes_max && pairs > 1 {
-                return Err(Denial::DeleteTooLarge(bytes_max).into());
+                let denial = if is_disk_full { Denial::NoSpaceToDelete } else { Denial::DeleteTooLarge };
+                return Err(denial(bytes_max).into());
             }
             cursor = rest;
         }

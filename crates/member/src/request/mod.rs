@@ -97,7 +97,7 @@ pub use node_client::{NodeClient, OnLearner};
 pub use other_member::{CLOCK, HEALTH, OtherMember, Peers};
 pub use partitioned::Partitioned;
 pub use read::{Cursor, Reader, TxnRead, read_whole_txn};
-pub use read_limits::{BlockingReads, ReadPermits};
+pub use read_limits::{BlockingReads, PagePermit, ReadPermits};
 pub use replication::{ReplicationEditor, replication_status};
 pub use request_memory::{MEDIUM_BYTES_MIN, WAITING_REQUESTS_MAX, request_permit};
 pub use response_permit::{ResponsePermit, UNIT_BYTES};

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::limits::{WATCH_HISTORY_READS_MAX, WATCH_RESPONSE_BYTES};
-use mvcc::{Chunk, ListCounts, ResponseLimit, ScanLimit, View};
+use base::limits::{DELETE_HELD_BYTES_MAX, WATCH_HISTORY_READS_MAX, WATCH_RESPONSE_BYTES};
+use mvcc::{Chunk, Event, ListCounts, ResponseLimit, ScanLimit, View};
 use node::read::ReadView;
+use node::remote::feed::Page;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
@@ -35,6 +37,25 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 const UNRESERVED_BYTES: usize = 1024 * 1024;
 /// The waiting requests of a client are refused if none of them has got a permit for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a [`PagePermit`] lasts. A watch stream is not reset if its client stops reading, and must not make other
+/// reads reach their [`STALL_TIMEOUT`].
+const PAGE_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The share of the budget for responses that a page of history holds for the previous values of a large delete. A
+/// watch stream drops it once it has sent the page.
+pub struct PagePermit {
+    _holder: AbortOnDropHandle<()>,
+}
+
+impl PagePermit {
+    fn new(permit: Permit) -> Self {
+        let holder = tokio::spawn(async move {
+            tokio::time::sleep(PAGE_PERMIT_TIMEOUT).await;
+            drop(permit);
+        });
+        Self { _holder: AbortOnDropHandle::new(holder) }
+    }
+}
 
 /// The memory of a response that is being read.
 pub(crate) struct Reservation {
@@ -246,6 +267,28 @@ impl ReadPermits {
         run(permit, Arc::default(), read).await
     }
 
+    /// Reads a page of history for a watch. If it has the previous values of a large delete and there is no memory for
+    /// them, the watch drops it, waits without a timeout, and reads it again.
+    pub async fn read_page<F: Future<Output = Result<Page, Error>>>(
+        &self,
+        read: impl Fn() -> F,
+    ) -> Result<(Page, Option<PagePermit>), Error> {
+        let page = read().await?;
+        let bytes = deleted_value_bytes(&page);
+        if bytes <= DELETE_HELD_BYTES_MAX {
+            return Ok((page, None));
+        }
+        let requester = Requester::current();
+        if let Some(permit) = self.large_responses.try_acquire(&requester, units(bytes)) {
+            return Ok((page, Some(PagePermit::new(permit))));
+        }
+        drop(page);
+        let permit = self.large_responses.acquire(&requester, units(bytes), None).await.ok_or_else(errors::stopped)?;
+        // Its time runs during the read, which may wait for an unavailable partition.
+        let permit = PagePermit::new(permit);
+        Ok((read().await?, Some(permit)))
+    }
+
     /// A permit to fetch a page of history from holders. It is awaited without a timeout.
     pub(super) async fn history_permit(&self) -> Result<Permit, Error> {
         self.history_fetches.acquire(&Requester::current(), 1, None).await.ok_or_else(errors::stopped)
@@ -309,6 +352,11 @@ async fn run<T: Send + 'static>(
     };
     let found = tokio::task::spawn_blocking(read).await.map_err(|_| errors::stopped())?;
     Ok(found.expect("a read is not cancelled while it is awaited"))
+}
+
+fn deleted_value_bytes(page: &Page) -> usize {
+    let Ok(page) = page else { return 0 };
+    page.changes.iter().flat_map(|change| &change.events).filter_map(Event::deleted_value_bytes).sum()
 }
 
 struct CancelOnDrop(Arc<AtomicBool>);

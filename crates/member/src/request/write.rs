@@ -131,12 +131,11 @@ impl WriteContext<Error> for ServerWrite<'_> {
         if writer.state.limits.has_exceeded_quota() && !matches!(context.sender, Sender::Member) {
             Box::pin(quota_check::check(&writer.reader, context, command)).await?;
         }
-        if let Some(bytes_max) = memory::delete_bytes_max()
+        if matches!(command, Command::DeleteRange(_) | Command::Txn(_))
             && !matches!(context.sender, Sender::Member)
-            && matches!(command, Command::DeleteRange(_) | Command::Txn(_))
+            && let Some(limit) = delete_check::Limit::of(&writer.state)
         {
-            let pair_bytes_max = writer.state.config.max_request_bytes;
-            Box::pin(delete_check::check(&writer.reader, command, bytes_max, pair_bytes_max)).await?;
+            Box::pin(delete_check::check(&writer.reader, command, limit)).await?;
         }
         accesses::of_command(command, &mut |access| access.count(&writer.heat));
         // A learner rejects the proposal itself.

@@ -163,7 +163,7 @@ impl Stores {
         Ok(Self {
             routing,
             freshness: SharedFreshness::new(Freshness::holding(count, holdings.readable())),
-            event_cache: EventCache::default(),
+            event_cache: EventCache::new(crate::memory::response_bytes_max),
             engine,
             replicas: RwLock::new(Replicas { topology, stores, holdings, table: None, import_cursor: None }),
             version: AtomicU64::new(0),

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::limits::IMPORT_LEASES_MAX;
+use base::limits::{DELETE_HELD_BYTES_MAX, IMPORT_LEASES_MAX};
 use base::{Fault, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 
@@ -150,8 +150,12 @@ impl Store<'_> {
     fn apply<E: From<Fault>>(&mut self, run: impl FnOnce(&mut Apply<'_>) -> Result<(), E>) -> Result<(), E> {
         let mut apply = self.machine.begin(self.engine.view())?;
         apply.bound_buckets();
+        apply.defer_history(DELETE_HELD_BYTES_MAX);
         run(&mut apply)?;
-        Ok(self.engine.write(apply.finish(self.mark.clone()).0)?)
+        let copies = apply.take_history_copies();
+        let (batch, _) = apply.finish(self.mark.clone());
+        copies.write(self.engine, &|| ())?;
+        Ok(self.engine.write(batch)?)
     }
 
     fn execute(&mut self, step: Import) -> Result<(), ReadError> {

@@ -4,7 +4,7 @@
 //! Invariant: every reject is raised here, so a transaction that starts to write always finishes. The checks use the
 //! state before the transaction (etcd #18667 shows what happens otherwise).
 
-use base::{Fault, Revision, limits};
+use base::{ClusterVersion, Fault, Revision, limits};
 
 use crate::apply::writer::current_pairs;
 use crate::metadata::lease::accepts_keys;
@@ -26,6 +26,8 @@ struct Deleted {
     spans: Vec<Span>,
     /// The bytes that may still be deleted; see [`current_pairs`].
     bytes_left: usize,
+    /// Decides what counts towards them.
+    version: ClusterVersion,
 }
 
 /// The lists that run: of the transaction, and of the nested ones in them, in order.
@@ -63,8 +65,8 @@ impl<'a> Path<'a> {
     }
 
     /// Whether every operation of the path can run. `view` and `state` are from before the transaction.
-    pub(crate) fn check(&self, view: &dyn View, state: &State) -> Result<(), ReadError> {
-        self.check_ops(view, state, &mut Deleted { spans: Vec::new(), bytes_left: limits::DELETE_BYTES_MAX })
+    pub(crate) fn check(&self, view: &dyn View, state: &State, version: ClusterVersion) -> Result<(), ReadError> {
+        self.check_ops(view, state, &mut Deleted { spans: Vec::new(), bytes_left: limits::DELETE_BYTES_MAX, version })
     }
 
     fn check_ops(&self, view: &dyn View, state: &State, deleted: &mut Deleted) -> Result<(), ReadError> {
@@ -83,7 +85,7 @@ impl<'a> Path<'a> {
                     let span = Span::new(&delete.key, &delete.range_end);
                     // Of single keys there are few.
                     if !matches!(span, Span::Key(_)) {
-                        current_pairs(view, &span, &mut deleted.bytes_left)?;
+                        current_pairs(view, deleted.version, delete, &mut deleted.bytes_left)?;
                     }
                     deleted.spans.push(span);
                 }
@@ -141,7 +143,8 @@ pub fn read_txn<'a>(view: &dyn View, txn: &Txn, limit: impl Into<ResponseLimit<'
         txn.validate(&Limits::SHARED)?;
         state.check_readable()?;
         let path = Path::choose(view, txn)?;
-        path.check(view, &state)?;
+        // The version matters only to deletes.
+        path.check(view, &state, ClusterVersion::LATEST)?;
         Ok(read_path(view, &state, &path, &mut budget, reserve)?)
     };
     let result = match response() {

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use base::limits::DELETE_PAIR_BYTES;
+use base::limits::{DELETE_HELD_BYTES_MAX, DELETE_PAIR_BYTES};
 use base::{ClusterVersion, Fault, LeaseId, Revision};
 use bytes::Bytes;
 
@@ -26,19 +26,33 @@ use crate::store::rows::{self, Header, deleted_bytes};
 use crate::store::staged::Staged;
 use crate::store::state::State;
 
-/// Collects the pairs of a span for deletion, and deducts their memory from `bytes_left`. Rejects a span that exceeds
-/// it.
+/// What a pair counts towards the limit of a request that deletes it.
+pub(crate) fn charged_bytes(version: ClusterVersion, delete: &DeleteRange, key: &[u8], row: &[u8]) -> usize {
+    let counts_value = delete.prev_kv || version < ClusterVersion::LARGE_DELETES;
+    if counts_value { deleted_bytes(key, row) } else { deleted_bytes(key, &[]) }
+}
+
+/// Collects the keys that a delete finds, the first ones with their rows, and deducts their [`charged_bytes`] from
+/// `bytes_left`. Rejects a range that exceeds it.
 pub(crate) fn current_pairs(
     view: &dyn View,
-    span: &Span,
+    version: ClusterVersion,
+    delete: &DeleteRange,
     bytes_left: &mut usize,
-) -> Result<Vec<(Bytes, Bytes)>, ReadError> {
+) -> Result<Vec<(Bytes, Option<Bytes>)>, ReadError> {
     let (mut found, mut fits) = (Vec::new(), true);
-    scan::visit(view, span, None, &mut |key, row| {
-        let bytes = deleted_bytes(&key, &row);
+    let mut held_bytes = 0;
+    scan::visit(view, &Span::new(&delete.key, &delete.range_end), None, &mut |key, row| {
+        let bytes = charged_bytes(version, delete, &key, &row);
         fits = bytes <= *bytes_left;
         *bytes_left = bytes_left.saturating_sub(bytes);
-        found.push((key, row));
+        if held_bytes <= DELETE_HELD_BYTES_MAX {
+            held_bytes += row.len();
+            found.push((key, Some(row)));
+        } else {
+            // A copy, because the key may share its memory with values.
+            found.push((Bytes::copy_from_slice(&key), None));
+        }
         Ok(if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     // A single pair always fits: it was written by one request.
@@ -145,6 +159,11 @@ impl<'a> Writer<'a> {
             let old = rows::read_header(&row)?;
             if old.modified < self.revision {
                 self.remove_current(key, &old, &row)?;
+                // A restored snapshot may have a copy in history, which no tombstone would hide.
+                let copy = keys::history(key, old.modified, Rank::Version);
+                if self.staged.get(&copy)?.is_some() {
+                    self.staged.delete(copy.into());
+                }
             }
         }
         match event {
@@ -255,7 +274,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Deletes the keys attached to a lease, in key order, until `bytes_left` is used up (see [`current_pairs`]).
+    /// Deletes the keys attached to a lease, in key order, until `bytes_left` is used up (see [`deleted_bytes`]).
     /// Returns their number, and whether all were deleted.
     pub(crate) fn delete_attached(&mut self, id: LeaseId, bytes_left: &mut usize) -> Result<(usize, bool), Fault> {
         let (from, to) = keys::attachment_bounds(id);
@@ -293,10 +312,14 @@ impl<'a> Writer<'a> {
         bytes_left: &mut usize,
         budget: &mut Budget,
     ) -> Result<DeleteResult, ReadError> {
-        let found = current_pairs(self.staged, &Span::new(&delete.key, &delete.range_end), bytes_left)?;
+        let found = current_pairs(self.staged, self.version, delete, bytes_left)?;
         let deleted = found.len() as i64;
         let mut prev_kvs = Vec::new();
         for (key, row) in found {
+            let row = match row {
+                Some(row) => row,
+                None => scan::point(self.staged, &key, None)?.expect("a key that was found is deleted only once"),
+            };
             let header = rows::read_header(&row)?;
             if delete.prev_kv && budget.is_open() {
                 let kv = rows::key_value(key.clone(), &header, &row);
@@ -315,7 +338,17 @@ impl<'a> Writer<'a> {
             let kv = KeyValue { key: key.clone(), mod_revision: Revision(self.revision), ..KeyValue::default() };
             self.events.get_or_insert_default().push(Event { kind: EventKind::Delete, kv, prev_kv });
         }
-        self.staged.put(keys::history(&key, header.modified, self.rank(header)).into(), row.clone());
+        let rank = self.rank(header);
+        let history_key = Bytes::from(keys::history(&key, header.modified, rank));
+        if rank == Rank::Version {
+            self.staged.put_deleted(history_key, row.clone(), &keys::current(&key));
+        } else {
+            self.staged.put(history_key, row.clone());
+        }
+        if self.staged.has_deferred() {
+            // They would hold the deferred values. Watches read the changes of this batch from history.
+            self.events = None;
+        }
         self.write_tombstone(&key, header.modified);
         self.remove_current(&key, header, &row)
     }

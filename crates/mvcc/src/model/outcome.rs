@@ -46,6 +46,17 @@ pub struct Event {
     pub prev_kv: Option<KeyValue>,
 }
 
+impl Event {
+    /// The size of the previous value, if this is a delete that has one.
+    #[must_use]
+    pub fn deleted_value_bytes(&self) -> Option<usize> {
+        match self.kind {
+            EventKind::Put => None,
+            EventKind::Delete => self.prev_kv.as_ref().map(|kv| kv.value.len()),
+        }
+    }
+}
+
 /// Everything that happened at one revision, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {

@@ -17,7 +17,8 @@ pub enum Reject {
     KeyTooLong,
     /// A request that would delete more than [`DELETE_BYTES_MAX`](base::limits::DELETE_BYTES_MAX) at one revision. Not
     /// known to etcd.
-    #[error("etcdserver: too much to delete at once: at most {} MiB are possible, delete smaller ranges",
+    #[error("etcdserver: too much to delete at once: at most {} MiB are possible, delete smaller ranges, as \
+        `sinew del --in-parts` does, or omit prev_kv",
         base::limits::DELETE_BYTES_MAX >> 20)]
     TooMuchToDelete,
     /// A transaction over several partitions that would read more than

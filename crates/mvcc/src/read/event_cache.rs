@@ -10,12 +10,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use base::{Fault, GroupId, Revision};
+use base::{Fault, GroupId, Revision, limits};
 use bytes::Bytes;
 
 use crate::model::outcome::EventKind;
 use crate::model::reject::ReadError;
-use crate::read::history::{EventBudget, EventPage, EventQuery, append, complete, readable_state};
+use crate::read::history::{
+    DeletedValues, EventBudget, EventPage, EventQuery, append, complete, end_before, readable_state,
+};
 use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::rows::{self, EventRow};
@@ -26,8 +28,11 @@ const BYTES_MAX: usize = 16 * 1024 * 1024;
 const BLOCK_OVERHEAD_BYTES: usize = 512;
 
 /// The events that the watches of one member have recently read.
-#[derive(Debug, Default)]
-pub struct EventCache(Mutex<Blocks>);
+#[derive(Debug)]
+pub struct EventCache {
+    blocks: Mutex<Blocks>,
+    deleted_bytes_max: fn() -> usize,
+}
 
 #[derive(Debug, Default)]
 struct Blocks {
@@ -56,7 +61,20 @@ struct Entry {
     key: Range<usize>,
 }
 
+impl Default for EventCache {
+    fn default() -> Self {
+        Self::new(|| limits::RESPONSE_BYTES_MAX)
+    }
+}
+
 impl EventCache {
+    /// An empty cache. `deleted_bytes_max` returns the present limit for the previous values that the deletes of one
+    /// revision have in a page; see [`events_where`](crate::read::history::events_where).
+    #[must_use]
+    pub fn new(deleted_bytes_max: fn() -> usize) -> Self {
+        Self { blocks: Mutex::default(), deleted_bytes_max }
+    }
+
     /// Like [`events`](crate::events), but a page also continues through cached events, of which only those that it
     /// returns count against the budget. `partitions` identifies what `view` shows; an empty list is the whole cluster.
     pub fn events(
@@ -70,6 +88,7 @@ impl EventCache {
         let mut page = EventPage { changes: Vec::new(), next: query.from, current: state.revision };
         let is_full = |events, bytes| events >= budget.events_max.max(1) || bytes >= budget.bytes_max.max(1);
         let (mut events, mut bytes, mut has_read) = (0, 0, false);
+        let mut deleted = DeletedValues::new((self.deleted_bytes_max)());
         while page.next <= state.revision && !is_full(events, bytes) {
             let start = (Arc::clone(&partitions), page.next);
             let block = match self.find(&start) {
@@ -90,6 +109,9 @@ impl EventCache {
                 }
                 let row = EventRow { kind: entry.kind, replaced: entry.replaced, key: Bytes::copy_from_slice(key) };
                 let event = complete(view, entry.revision, row, query.prev_kv, state.compacted)?;
+                if !deleted.admit(&event) {
+                    return end_before(page, query, entry.revision);
+                }
                 bytes += append(&mut page.changes, entry.revision, event);
                 events += 1;
             }
@@ -123,7 +145,7 @@ impl EventCache {
 
     fn blocks(&self) -> MutexGuard<'_, Blocks> {
         // A panic cannot leave a block half written.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.blocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -92,14 +92,18 @@ pub struct EventPage {
 
 /// The events from `query.from` on. Starting at the floor is allowed, below it is [`Reject::Compacted`].
 pub fn events(view: &dyn View, query: &EventQuery, budget: EventBudget) -> Result<EventPage, ReadError> {
-    events_where(view, query, budget, |_| true)
+    events_where(view, query, budget, usize::MAX, |_| true)
 }
 
 /// Like [`events`], but only for the keys of the query that `is_wanted` accepts.
+///
+/// A page ends before a revision whose deletes have more than `deleted_bytes_max` of previous values. If that revision
+/// is `query.from`, the result is [`Reject::TooMuchToRead`].
 pub fn events_where(
     view: &dyn View,
     query: &EventQuery,
     budget: EventBudget,
+    deleted_bytes_max: usize,
     is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<EventPage, ReadError> {
     let state = readable_state(view, query)?;
@@ -111,6 +115,7 @@ pub fn events_where(
     let (from, to) = keys::event_bounds(query.from.0, 0, state.revision.0);
     let (mut seen, mut bytes) = (0usize, 0usize);
     let mut revision_seen = None;
+    let mut deleted = DeletedValues::new(deleted_bytes_max);
     for found in view.scan(from, to) {
         let (row_key, row) = found?;
         let (revision, _) = keys::read_event(&row_key)?;
@@ -127,8 +132,46 @@ pub fn events_where(
             continue;
         }
         let event = complete(view, revision, event, query.prev_kv, state.compacted)?;
+        if !deleted.admit(&event) {
+            return end_before(page, query, revision);
+        }
         bytes += append(&mut page.changes, revision, event);
     }
+    Ok(page)
+}
+
+/// Limits the previous values of the deletes of each revision. Nothing else does, since a delete of any size is atomic.
+pub(super) struct DeletedValues {
+    revision: Revision,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl DeletedValues {
+    pub(super) const fn new(bytes_max: usize) -> Self {
+        Self { revision: Revision(0), bytes: 0, bytes_max }
+    }
+
+    /// Counts the next event, and returns whether it may be added. The last one may exceed the limit.
+    pub(super) fn admit(&mut self, event: &Event) -> bool {
+        let Some(bytes) = event.deleted_value_bytes() else { return true };
+        if self.revision != event.kv.mod_revision {
+            self.revision = event.kv.mod_revision;
+            self.bytes = 0;
+        }
+        let fits = self.bytes <= self.bytes_max;
+        self.bytes += bytes;
+        fits
+    }
+}
+
+/// Ends a page before a revision that is too large, unless it would then cover nothing.
+pub(super) fn end_before(mut page: EventPage, query: &EventQuery, revision: Revision) -> Result<EventPage, ReadError> {
+    if revision == query.from {
+        return Err(Reject::TooMuchToRead.into());
+    }
+    page.changes.retain(|change| change.revision < revision);
+    page.next = revision;
     Ok(page)
 }
 

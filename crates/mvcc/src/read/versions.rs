@@ -2,7 +2,7 @@
 //! compaction floor.
 //!
 //! Invariant: the versions visited depend neither on the progress of the sweep nor on later writes: a version is the
-//! same whether it is a current row or a history row.
+//! same whether it is a current row, a history row, or both.
 
 use base::Fault;
 use bytes::Bytes;
@@ -23,19 +23,24 @@ pub(crate) fn visit_versions(
     let (from, to) = keys::current_bounds(&Span::all());
     let mut current = view.scan(from, to);
     let (from, to) = keys::history_bounds(&Span::all());
-    let mut past = view.scan(from, to);
-    let (mut next_current, mut next_past) = (take_current(&mut current)?, take_past(&mut past)?);
+    let mut past_rows = view.scan(from, to);
+    let (mut next_current, mut next_past) = (take_current(&mut current)?, take_past(&mut past_rows)?);
     let mut window = Window { floor, at, at_floor: None, each };
     loop {
         // A key's history comes before its current row.
         let is_past = match (&next_current, &next_past) {
             (None, None) => break,
+            // A large delete has copied the current row ahead of its batch.
+            (Some((current, _)), Some((past, _))) if past == current => {
+                next_past = take_past(&mut past_rows)?;
+                continue;
+            }
             (Some((current, _)), Some((past, _))) => past.key <= current.key,
             (current, _) => current.is_none(),
         };
         if is_past {
             window.visit(next_past.take());
-            next_past = take_past(&mut past)?;
+            next_past = take_past(&mut past_rows)?;
         } else {
             window.visit(next_current.take());
             next_current = take_current(&mut current)?;

@@ -131,7 +131,7 @@ pub(crate) enum Rank {
 }
 
 /// A history row key, read.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct HistoryKey {
     pub(crate) key: Bytes,
     pub(crate) revision: i64,

@@ -3,12 +3,13 @@
 //! Invariant: the layout is a stored format, specified in `docs/formats/mvcc.md`.
 //!
 //! `keys` and `rows` define the layout, and `quota` what a row counts for. `sweep` deletes history after a compaction.
-//! `scan_limit` interrupts long scans.
+//! `history_copies` writes the history of a large delete in steps. `scan_limit` interrupts long scans.
 
 pub(crate) mod by_kind;
 pub mod cluster_version;
 pub mod engine;
 pub mod group_prefix;
+pub mod history_copies;
 pub(crate) mod keys;
 pub mod quota;
 pub(crate) mod retired;

@@ -3,13 +3,14 @@
 //! Invariant: reading through it is the same as reading an engine to which the rows had been written. Later commands
 //! of a batch, and later operations of a transaction, read through it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use base::Fault;
 use bytes::Bytes;
 
 use crate::store::engine::{Batch, Engine as _, MemEngine, Scan, View, bounds_cross};
+use crate::store::history_copies::{HistoryCopies, original};
 use crate::store::retired::{Retired, is_discarded};
 
 /// The memory of a staged row beside its key and value.
@@ -20,16 +21,29 @@ pub(crate) struct Staged {
     view: Box<dyn View>,
     rows: BTreeMap<Bytes, Option<Bytes>>,
     bytes: usize,
+    deferred: Deferred,
+}
+
+/// The history rows of deleted versions that are not held in memory.
+#[derive(Default)]
+struct Deferred {
+    /// Their keys. The view has each as a current row.
+    row_keys: BTreeSet<Bytes>,
+    /// Whether there have been any.
+    has_begun: bool,
+    /// Rows are deferred once `deleted_bytes` exceeds this; never if it is `None`.
+    held_bytes_max: Option<usize>,
+    deleted_bytes: usize,
 }
 
 impl Staged {
     pub(crate) fn new(view: Box<dyn View>) -> Self {
-        Self { view, rows: BTreeMap::new(), bytes: 0 }
+        Self { view, rows: BTreeMap::new(), bytes: 0, deferred: Deferred::default() }
     }
 
     /// The view as it would be after the batch.
     pub(crate) fn with(view: Box<dyn View>, batch: Batch) -> Self {
-        Self { view, rows: batch.rows.into_iter().collect(), bytes: 0 }
+        Self { view, rows: batch.rows.into_iter().collect(), bytes: 0, deferred: Deferred::default() }
     }
 
     /// The number of rows that are written or deleted.
@@ -37,7 +51,7 @@ impl Staged {
         self.rows.len()
     }
 
-    /// The memory of the writes since its creation, including those that were overwritten.
+    /// The size of the writes since its creation, including those that were overwritten or deferred.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -50,6 +64,35 @@ impl Staged {
     pub(crate) fn delete(&mut self, key: Bytes) {
         self.bytes += ROW_BYTES + key.len();
         self.rows.insert(key, None);
+    }
+
+    /// See [`Apply::defer_history`](crate::Apply::defer_history).
+    pub(crate) const fn defer_history(&mut self, held_bytes_max: usize) {
+        self.deferred.held_bytes_max = Some(held_bytes_max);
+    }
+
+    /// Whether a history row has been deferred, even if it has been taken since.
+    pub(crate) const fn has_deferred(&self) -> bool {
+        self.deferred.has_begun
+    }
+
+    pub(crate) fn take_history_copies(&mut self) -> HistoryCopies {
+        HistoryCopies(std::mem::take(&mut self.deferred.row_keys))
+    }
+
+    /// Writes or defers the history row of a version that is about to be deleted from the row `current_key`.
+    pub(crate) fn put_deleted(&mut self, history_key: Bytes, row: Bytes, current_key: &[u8]) {
+        let deferred = &mut self.deferred;
+        let is_full = deferred.held_bytes_max.is_some_and(|bytes_max| deferred.deleted_bytes > bytes_max);
+        deferred.deleted_bytes += row.len();
+        // A version that this batch has written cannot be copied from the view.
+        if is_full && !self.rows.contains_key(current_key) {
+            self.bytes += ROW_BYTES + history_key.len() + row.len();
+            deferred.row_keys.insert(history_key);
+            deferred.has_begun = true;
+        } else {
+            self.put(history_key, row);
+        }
     }
 
     /// Writes rows; `None` deletes one.
@@ -72,19 +115,41 @@ impl Staged {
     /// Hides the rows that a retired store discards, and drops the changes to them. The sweep deletes those that exist.
     pub(crate) fn hide_keys(&mut self) {
         self.rows.retain(|row_key, _| !is_discarded(row_key));
+        self.deferred.row_keys.clear();
         let view = std::mem::replace(&mut self.view, MemEngine::new().view());
         self.view = Box::new(Retired(view));
     }
 
     pub(crate) fn into_batch(self) -> Batch {
+        let left = self.deferred.row_keys.len();
+        assert!(left == 0, "a batch ends although {left} deferred history rows were not taken");
         Batch { rows: self.rows.into_iter().collect() }
+    }
+
+    /// The rows of the view, and the deferred ones.
+    fn scan_below(&self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'_> {
+        let deferred = &self.deferred.row_keys;
+        if deferred.is_empty() {
+            return self.view.scan(from, to);
+        }
+        // Their values are read after the merge, whose upper source cannot fail.
+        let upper = deferred.range::<Bytes, _>((from.clone(), to.clone())).map(|key| (key.clone(), Some(Bytes::new())));
+        let read = move |found: Result<(Bytes, Bytes), Fault>| -> Result<(Bytes, Bytes), Fault> {
+            let (key, row) = found?;
+            let row = if deferred.contains(&key) { original(&*self.view, &key)? } else { row };
+            Ok((key, row))
+        };
+        Box::new(Merge::new(upper, self.view.scan(from, to)).map(read))
     }
 }
 
 impl View for Staged {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        match self.rows.get(key) {
-            Some(staged) => Ok(staged.clone()),
+        if let Some(staged) = self.rows.get(key) {
+            return Ok(staged.clone());
+        }
+        match self.deferred.row_keys.get(key) {
+            Some(row_key) => original(&*self.view, row_key).map(Some),
             None => self.view.get(key),
         }
     }
@@ -95,11 +160,7 @@ impl View for Staged {
         }
         let upper =
             self.rows.range::<Bytes, _>((from.clone(), to.clone())).map(|(key, row)| (key.clone(), row.clone()));
-        let lower = self.view.scan(from, to);
-        Box::new(Merge {
-            upper: Ends { rest: upper, front: None, back: None },
-            lower: Ends { rest: lower, front: None, back: None },
-        })
+        Box::new(Merge::new(upper, self.scan_below(from, to)))
     }
 }
 
@@ -131,6 +192,15 @@ impl<I: DoubleEndedIterator> Ends<I> {
 struct Merge<'a, U: Iterator> {
     upper: Ends<U>,
     lower: Ends<Scan<'a>>,
+}
+
+impl<'a, U: Iterator> Merge<'a, U> {
+    fn new(upper: U, lower: Scan<'a>) -> Self {
+        Self {
+            upper: Ends { rest: upper, front: None, back: None },
+            lower: Ends { rest: lower, front: None, back: None },
+        }
+    }
 }
 
 /// Which source has the next row.

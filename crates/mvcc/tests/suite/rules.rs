@@ -7,6 +7,7 @@ mod counts;
 mod groups;
 mod history;
 mod import;
+mod large_deletes;
 mod lease_copies;
 mod leases;
 mod members;

@@ -520,6 +520,18 @@ impl LsmEngine {
         self.store().ledger.lock().sizes()
     }
 
+    /// Runs `write`, which moves rows in several batches. [`Self::group_sizes`] follows no survey until all of them are
+    /// flushed, because it would count the rows twice. Calls must not overlap.
+    pub fn keeping_sizes<T>(&self, write: impl FnOnce() -> T) -> T {
+        let store = self.store();
+        store.ledger.lock().flushed_buffers_min = u64::MAX;
+        let written = write();
+        store.seal();
+        let sealed_buffers = store.sealed_buffers();
+        store.ledger.lock().flushed_buffers_min = sealed_buffers;
+        written
+    }
+
     /// The directory.
     #[must_use]
     pub fn root(&self) -> &Path {

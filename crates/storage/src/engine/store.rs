@@ -284,6 +284,11 @@ impl Store {
         snapshots.sealed_buffers - snapshots.layers.sealed.len() as u64
     }
 
+    /// The buffers below this number are sealed.
+    pub(super) fn sealed_buffers(&self) -> u64 {
+        self.snapshots.lock().sealed_buffers
+    }
+
     /// Seals the active buffer, between batches.
     pub(super) fn seal(&self) {
         let _writer = self.writer.lock();

@@ -188,6 +188,8 @@ pub(super) struct Ledger {
     surveyed: GroupSizes,
     /// By the number of the write buffer.
     added: BTreeMap<(u64, Space), GroupSize>,
+    /// A survey is ignored unless the buffers below this number are flushed.
+    pub(super) flushed_buffers_min: u64,
 }
 
 impl Ledger {
@@ -212,6 +214,9 @@ impl Ledger {
 
     /// Records the sizes of the tables, which have the rows of the buffers below this number.
     pub(super) fn surveyed(&mut self, sizes: GroupSizes, flushed_buffers: u64) {
+        if flushed_buffers < self.flushed_buffers_min {
+            return;
+        }
         self.surveyed = sizes;
         self.added = self.added.split_off(&(flushed_buffers, Space::FIRST));
     }

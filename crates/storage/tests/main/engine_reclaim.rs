@@ -218,3 +218,27 @@ mod soak {
         }
     }
 }
+
+#[test]
+fn rows_that_move_in_several_batches_do_not_count_twice() {
+    let directory = memory_directory();
+    let engine = LsmEngine::open(directory.path(), OPTIONS).expect("an engine");
+    let write = |rows: Vec<(Bytes, Option<Bytes>)>| engine.write(Batch { rows }).expect("a write");
+    let measure = || {
+        engine.flush_all().expect("a flush");
+        while !engine.survey() {}
+        engine.group_sizes().values().map(|size| size.bytes()).sum::<u64>()
+    };
+    let value = || Some(Bytes::from(vec![7; 200]));
+    let history_key = |number: u64| Bytes::from(format!("h{number:04}\0\x01\0\0\0\0\0\0\0\x02\x02"));
+    write((0..KEYS).map(|number| (key(0, 'c', number), value())).collect());
+    let before = measure();
+    engine.keeping_sizes(|| {
+        write((0..KEYS).map(|number| (history_key(number), value())).collect());
+        assert_eq!(measure(), before);
+        write((0..KEYS).map(|number| (key(0, 'c', number), None)).collect());
+    });
+    assert!(measure().abs_diff(before) < before / 4);
+    write((0..KEYS).map(|number| (history_key(number), None)).collect());
+    assert!(measure() < before / 4, "surveys count again");
+}

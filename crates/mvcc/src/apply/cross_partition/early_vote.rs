@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use base::planted::{Defect, planted};
-use base::{Fault, Threshold};
+use base::{ClusterVersion, Fault, Threshold};
 use txn::VoteKind;
 
 use super::earlier_writes::EarlierWrites;
@@ -39,6 +39,7 @@ impl EarlyVote {
 pub(crate) fn early_vote(
     view: &dyn View,
     state: &State,
+    version: ClusterVersion,
     part: &Part,
     earlier: &EarlierWrites<'_>,
     fails_early: bool,
@@ -65,7 +66,7 @@ pub(crate) fn early_vote(
     });
     let part = narrowed.as_ref().unwrap_or(part);
     let Some(pending_bytes) = pending_bytes(part, earlier, &dead) else { return Ok(None) };
-    let mut evaluation = Evaluation { compared, ..evaluate_ops(view, state, part)? };
+    let mut evaluation = Evaluation { compared, ..evaluate_ops(view, state, version, part)? };
     if pending_bytes == 0 || planted(Defect::EarlyPairsReturned) {
         return Ok(Some(EarlyVote { evaluation, kind: VoteKind::Complete, narrowed }));
     }

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use base::codec::put_varint;
-use base::{DecodeError, Fault, LeaseId, Reader, Revision, Threshold, limits};
+use base::{ClusterVersion, DecodeError, Fault, LeaseId, Reader, Revision, Threshold, limits};
 use bytes::Bytes;
 
 use super::part::{Part, failure_of, success_of};
 use crate::apply::txn::{check_put, check_range, needs_existing};
+use crate::apply::writer::charged_bytes;
 use crate::model::command::{DeleteRange, Op, Put, RangeRequest, SortTarget};
 use crate::model::outcome::KeyValue;
 use crate::model::reject::{ReadError, Reject};
@@ -21,7 +22,7 @@ use crate::read::range::stored_bytes;
 use crate::read::scan;
 use crate::read::stream::RangeStream;
 use crate::store::engine::View;
-use crate::store::rows::{self, deleted_bytes};
+use crate::store::rows;
 use crate::store::state::State;
 
 /// What one partition read and compared.
@@ -153,7 +154,12 @@ impl Evaluation {
 }
 
 /// Reads and compares everything that the part touches. `state` is the state just before the transaction.
-pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Evaluation, Fault> {
+pub(crate) fn evaluate(
+    view: &dyn View,
+    state: &State,
+    version: ClusterVersion,
+    part: &Part,
+) -> Result<Evaluation, Fault> {
     if part.is_unauthorized {
         return Ok(Evaluation::refusing(part, Reject::OldAuthRevision));
     }
@@ -162,7 +168,7 @@ pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Ev
         let (found, holds) = compare::evaluate(view, compare)?;
         compared.push(Compared { number: *number, level: *level, found, holds });
     }
-    Ok(Evaluation { compared, ..evaluate_ops(view, state, part)? })
+    Ok(Evaluation { compared, ..evaluate_ops(view, state, version, part)? })
 }
 
 /// Adds the pairs to the evaluation of an early vote, just before the part writes. The vote has checked everything that
@@ -170,12 +176,16 @@ pub(crate) fn evaluate(view: &dyn View, state: &State, part: &Part) -> Result<Ev
 pub(crate) fn complete(
     view: &dyn View,
     state: &State,
+    version: ClusterVersion,
     part: &Part,
     chosen: &Chosen,
     early: Evaluation,
 ) -> Result<Evaluation, Fault> {
-    let mut evaluator =
-        Evaluator { bytes_left: usize::MAX, delete_bytes_left: usize::MAX, ..Evaluator::new(view, state, part) };
+    let mut evaluator = Evaluator {
+        bytes_left: usize::MAX,
+        delete_bytes_left: usize::MAX,
+        ..Evaluator::new(view, state, version, part)
+    };
     for (list, op) in part.ops.iter().filter(|(list, _)| chosen.contains(*list)) {
         let seen = match op {
             Op::Range(range) if range.revision.0 <= 0 => {
@@ -195,8 +205,13 @@ pub(crate) fn complete(
 }
 
 /// [`evaluate`] without the compares.
-pub(super) fn evaluate_ops(view: &dyn View, state: &State, part: &Part) -> Result<Evaluation, Fault> {
-    let mut evaluator = Evaluator::new(view, state, part);
+pub(super) fn evaluate_ops(
+    view: &dyn View,
+    state: &State,
+    version: ClusterVersion,
+    part: &Part,
+) -> Result<Evaluation, Fault> {
+    let mut evaluator = Evaluator::new(view, state, version, part);
     for (list, op) in &part.ops {
         let seen = match op {
             Op::Range(range) => evaluator.range(range),
@@ -220,6 +235,7 @@ pub(super) fn evaluate_ops(view: &dyn View, state: &State, part: &Part) -> Resul
 struct Evaluator<'a> {
     view: &'a dyn View,
     state: &'a State,
+    version: ClusterVersion,
     counts_only: bool,
     /// The spans that earlier operations delete, if their lists run.
     deleted: Vec<(u32, Span)>,
@@ -230,10 +246,11 @@ struct Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    fn new(view: &'a dyn View, state: &'a State, part: &Part) -> Self {
+    fn new(view: &'a dyn View, state: &'a State, version: ClusterVersion, part: &Part) -> Self {
         Self {
             view,
             state,
+            version,
             counts_only: part.counts_only,
             deleted: Vec::new(),
             bytes_left: Threshold::FoundBytes.get(),
@@ -276,9 +293,10 @@ impl<'a> Evaluator<'a> {
 
     fn delete(&mut self, list: u32, delete: &DeleteRange) -> Result<(), ReadError> {
         let span = Span::new(&delete.key, &delete.range_end);
+        let version = self.version;
         let (bytes_left, mut fits, mut count) = (&mut self.delete_bytes_left, true, 0);
         scan::visit(self.view, &span, None, &mut |key, row| {
-            let bytes = deleted_bytes(&key, &row);
+            let bytes = charged_bytes(version, delete, &key, &row);
             fits = bytes <= *bytes_left || count == 0;
             *bytes_left = bytes_left.saturating_sub(bytes);
             count += 1;

@@ -37,7 +37,7 @@ pub(super) fn txn(
         return Err(reject.into());
     }
     let path = Path::choose(&store.rows, txn)?;
-    path.check(&store.rows, store.state())?;
+    path.check(&store.rows, store.state(), store.version)?;
     let result = store.write(|writer| run(writer, &path, budget))?;
     if let Some(record) = path.record() {
         commits::record(store, record)?;

@@ -71,6 +71,7 @@ use crate::read::key_counts::Buckets;
 use crate::read::usage::Usage;
 use crate::store::engine::{Batch, Engine, View};
 use crate::store::group_prefix::Space;
+use crate::store::history_copies::HistoryCopies;
 use crate::store::keys;
 use crate::store::state::{State, mark, state};
 use cluster::Settings;
@@ -171,7 +172,7 @@ impl Machine {
     }
 
     /// Whether the last batch, which began at revision `before`, has omitted changes because too many had to wait for a
-    /// prepared transaction.
+    /// prepared transaction, or because it has [deferred history](Apply::defer_history).
     #[must_use]
     pub fn has_dropped_changes(&self, before: Revision) -> bool {
         before < self.held_back.dropped_through.min(self.state.revision)
@@ -238,6 +239,20 @@ impl Apply<'_> {
     /// From now on collects the changes of each command for [`finish`](Self::finish).
     pub fn keep_changes(&mut self) {
         self.store.keep_changes();
+    }
+
+    /// Once the batch has deleted more than `held_bytes_max` of values, it leaves out the history rows of further ones,
+    /// and [drops its changes](Machine::has_dropped_changes). The caller must take and write the
+    /// [copies](Self::take_history_copies). The responses and the resulting store are the same.
+    ///
+    /// A store that other members compare or receive may do so from [`ClusterVersion::LARGE_DELETES`] on.
+    pub fn defer_history(&mut self, held_bytes_max: usize) {
+        self.store.rows.defer_history(held_bytes_max);
+    }
+
+    /// The [deferred](Self::defer_history) rows. Call this after the last command, and write them before the batch.
+    pub fn take_history_copies(&mut self) -> HistoryCopies {
+        self.store.rows.take_history_copies()
     }
 
     /// From now on collects how each write changes the usage of its key.
@@ -334,7 +349,7 @@ impl Apply<'_> {
     }
 
     /// Whether the batch should end before another command. The size of a command does not show what it needs: every
-    /// pair that it replaces or deletes moves to history, and stays in memory until the batch is written.
+    /// pair that it replaces or deletes moves to history, and may stay in memory until the batch is written.
     #[must_use]
     pub fn is_full(&self) -> bool {
         Threshold::BatchBytes.is_exceeded_by(self.store.rows.bytes())

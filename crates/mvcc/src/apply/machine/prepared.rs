@@ -96,9 +96,14 @@ impl HeldBack {
         let released: Vec<_> = std::mem::replace(&mut self.changes, later).into_values().collect();
         self.bytes -= released.iter().map(Change::memory_bytes).sum::<usize>();
         if self.bytes > HELD_BACK_BYTES_MAX {
-            *self = Self { dropped_through: state.newest(), ..Self::default() };
+            self.drop_all(state);
         }
         released
+    }
+
+    /// Drops the changes that the store has so far.
+    pub(super) fn drop_all(&mut self, state: &State) {
+        *self = Self { dropped_through: state.newest(), ..Self::default() };
     }
 }
 

@@ -222,7 +222,10 @@ impl StagedStore {
         let mut changes = changes.unwrap_or_default();
         // A transaction that finished in this batch may have written at a lower revision than earlier commands.
         let is_in_order = changes.is_sorted_by_key(|change| change.revision);
-        if !(prepared.is_empty() && held_back.is_empty() && is_in_order) {
+        if rows.has_deferred() {
+            changes.clear();
+            held_back.drop_all(&state);
+        } else if !(prepared.is_empty() && held_back.is_empty() && is_in_order) {
             changes = held_back.release(changes, &state);
         }
         Finished { batch: rows.into_batch(), changes, state, prepared }

@@ -280,7 +280,7 @@ impl Store for Participant<'_> {
         if let Some(reject) = commits::refusal(self.store, self.settings, part.record(), self.store.state().revision)? {
             return Ok(Evaluation::refusing(&part, reject).encode());
         }
-        Ok(cross_partition::evaluate(&self.store.rows, self.store.state(), &part)?.encode())
+        Ok(cross_partition::evaluate(&self.store.rows, self.store.state(), self.store.version, &part)?.encode())
     }
 
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {

@@ -3,9 +3,13 @@
 
 use std::sync::Arc;
 
-use base::{GroupId, LeaseId, NodeId, Revision};
+use base::limits::DELETE_BYTES_MAX;
+use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
 use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, Part, choose_branches, split};
-use mvcc::{Command, Compare, CompareResult, CompareTarget, LeaseInstance, LeaseStep, MemEngine, Op, Put, Reject, Txn};
+use mvcc::{
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, LeaseInstance, LeaseStep, MemEngine, Op, Put, Reject,
+    Txn,
+};
 use txn::{CommitProtocol, Entry, Footprint, Isolation, Outcome, Prepare, TxnId, Vote, VoteKind};
 
 use super::commit_records::{record, recorded, settle};
@@ -187,6 +191,25 @@ fn a_vote_waits_if_an_earlier_write_decides_whether_it_reads_too_much() {
             assert_eq!(queue.reject(9), (value == large).then_some(Reject::TooMuchToRead));
         }
     }
+}
+
+#[test]
+fn a_vote_counts_deleted_values_only_with_prev_kv_or_below_version_6() {
+    let mut queue = Queue::new();
+    let value = "v".repeat(1 << 20);
+    for number in 0..=DELETE_BYTES_MAX >> 20 {
+        queue.0.apply_at(2 + number as i64, put(&format!("k{number}"), &value));
+    }
+    let refused = Some(Reject::TooMuchToDelete);
+    for (revision, version, prev_kv, reject) in
+        [(200, 5, false, refused), (202, 6, true, refused), (204, 6, false, None)]
+    {
+        queue.0.apply(&Command::ClusterVersion(ClusterVersion(version)));
+        queue.prepare(revision, success(vec![Op::DeleteRange(DeleteRange { prev_kv, ..delete_of("k", "l") })]));
+        assert_eq!(queue.reject(revision), reject, "at {revision}");
+        queue.finish(revision, reject.is_none());
+    }
+    assert_eq!(queue.0.machine.state().keys, 0);
 }
 
 #[test]

@@ -180,7 +180,8 @@ fn texts_and_classes_are_those_clients_match_on() {
         (
             Reject::TooMuchToDelete,
             Class::InvalidArgument,
-            "etcdserver: too much to delete at once: at most 128 MiB are possible, delete smaller ranges",
+            "etcdserver: too much to delete at once: at most 128 MiB are possible, delete smaller ranges, as \
+             `sinew del --in-parts` does, or omit prev_kv",
         ),
         (Reject::UserEmpty, Class::InvalidArgument, "etcdserver: user name is empty"),
         (Reject::RoleEmpty, Class::InvalidArgument, "etcdserver: role name is empty"),

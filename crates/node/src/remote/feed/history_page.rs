@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision, limits};
-use mvcc::{Change, EventBudget, EventQuery, Joined};
+use mvcc::{Change, EventBudget, EventQuery, Joined, ReadError, Reject};
 
 use super::holder::{BUDGET, Replicas, open, read_error, unavailable};
 use super::message::{History, Part, size_of_change};
@@ -44,7 +44,18 @@ pub(super) fn read(
         }
         let view = Joined::new(vec![view], page.until).map_err(read_error)?;
         let query = EventQuery { from, ..history.query.clone() };
-        let read = replicas.event_cache().events(&[partitions[at]], &view, &query, share).map_err(read_error)?;
+        let read = replicas.event_cache().events(&[partitions[at]], &view, &query, share);
+        if matches!(read, Err(ReadError::Reject(Reject::TooMuchToRead))) {
+            // The previous values of a delete fit no response. The page ends before it, and the next reports a gap.
+            if from > history.query.from {
+                unread.insert((from, at));
+                break;
+            }
+            parts[at].through = from;
+            parts[at].changes = None;
+            continue;
+        }
+        let read = read.map_err(read_error)?;
         unread.insert((read.next, at));
         page.add(at, read.changes, bytes_max);
         if page.bytes > limits::RESPONSE_BYTES_MAX {

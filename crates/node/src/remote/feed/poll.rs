@@ -15,7 +15,7 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, GroupId, NodeId, Revision, limits};
 use bytes::Bytes;
 use mvcc::read::history::events_where;
-use mvcc::{AddedRules, EventBudget, EventQuery, Joined, Span, State};
+use mvcc::{AddedRules, EventBudget, EventQuery, Joined, ReadError, Reject, Span, State};
 
 use super::filter::Filter;
 use super::history_page;
@@ -282,7 +282,14 @@ impl Partition {
         }
         let query = EventQuery { span: Span::all(), from: Revision(self.part.through.0 + 1), prev_kv: true };
         let view = Joined::new(vec![view], complete).map_err(read_error)?;
-        let page = events_where(&view, &query, EventBudget { bytes_max, ..BUDGET }, |key| filter.contains(key));
+        let budget = EventBudget { bytes_max, ..BUDGET };
+        let page = events_where(&view, &query, budget, limits::WATCH_RECENT_BYTES_MAX, |key| filter.contains(key));
+        if matches!(page, Err(ReadError::Reject(Reject::TooMuchToRead))) {
+            // As below, without reading all of the revision.
+            self.part.through = query.from;
+            self.part.changes = None;
+            return Ok(limits::WATCH_RECENT_BYTES_MAX);
+        }
         let page = page.map_err(read_error)?;
         let bytes = page.changes.iter().map(size_of_change).sum();
         self.part.through = Revision(page.next.0 - 1);

@@ -186,7 +186,7 @@ impl Participant<'_> {
             true => EarlierWrites::default(),
             false => self.queue.earlier_writes(at.revision, footprint)?,
         };
-        early_vote(&self.store.rows, &state, part, &earlier, at.fails_early)
+        early_vote(&self.store.rows, &state, self.store.version, part, &earlier, at.fails_early)
     }
 
     fn maybe_write(
@@ -207,7 +207,8 @@ impl Participant<'_> {
         let mut closed = record.closed(Outcome::Committed { revision, branch });
         if let Some(vote) = closed.vote.as_mut().filter(|vote| vote.kind == VoteKind::Incomplete) {
             let early = decoded(QUEUED, vote.evaluation.clone(), Evaluation::decode)?;
-            vote.evaluation = complete(&self.store.rows, &self.state_before(revision), part, &chosen, early)?.encode();
+            let state = self.state_before(revision);
+            vote.evaluation = complete(&self.store.rows, &state, self.store.version, part, &chosen, early)?.encode();
             vote.kind = VoteKind::Complete;
         }
         if !cascade.due.is_empty() || self.queue.blocked_by(revision).next().is_some() {
