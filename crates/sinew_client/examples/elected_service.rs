@@ -1,0 +1,1 @@
+../../../examples/rust/elected_service.rs
