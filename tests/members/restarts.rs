@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::support::cli::Cli;
 use crate::support::cluster::{Cluster, Node, peer_url, serve, set_flag};
-use crate::support::commands::restore_words;
+use crate::support::commands::{done, done_at, restore_words};
 use crate::support::members::{NOT_ENOUGH, listed, renew, votes};
 use crate::support::ports::{free_port, unused_url};
 use crate::support::scenario::{eventually, run};
@@ -229,5 +229,62 @@ fn a_member_on_a_data_directory_of_etcd_names_the_restore_command() {
             let output = cluster.output(0);
             assert!(output.contains("data directory of etcd") && output.contains("snapshot restore"), "{output}");
         }
+    });
+}
+
+/// Starts the only member, which must exit with a message that contains `part`.
+async fn check_refused(cluster: &mut Cluster, part: &str) {
+    cluster.restart(0);
+    assert!(!cluster.wait_exit(0).await.success());
+    let output = cluster.output(0);
+    assert!(output.contains(part), "{output}");
+}
+
+#[test]
+fn a_data_directory_keeps_etcd_out_and_is_refused_with_data_of_etcd() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        let data_dir = cluster.nodes[0].data_dir.clone();
+        let guard = data_dir.join("member");
+        cluster.client(0).put("old", "1").await.expect("a put");
+        cluster.kill(0);
+        fs::create_dir_all(guard.join("snap")).expect_err("etcd cannot create its directory");
+
+        // etcd has run on a directory of release 0.5, which lacks the file.
+        fs::remove_file(&guard).expect("the file");
+        fs::create_dir_all(guard.join("snap")).expect("a directory");
+        fs::write(guard.join("snap/db"), "of etcd").expect("a file");
+        check_refused(&mut cluster, "where etcd stores its own").await;
+        assert_eq!(fs::read(guard.join("snap/db")).expect("the database"), b"of etcd");
+
+        fs::rename(&guard, data_dir.with_extension("etcd")).expect("the advice");
+        cluster.restart(0);
+        cluster.wait_ready().await;
+        assert_eq!(cluster.client(0).get("old").await.expect("a read").count, 1);
+        assert!(guard.is_file());
+    });
+}
+
+#[test]
+fn a_restored_directory_keeps_etcd_out_and_cannot_be_moved_like_that_of_etcd() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        let data_dir = cluster.nodes[0].data_dir.clone();
+        let [file, new, existing] = ["snap", "new", "existing"].map(|name| data_dir.with_extension(name));
+        let file = file.to_str().expect("a path in UTF-8");
+        done_at(&cluster, &["snapshot", "save", file]);
+        cluster.kill(0);
+        fs::create_dir(&existing).expect("a directory");
+        for target in [&new, &existing] {
+            done(&["snapshot", "restore", file, "--data-dir", target.to_str().expect("a path in UTF-8")]);
+            assert!(target.join("member").is_file(), "{}", target.display());
+        }
+
+        // This is how guides for etcd put a restored member in place.
+        fs::rename(new.join("member"), data_dir.join("member")).expect("the file");
+        check_refused(&mut cluster, "moving it restores nothing").await;
+        fs::remove_file(data_dir.join("member")).expect("the advice");
+        cluster.restart(0);
+        cluster.wait_ready().await;
     });
 }

@@ -16,7 +16,7 @@ use member::startup::initial_membership;
 use mvcc::{LimitSet, State};
 use node::backup::{BUMP_REVISION, Layout};
 use storage::disk::{publish, sync_name};
-use storage::{DataDir, FirstMembers};
+use storage::{DataDir, FirstMembers, etcd_guard};
 
 use crate::from_etcd::{self, Replay};
 use crate::input::{Format, Input, InputOptions, io, read};
@@ -134,6 +134,8 @@ fn restore_as(
     });
     let warnings = written.or_else(|fault| remove(&staging).and(Err(fault)))?;
     if target.exists() {
+        // The guard is not among the parts: removing those must never delete etcd's directory of the same name.
+        etcd_guard::place(target, incarnation)?;
         move_up(&staging, target)?;
     } else {
         publish(&staging, target)?;

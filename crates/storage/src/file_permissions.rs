@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
+use crate::etcd_guard;
 use crate::unrelated_files::is_unrelated;
 
 /// The permission bits of group and others.
@@ -30,7 +31,8 @@ pub(crate) fn tighten(root: &Path, directories: &[&str]) {
     note(root, close(root));
     let mut waiting: Vec<PathBuf> = directories.iter().map(|directory| root.join(directory)).collect();
     // The small files beside the directories. Some of the member's own are hidden.
-    let is_own = |path: &Path| !is_unrelated(path) || path.file_name().is_some_and(|name| name.as_bytes()[0] == b'.');
+    let is_hidden = |path: &Path| path.file_name().is_some_and(|name| name.as_bytes()[0] == b'.');
+    let is_own = |path: &Path| !is_unrelated(path) || is_hidden(path) || path.ends_with(etcd_guard::FILE);
     note(root, each(root, |path, is_directory| if is_directory || !is_own(&path) { Ok(()) } else { close(&path) }));
     while let Some(directory) = waiting.pop() {
         let closed = close(&directory).and_then(|()| {

@@ -8,6 +8,7 @@
 //! PEERS      the incarnations of the other nodes, see [`crate::peers`]
 //! STARTS     the latest starts of this member, see [`crate::starts`]
 //! RESERVE    space set aside for a full disk, see [`crate::free_space`]
+//! member     keeps etcd from starting here, see [`crate::etcd_guard`]
 //! wal/       the write-ahead log, or a link to it, see [`crate::wal_dir`]
 //! engine/    the state machine's rows      snapshot/  scratch space for transfers
 //! damaged/   engines that are being replaced, see [`crate::DamagedEngines`]
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
 
 use crate::disk::{Disk, OsDisk, SyncMode, create_directories, io_fault, read_file, replace_file};
+use crate::etcd_guard;
 use crate::file_permissions;
 use crate::unrelated_files::{LOST_AND_FOUND, is_unrelated};
 use crate::wal::WalIdentity;
@@ -132,7 +134,8 @@ impl DataDir {
     ///
     /// # Errors
     /// [`Fault::Refused`] if another process has the directory, or it belongs to another cluster, node, replica or
-    /// protocol, has a newer format, or is not a data directory at all. [`Fault::Corrupt`] if the identity is damaged.
+    /// protocol, has a newer format, also holds etcd's data, or is not a data directory at all. [`Fault::Corrupt`] if
+    /// the identity is damaged.
     pub fn open_or_create(path: impl Into<PathBuf>, expected: &Identity, mode: SyncMode) -> Result<Self, Fault> {
         let path = path.into();
         create_directories(&path)?;
@@ -160,6 +163,10 @@ impl DataDir {
                 (expected.clone(), false, expected.first_format())
             }
         };
+        if finished {
+            etcd_guard::refuse_replaced(&path, identity.incarnation)?;
+        }
+        etcd_guard::place(&path, identity.incarnation)?;
         for directory in DIRECTORIES {
             disk.create_dir(directory)?;
         }

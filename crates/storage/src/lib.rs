@@ -5,6 +5,7 @@
 //! - [`wal`]: the node's write-ahead log for all its groups. The only production code that attests durability.
 //! - [`engine`]: the state machine's rows in an LSM tree, without a log of its own.
 //! - [`layout`]: the data directory: its identity and its lock.
+//! - [`etcd_guard`]: keeps etcd from starting on the data directory.
 //! - [`first_members`]: the initial members of the cluster.
 //! - [`wal_dir`]: a write-ahead log on a separate disk.
 //! - [`free_space`]: reserves disk space; [`dir_watch`]: detects a data directory that disappears.
@@ -22,6 +23,7 @@ mod damaged_engines;
 pub mod dir_watch;
 pub mod disk;
 pub mod engine;
+pub mod etcd_guard;
 mod file_permissions;
 pub mod first_members;
 pub mod free_space;

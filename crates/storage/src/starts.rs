@@ -18,7 +18,7 @@ use base::{Fault, NodeId};
 
 use crate::disk::{Disk, read_file, replace_file};
 
-const FILE: &str = "STARTS";
+pub(crate) const FILE: &str = "STARTS";
 const FORMAT: &str = "sinew-starts 1";
 /// The file keeps a line for every removed member, and a member cannot start with a larger one.
 const FILE_BYTES_MAX: usize = 64 << 20;
