@@ -1,7 +1,7 @@
 //! Clusters that grow, shrink and lose nodes under a checked load.
 
 use api::sinew::v1::ListNodesResponse;
-use api::sinew::v1::node::State;
+use api::sinew::v1::node::{Role, State};
 use api::sinew::v1::partition_placement::Health;
 
 use crate::support::client::{Client, prefix_request, put};
@@ -43,6 +43,41 @@ fn assert_one_replica_per_zone(placement: &ListNodesResponse) {
 
 mod slow {
     use super::*;
+
+    /// The target shares its zone with the leader, whose vote it has to take over.
+    #[test]
+    #[ignore = "slow"]
+    fn move_leader_gives_its_target_a_vote_unless_moves_are_paused() {
+        run(async {
+            let mut cluster = Cluster::prepare(3, &["--partitions=2", "--replication-factor=3"]);
+            for (at, zone) in ZONES.into_iter().enumerate() {
+                cluster.nodes[at].flags.push(zone.to_owned());
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            let zone = ZONES[cluster.leader().await];
+            let new = cluster.join(&[zone]).await;
+            let target = listed(&cluster.settled().await, new);
+            assert_eq!(target.role(), Role::NonVoter);
+            let old = cluster.leader().await;
+            let move_leader = ["move-leader", &format!("{:x}", target.id), "--command-timeout=30s"];
+
+            cluster.succeeds(old, &["node", "pause"]).await;
+            let refused = cluster.command(old, &move_leader).await;
+            assert!(refused.code == Some(1) && refused.err.contains("moves are paused"), "{refused:?}");
+            cluster.succeeds(old, &["node", "resume"]).await;
+
+            cluster.succeeds(old, &move_leader).await;
+            assert_eq!(cluster.leader().await, new);
+            cluster
+                .wait_placement("each zone has one vote again", |placement| {
+                    let has_lost_vote = |at: usize| listed(placement, at).role() == Role::NonVoter;
+                    listed(placement, new).role() == Role::Leader
+                        && (0..3).all(|at| has_lost_vote(at) == (ZONES[at] == zone))
+                })
+                .await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]

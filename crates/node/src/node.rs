@@ -253,6 +253,7 @@ impl Node {
                 self.leases.on_request(turn, partitioned.as_deref(), group, request);
             }
             (Request::TransferLeadership { group, to }, _) => membership::transfer_leadership(turn, ticket, group, to),
+            (Request::Nominate(node), _) => self.elastic.on_nomination(turn, ticket, node),
             (Request::Reconfigure { group, change }, partitioned) => {
                 membership::reconfigure(turn, partitioned.as_deref(), ticket, group, change);
             }

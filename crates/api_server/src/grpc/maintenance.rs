@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::AlarmType;
 use api::etcdserverpb::downgrade_request::DowngradeAction;
-use base::{GroupId, NodeId, Revision};
+use base::{GroupId, NodeId, ReplicaId, Revision};
 use member::config::API_VERSION;
 use member::errors::{self, Error};
 use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
@@ -18,6 +19,10 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::snapshot::{STORAGE_VERSION, Snapshots};
+
+/// How long `MoveLeader` waits for its target to get a vote. etcdctl's own timeout is five seconds.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(4);
+const VOTE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const fn wire(kind: AlarmKind) -> AlarmType {
     match kind {
@@ -105,19 +110,35 @@ impl MaintenanceService {
         }
     }
 
-    /// Refuses a member that clients see as a voter, but that has no vote in group 0. The node checks all others.
-    fn require_voter(&self, target: NodeId) -> Result<(), Error> {
-        let membership = self.state.node_status.meta_membership();
-        let voters: Vec<NodeId> = membership.all_voters().filter_map(|id| membership.nodes.get(&id).copied()).collect();
-        if voters.contains(&target) || !self.state.node_status.look(|status| votes(status, target)) {
+    /// Gets a vote in group 0 for a member that clients see as a voter, but that has none. The node checks all others.
+    async fn ensure_vote(&self, target: NodeId) -> Result<(), Error> {
+        let is_shown_as_voter = self.state.node_status.look(|status| votes(status, target));
+        if !is_shown_as_voter || self.voters().contains(&target) {
             return Ok(());
         }
-        let voters: Vec<String> = voters.iter().map(|id| format!("{:x}", id.0)).collect();
+        self.node.nominate(target).await?;
+        let deadline = Instant::now() + VOTE_TIMEOUT;
+        while Instant::now() < deadline {
+            tokio::time::sleep(VOTE_POLL_INTERVAL).await;
+            if self.voters().contains(&target) {
+                return Ok(());
+            }
+        }
+        let voters: Vec<String> = self.voters().iter().map(|id| format!("{:x}", id.0)).collect();
         Err(Error::precondition(format!(
-            "sinew: member {:x} does not vote in group 0, so it cannot lead the cluster; choose one of {}",
+            "sinew: member {:x} does not vote in group 0, so it cannot lead the cluster. It gets no vote while it is \
+             unreachable, unhealthy, lagging or drained, or while moves are paused (see `sinew node list`); choose one \
+             of {}",
             target.0,
             voters.join(", ")
         )))
+    }
+
+    /// The voters of group 0. While they change, only those that vote both before and afterwards.
+    fn voters(&self) -> Vec<NodeId> {
+        let membership = self.state.node_status.meta_membership();
+        let stays = |id: &&ReplicaId| !membership.is_joint() || membership.outgoing.contains(*id);
+        membership.voters.iter().filter(stays).filter_map(|id| membership.nodes.get(id).copied()).collect()
     }
 
     /// Raises or clears an alarm through the log. Returns the alarm, unless it was to be cleared and was not raised.
@@ -185,7 +206,7 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
             return Err(Status::failed_precondition("etcdserver: not leader"));
         }
         let target = NodeId(request.into_inner().target_id);
-        self.require_voter(target)?;
+        self.ensure_vote(target).await?;
         if target != self.state.me {
             self.node.move_leader(Some(target)).await?;
         }

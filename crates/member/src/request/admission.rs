@@ -68,6 +68,7 @@ fn weigh(request: &Request) -> (usize, usize) {
         | Request::SkipRevisions
         | Request::Lease { .. }
         | Request::TransferLeadership { .. }
+        | Request::Nominate(_)
         | Request::Reconfigure { .. } => (1, REQUESTS_IN_FLIGHT_MAX),
     }
 }

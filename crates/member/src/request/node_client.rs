@@ -215,6 +215,14 @@ impl NodeClient {
         }
     }
 
+    /// Requests a vote in group 0 for a node that is to lead. The caller waits until the membership shows it.
+    pub async fn nominate(&self, node: NodeId) -> Result<(), Error> {
+        match self.call_voter(Request::Nominate(node)).await? {
+            Completion::Node(Response::Done) => Ok(()),
+            other => Err(other.into_error()),
+        }
+    }
+
     /// Starts a membership change. The error is the node's response, whose meaning depends on the change.
     pub(crate) async fn reconfigure(&self, change: Reconfiguration) -> Result<(), Response> {
         match self.call(Request::Reconfigure { group: GroupId::META, change }, OnLearner::Reject).await {

@@ -11,13 +11,13 @@ mod planning;
 mod reports;
 
 use base::{GroupId, NodeId, ReplicaId};
-use kernel::Status;
+use kernel::{Refusal, Status};
 use placement::admin::is_drained;
 use placement::{Intent, Report, Topology};
 
 use crate::moves;
 use crate::partitioned::Partitioned;
-use crate::protocol::{Condition, PeerMessage, Usage};
+use crate::protocol::{Condition, PeerMessage, Response, Ticket, Usage};
 use crate::turn::Turn;
 use orders::Orders;
 use planning::Planning;
@@ -55,6 +55,14 @@ impl Elastic {
         if let Some(planning) = Planning::renew(&mut self.planning, turn) {
             planning.on_report(turn.now, from, report);
         }
+    }
+
+    pub(crate) fn on_nomination(&mut self, turn: &mut Turn, ticket: Ticket, node: NodeId) {
+        let Some(planning) = Planning::renew(&mut self.planning, turn) else {
+            return turn.reply(ticket, Response::Refused(Refusal::NotLeader(turn.groups.leader(GroupId::META))));
+        };
+        planning.nominate(turn.now, node);
+        turn.reply(ticket, Response::Done);
     }
 
     /// Carries out orders, sends the report if it is due, and runs the planner.

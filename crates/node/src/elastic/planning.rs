@@ -38,6 +38,10 @@ impl Planning {
         self.planner.on_report(now, from, report);
     }
 
+    pub(super) const fn nominate(&mut self, now: Instant, node: NodeId) {
+        self.planner.nominate(now, node);
+    }
+
     /// Proposes the next topology, if there is one. Otherwise returns the next members of group 0, if they must change.
     pub(super) fn advance(&mut self, turn: &mut Turn) -> Option<Vec<Replica>> {
         let (meta, topology) = (turn.groups.get(GroupId::META)?, &*turn.config.topology);

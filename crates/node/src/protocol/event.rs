@@ -85,6 +85,9 @@ pub enum Request {
         /// The new leader; `None` for the best follower.
         to: Option<NodeId>,
     },
+    /// Have the planner give this node a vote in group 0, so that it can be made the leader. Only the leader of group 0
+    /// accepts this. It responds at once with [`crate::Response::Done`]; the membership shows whether the node got it.
+    Nominate(NodeId),
     /// Change the members of a group. Only its leader accepts this, and responds as soon as the change has started.
     /// It is refused under a managed topology, where the planner chooses the members.
     Reconfigure {

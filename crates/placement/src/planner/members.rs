@@ -5,7 +5,7 @@
 
 use base::{NodeId, ReplicaId};
 
-use crate::layout::{Observed, choose_voters, is_majority, is_removed, memberships, voters_of};
+use crate::layout::{Observed, choose_voters, is_majority, is_removed, is_serving, memberships, voters_of};
 use crate::topology::{Intent, Replica, Topology};
 
 /// Adds the nodes that are not members yet.
@@ -28,11 +28,15 @@ pub(super) fn remove_learners(topology: &Topology, members: &[Replica], observed
 }
 
 /// Promotes and demotes members, if the new voters have a live majority.
+///
+/// The `nominee` votes in addition to the chosen voters. It could not replace one: the leader may have the only vote of
+/// their zone, and must keep it to transfer the leadership.
 pub(super) fn change_voters(
     topology: &Topology,
     members: &[Replica],
     observed: &Observed,
     leader: NodeId,
+    nominee: Option<NodeId>,
 ) -> Option<Vec<Replica>> {
     let is_recorded = |member: &Replica| {
         let zone = observed.report(member.node).map(|report| &report.zone);
@@ -42,7 +46,16 @@ pub(super) fn change_voters(
     if is_paused || !members.iter().all(is_recorded) {
         return None;
     }
-    let voters = choose_voters(topology, members, observed, Some(leader));
+    let mut voters = choose_voters(topology, members, observed, Some(leader));
+    let may_lead = |node: &NodeId| {
+        let is_member = members.iter().any(|member| member.node == *node);
+        is_member && topology.nodes.get(node).is_some_and(|it| is_serving(it) && observed.is_ready(*node, it))
+    };
+    if let Some(node) = nominee.filter(may_lead)
+        && !voters.contains(&node)
+    {
+        voters.push(node);
+    }
     let next: Vec<Replica> = members.iter().map(|it| Replica { is_voter: voters.contains(&it.node), ..*it }).collect();
     (next != members && observed.has_majority(voters)).then_some(next)
 }

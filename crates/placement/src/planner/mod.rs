@@ -66,6 +66,9 @@ pub struct Planner {
     reviewed: Option<(Instant, Conditions)>,
     /// Since when a running node could have been taken out of group 0.
     departure: Option<Instant>,
+    /// The node that is to become the leader of group 0, and when it was nominated.
+    nomination: Option<(NodeId, Instant)>,
+    request_timeout: Duration,
 }
 
 /// What the targets and the preferred leaders depend on, apart from sizes and loads.
@@ -100,7 +103,15 @@ impl Planner {
             load: Load::new(now),
             reviewed: None,
             departure: None,
+            nomination: None,
+            request_timeout: timing.request_timeout,
         }
+    }
+
+    /// Gives a node an additional vote in group 0 for one request timeout, so that the leadership can be transferred to
+    /// it. If it then leads, its own planner keeps it and demotes another voter.
+    pub const fn nominate(&mut self, now: Instant, node: NodeId) {
+        self.nomination = Some((node, now));
     }
 
     /// Records the report of a node. The planner's own node reports too.
@@ -153,6 +164,8 @@ impl Planner {
         if !topology.is_managed {
             return None;
         }
+        self.nomination.take_if(|(_, since)| now.since(*since) >= self.request_timeout);
+        let nominee = self.nomination.map(|(node, _)| node);
         members::add_learners(topology, members).or_else(|| {
             let observed = self.inbox.is_complete(now, topology).then(|| self.inbox.observe(now))?;
             let remaining = members::remove_learners(topology, members, &observed);
@@ -162,7 +175,7 @@ impl Planner {
             self.departure = has_departure.then(|| self.departure.unwrap_or(now));
             remaining
                 .filter(|_| self.departure.is_none_or(|since| now.since(since) >= DEPARTURE_DELAY))
-                .or_else(|| members::change_voters(topology, members, &observed, self.leader))
+                .or_else(|| members::change_voters(topology, members, &observed, self.leader, nominee))
         })
     }
 }

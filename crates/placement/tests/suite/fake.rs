@@ -155,6 +155,10 @@ impl Fake {
         self.planner = Planner::new(self.leader, TIMING, self.now);
     }
 
+    pub(crate) fn nominate(&mut self, node: NodeId) {
+        self.planner.nominate(self.now, node);
+    }
+
     /// The voters of group 0.
     pub(crate) fn voters(&self) -> Vec<NodeId> {
         self.members.iter().filter(|member| member.is_voter).map(|member| member.node).collect()

@@ -200,3 +200,28 @@ fn a_node_that_never_starts_gets_nothing_and_a_member_without_a_record_is_adopte
     assert_eq!(fake.topology.nodes[&NodeId(9)].intent, Intent::Learn);
     assert_eq!(fake.cluster().waiting(), Some(Waiting::NotStarted(NodeId(8))));
 }
+
+#[test]
+fn a_nominee_has_an_additional_vote_until_it_leads_or_its_nomination_expires() {
+    let mut fake = Fake::settled(&["a", "b", "c"], 4, Factor::Three);
+    let nominee = fake.join("a", WEIGHT);
+    fake.settle();
+    let nominate = |fake: &mut Fake| {
+        fake.nominate(nominee);
+        fake.run(1);
+        fake.voters()
+    };
+    fake.node(nominee.0).is_healthy = false;
+    assert_eq!(nominate(&mut fake), [1, 2, 3].map(NodeId));
+    fake.node(nominee.0).is_healthy = true;
+    assert_eq!(nominate(&mut fake), [1, 2, 3, 4].map(NodeId));
+    fake.settle();
+    assert_eq!(fake.voters(), [1, 2, 3].map(NodeId));
+
+    assert_eq!(nominate(&mut fake), [1, 2, 3, 4].map(NodeId));
+    while fake.leader != nominee {
+        fake.elect();
+    }
+    fake.settle();
+    assert_eq!(fake.voters(), [2, 3, 4].map(NodeId));
+}
