@@ -53,6 +53,18 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+fn each_feature_gate_for_a_corruption_check_names_its_replacement() {
+    run(async {
+        let gates = ["--feature-gates=InitialCorruptCheck=true", "--feature-gates=CompactHashCheck=true"];
+        let output = Cluster::start_with(1, &gates).await.output(0);
+        for gate in gates {
+            let advises = |line: &str| line.contains(gate) && line.contains("use --corrupt-check-time");
+            assert!(output.lines().any(advises), "{gate}: {output}");
+        }
+    });
+}
+
+#[test]
 fn member_of_a_configuration_file_serves_on_free_ports_and_outlives_a_hangup() {
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");

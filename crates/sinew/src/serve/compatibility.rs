@@ -3,6 +3,8 @@
 //! Invariant: a flag that is unsafe to ignore (access control, choice of cluster) is an error. Any other produces a
 //! warning, with an alternative where one is useful. A value that matches what Sinew does anyway produces neither.
 
+use std::collections::BTreeMap;
+
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
@@ -13,8 +15,10 @@ enum ValueKind {
     Switch,
     /// Any text.
     Value,
+    /// A list of `NAME=BOOLEAN`, see [`GATES`]. The flag may be repeated.
+    Gates,
 }
-use ValueKind::{Switch, Value};
+use ValueKind::{Gates, Switch, Value};
 
 /// What happens when it is set.
 #[derive(Clone, Copy)]
@@ -99,7 +103,7 @@ const TABLE: &[Row] = &[
     ("memory-mlock", Switch, Warn, OFF),
     ("experimental-memory-mlock", Switch, Warn, OFF),
     ("experimental-txn-mode-write-with-shared-buffer", Switch, Warn, NONE),
-    ("feature-gates", Value, Warn, NONE),
+    ("feature-gates", Gates, Warn, NONE),
     ("downgrade-check-time", Value, Warn, NONE),
     ("experimental-downgrade-check-time", Value, Warn, NONE),
     ("next-cluster-version-compatible", Switch, Warn, OFF),
@@ -141,6 +145,16 @@ const TABLE: &[Row] = &[
     ("spread-partitions", Switch, Advise("use --replication-factor to spread partitions over the members"), OFF),
 ];
 
+/// etcd's feature gates, and the flags that they replaced in 3.6. A gate is handled like its flag.
+const GATES: &[(&str, &str)] = &[
+    ("InitialCorruptCheck", "experimental-initial-corrupt-check"),
+    ("CompactHashCheck", "experimental-compact-hash-check-enabled"),
+    ("LeaseCheckpoint", "experimental-enable-lease-checkpoint"),
+    ("LeaseCheckpointPersist", "experimental-enable-lease-checkpoint-persist"),
+    ("StopGRPCServiceOnDefrag", "experimental-stop-grpc-service-on-defrag"),
+    ("TxnModeWriteWithSharedBuffer", "experimental-txn-mode-write-with-shared-buffer"),
+];
+
 /// Adds the flags of the table to `command`, and makes it parse numbers as etcd does. The flags are hidden from
 /// `--help`, which lists only flags that have an effect.
 pub(crate) fn with_compatibility(command: Command) -> Command {
@@ -153,6 +167,11 @@ pub(crate) fn with_compatibility(command: Command) -> Command {
         };
         command.arg(match kind {
             Value => argument.action(ArgAction::Set).allow_hyphen_values(true).value_parser(check),
+            Gates => argument
+                .action(ArgAction::Append)
+                .allow_hyphen_values(true)
+                .value_parser(check)
+                .help("Ignored, with a warning for each gate. One that replaced a flag is handled like that flag"),
             Switch => argument
                 .action(ArgAction::Set)
                 .num_args(0..=1)
@@ -181,14 +200,46 @@ fn help(handling: Handling, harmless: &[&str]) -> String {
 
 /// A warning for each flag that was set to something this version does not do.
 pub(crate) fn ignored_flags(matches: &ArgMatches) -> Vec<String> {
-    let is_set = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
-    let is_significant =
-        |row: &&Row| matches.get_one::<String>(row.0).is_some_and(|value| !row.3.contains(&value.as_str()));
-    let warning = |(name, _, handling, _): &Row| match handling {
-        Advise(advice) => format!("accepted for compatibility, has no effect in this version: --{name}: {advice}"),
-        Warn | Refuse(_) => format!("accepted for compatibility, has no effect in this version: --{name}"),
-    };
-    TABLE.iter().filter(|row| is_set(row.0)).filter(is_significant).map(warning).collect()
+    let mut warnings = Vec::new();
+    for (name, kind, handling, harmless) in TABLE {
+        if matches.value_source(name) != Some(ValueSource::CommandLine) {
+            continue;
+        }
+        let mut values = matches.get_many::<String>(name).into_iter().flatten().map(String::as_str);
+        if *kind == Gates {
+            warnings.extend(ignored_gates(name, values));
+        } else if values.any(|value| !harmless.contains(&value)) {
+            warnings.push(warning(name, *handling));
+        }
+    }
+    warnings
+}
+
+/// A warning for each gate in these values of `flag`. As in etcd, the last value of a gate counts.
+fn ignored_gates<'a>(flag: &str, lists: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut gates = BTreeMap::new();
+    for setting in lists.flat_map(|list| list.split(',')).filter(|setting| !setting.trim().is_empty()) {
+        let (gate, value) = setting.split_once('=').unwrap_or((setting, ""));
+        gates.insert(gate.trim(), value.trim());
+    }
+    let mut warnings = Vec::new();
+    for (gate, value) in gates {
+        let replaced = GATES.iter().find(|(name, _)| *name == gate).map(|(_, replaced)| *replaced);
+        let row = TABLE.iter().find(|row| Some(row.0) == replaced);
+        let (handling, harmless) = row.map_or((Warn, NONE), |row| (row.2, row.3));
+        let is_harmless = connect::flags::go_bool(value).is_ok_and(|is_on| harmless.contains(&&*is_on.to_string()));
+        if !is_harmless {
+            warnings.push(warning(&format!("{flag}={gate}={value}"), handling));
+        }
+    }
+    warnings
+}
+
+fn warning(setting: &str, handling: Handling) -> String {
+    match handling {
+        Advise(advice) => format!("accepted for compatibility, has no effect in this version: --{setting}: {advice}"),
+        Warn | Refuse(_) => format!("accepted for compatibility, has no effect in this version: --{setting}"),
+    }
 }
 
 #[cfg(test)]
@@ -226,6 +277,26 @@ mod tests {
             assert!(error.contains(advice), "{arg}: {error}");
         }
         assert!(parse(&["--pre-vote=maybe"]).is_err());
+    }
+
+    #[test]
+    fn a_feature_gate_is_handled_like_the_flag_that_it_replaced() {
+        for (gate, flag) in GATES {
+            for value in ["true", "false", "1", "F"] {
+                let setting = format!("--feature-gates={gate}={value}");
+                let of_flag = parse(&[&format!("--{flag}={value}")]).expect("accepted");
+                let expected = of_flag.iter().map(|warning| warning.replace(&format!("--{flag}"), &setting));
+                assert_eq!(parse(&[&setting]), Ok(expected.collect()));
+            }
+        }
+    }
+
+    #[test]
+    fn feature_gates_accumulate_and_the_last_value_counts() {
+        let args = ["--feature-gates=CompactHashCheck=true, Unknown=true,", "--feature-gates=CompactHashCheck=false"];
+        assert_eq!(parse(&args), Ok(vec![warning("feature-gates=Unknown=true", Warn)]));
+        assert_eq!(parse(&["--feature-gates="]), Ok(vec![]));
+        assert_eq!(parse(&["--feature-gates=nonsense"]), Ok(vec![warning("feature-gates=nonsense=", Warn)]));
     }
 
     #[test]
