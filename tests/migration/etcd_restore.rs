@@ -68,6 +68,18 @@ fn a_snapshot_of_etcd_keeps_its_revisions_history_leases_and_users() {
 }
 
 #[test]
+fn the_snapshot_and_the_data_directory_of_etcd_3_6_are_restored() {
+    if has_partitions() {
+        return skip("it chooses its own partitions");
+    }
+    run(async {
+        for input in ["snapshot.db", "killed-idle"] {
+            check_restore("3.6", input, 1, &[]).await;
+        }
+    });
+}
+
+#[test]
 fn the_data_directory_of_a_stopped_etcd_is_restored_into_identical_members() {
     if has_partitions() {
         return skip("it chooses its own partitions");

@@ -1,4 +1,4 @@
-//! Reads the files that etcd 3.4 and 3.5 have made, and compares them with what etcd's API reported.
+//! Reads the files that etcd 3.4, 3.5 and 3.6 have made, and compares them with what etcd's API reported.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use mvcc::{Event, EventKind, Permission};
 use serde_json::{Value, json};
 
-use super::{UNCHECKED, VERSIONS, fixtures, read, write};
+use super::{UNCHECKED, VERSIONS, VERSIONS_BEFORE_3_6, fixtures, read, write};
 use crate::{Kind, Metadata, Options, Problem, Source, Warning, recognize};
 
 fn expected(dir: &Path) -> Value {
@@ -76,7 +76,7 @@ fn snapshots_and_complete_directories_have_what_etcd_reported_and_are_only_read(
 
 #[test]
 fn the_status_is_that_of_etcdctl() {
-    for version in VERSIONS {
+    for version in VERSIONS_BEFORE_3_6 {
         let dir = fixtures(version);
         let status = Source::open(&dir.path().join("snapshot.db"), &Options::default()).unwrap().status().unwrap();
         let status = json!({
@@ -148,7 +148,7 @@ fn a_separate_log_must_be_named_and_must_be_the_members_own() {
 
 #[test]
 fn v2_keys_are_reported_from_the_v2_store_and_from_the_log() {
-    for version in VERSIONS {
+    for version in VERSIONS_BEFORE_3_6 {
         let dir = fixtures(version);
         let data_dir = dir.path().join("with-v2");
         let warnings = || Source::open(&data_dir, &Options::default()).unwrap().warnings().to_vec();

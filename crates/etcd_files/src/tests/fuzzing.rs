@@ -10,7 +10,7 @@ use bytes::Bytes;
 use fuzz::Fuzz;
 
 use super::log::{APPLIED, Log, Member, by, changes_and_lookalikes};
-use super::{UNCHECKED, VERSIONS, create, fixtures, scratch, small_snapshot};
+use super::{UNCHECKED, VERSIONS_BEFORE_3_6, create, fixtures, scratch, small_snapshot};
 use crate::Source;
 
 fn target(name: &'static str) -> Fuzz {
@@ -67,7 +67,7 @@ fn page_headers() {
 fn logs() {
     let member = Member::new();
     let mut target = target("log").seed(Log::new().file);
-    for version in VERSIONS {
+    for version in VERSIONS_BEFORE_3_6 {
         let name = "with-v2/member/wal/0000000000000000-0000000000000000.wal";
         target = target.seed(fs::read(fixtures(version).path().join(name)).unwrap());
     }

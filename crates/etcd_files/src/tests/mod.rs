@@ -17,7 +17,9 @@ use tempfile::TempDir;
 use crate::bolt::{Builder, Tree};
 use crate::{Auth, Error, Lease, Metadata, Options, Source, User, Writer};
 
-const VERSIONS: [&str; 2] = ["3.4", "3.5"];
+const VERSIONS: [&str; 3] = ["3.4", "3.5", "3.6"];
+/// These have the v2 API, and their `snapshot status` counts all records instead of the current keys.
+const VERSIONS_BEFORE_3_6: [&str; 2] = ["3.4", "3.5"];
 /// With the smallest pages, a few records make a tree of several levels.
 const PAGE_BYTES: usize = 512;
 const UNCHECKED: Options = Options { skip_hash_check: true, wal_dir: None };
