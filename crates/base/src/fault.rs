@@ -17,13 +17,23 @@ pub enum Fault {
         /// The operating system's message.
         cause: String,
     },
-    /// Stored data is corrupt.
+    /// Stored data is corrupt. Test for that with [`Fault::is_corruption`], which includes [`Fault::CorruptFile`].
     #[error("damaged data in {place}: {detail}")]
     Corrupt {
         /// File and offset, or the row.
         place: String,
         /// The check that failed.
         detail: String,
+    },
+    /// A file of the engine or the log is corrupt. A member that can repair it reports only the [`Fault::finding`].
+    #[error("damaged data in {place}: {detail}; {remedy}")]
+    CorruptFile {
+        /// The file, and the offset if it is known.
+        place: String,
+        /// The check that failed.
+        detail: String,
+        /// What the operator must do if the member stops.
+        remedy: String,
     },
     /// The node's own configuration or identity does not allow it to run.
     #[error("{0}")]
@@ -34,17 +44,28 @@ impl Fault {
     /// Whether stored data is corrupt or unreadable, as opposed to a failure of the machine.
     #[must_use]
     pub const fn is_corruption(&self) -> bool {
-        matches!(self, Self::Corrupt { .. })
+        matches!(self, Self::Corrupt { .. } | Self::CorruptFile { .. })
     }
 
-    /// What is wrong, without the advice that follows a semicolon.
+    /// What is wrong, without the remedy.
     #[must_use]
     pub fn finding(&self) -> String {
         match self {
-            Self::Corrupt { place, detail } => {
-                format!("{place}: {}", detail.split_once("; ").map_or(&**detail, |it| it.0))
-            }
+            Self::Corrupt { place, detail } | Self::CorruptFile { place, detail, .. } => format!("{place}: {detail}"),
             Self::Io { .. } | Self::Refused(_) => self.to_string(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_finding_omits_only_the_remedy() {
+        let fault =
+            Fault::CorruptFile { place: "wal/1".into(), detail: "one; two".into(), remedy: "replace it".into() };
+        assert_eq!(fault.to_string(), "damaged data in wal/1: one; two; replace it");
+        assert_eq!(fault.finding(), "wal/1: one; two");
     }
 }

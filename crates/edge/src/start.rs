@@ -172,9 +172,13 @@ fn open(config: &EdgeConfig, threads: usize) -> Result<(Directory, Status), Faul
 
 /// Adds what to do about damaged files, which differs from a member.
 fn with_advice(fault: Fault, config: &EdgeConfig) -> Fault {
-    let Fault::Corrupt { place, detail } = fault else { return fault };
     let directory = config.data_dir.display();
-    Fault::Corrupt { place, detail: format!("{detail}. An edge holds only a copy: delete {directory} and restart it") }
+    let advise = |text| format!("{text}. An edge holds only a copy: delete {directory} and restart it");
+    match fault {
+        Fault::Corrupt { place, detail } => Fault::Corrupt { place, detail: advise(detail) },
+        Fault::CorruptFile { place, detail, remedy } => Fault::CorruptFile { place, detail, remedy: advise(remedy) },
+        Fault::Io { .. } | Fault::Refused(_) => fault,
+    }
 }
 
 /// Accepts and serves the clients of one thread until `stop` changes.

@@ -245,8 +245,10 @@ fn decompressed(input: Counted<'_>) -> std::io::Result<Box<dyn Read + '_>> {
 
 /// Names the file in a fault of its rows.
 pub(crate) fn unusable(file: &Path, fault: Fault) -> Fault {
-    let Fault::Corrupt { place, detail } = fault else { return fault };
-    let detail = format!("no member can start from this snapshot, use another one ({place}: {detail})");
+    if !fault.is_corruption() {
+        return fault;
+    }
+    let detail = format!("no member can start from this snapshot, use another one ({})", fault.finding());
     Fault::Corrupt { place: file.display().to_string(), detail }
 }
 

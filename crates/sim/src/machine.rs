@@ -697,7 +697,7 @@ impl Machine {
         let injected = self.injected;
         match fault {
             Fault::Io { .. } => injected.errors,
-            Fault::Corrupt { .. } => injected.damage || injected.lies,
+            Fault::Corrupt { .. } | Fault::CorruptFile { .. } => injected.damage || injected.lies,
             Fault::Refused(_) => injected.wiped || injected.removed,
         }
     }

@@ -197,7 +197,7 @@ fn first_due(times: &Times, now: base::Instant, delay: Duration, interval: Durat
 fn damage_of(scrubbed: Result<(), Fault>) -> Result<Option<Fault>, Fault> {
     match scrubbed {
         Ok(()) => Ok(None),
-        Err(fault @ Fault::Corrupt { .. }) => Ok(Some(fault)),
+        Err(fault) if fault.is_corruption() => Ok(Some(fault)),
         Err(fault) => Err(fault),
     }
 }

@@ -353,7 +353,7 @@ impl World<'_> {
                 self.counters.count(Counter::RemovedNodesStopped);
                 self.machines[machine].status = MachineStatus::Removed;
             }
-            Fault::Corrupt { .. } | Fault::Refused(_) => {
+            Fault::Corrupt { .. } | Fault::CorruptFile { .. } | Fault::Refused(_) => {
                 self.crash(machine, false, None);
                 self.refuse(machine, fault.to_string());
             }

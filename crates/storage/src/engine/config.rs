@@ -201,5 +201,9 @@ pub(super) fn read_fault(path: &Path, error: &std::io::Error) -> Fault {
 
 /// The fault for damage in the tree at `path`.
 pub(super) fn damaged(path: &Path, detail: &str) -> Fault {
-    Fault::Corrupt { place: path.display().to_string(), detail: format!("{detail}; {}", crate::advice::REPLACE_NODE) }
+    Fault::CorruptFile {
+        place: path.display().to_string(),
+        detail: detail.to_owned(),
+        remedy: crate::advice::REPLACE_NODE.to_owned(),
+    }
 }

@@ -72,9 +72,10 @@ impl RecoveredLog {
 
 /// The fault for a group whose log cannot be used.
 pub(super) fn lost(group: GroupId, detail: &str) -> Fault {
-    Fault::Corrupt {
+    Fault::CorruptFile {
         place: format!("the log of group {group}"),
-        detail: format!("{detail}; this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
+        detail: detail.to_owned(),
+        remedy: format!("this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
     }
 }
 
@@ -208,12 +209,10 @@ pub(super) fn list(disk: &dyn Disk, may_be_empty: bool) -> Result<(Vec<u64>, Vec
     }
     numbers.sort_unstable();
     if numbers.is_empty() && !may_be_empty {
-        return Err(Fault::Corrupt {
+        return Err(Fault::CorruptFile {
             place: disk.describe(DIR),
-            detail: format!(
-                "the log is missing from a data directory that had one; this node may have forgotten promises: {}",
-                crate::advice::REPLACE_NODE
-            ),
+            detail: "the log is missing from a data directory that had one".to_owned(),
+            remedy: format!("this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
         });
     }
     Ok((numbers, spares))

@@ -65,7 +65,9 @@ fn open_image(contents: &[u8]) -> Result<(MemDisk, Wal, crate::wal::RecoveredLog
 fn outcome(image: &Image, contents: &[u8], allowed: &[usize]) -> Result<Option<usize>, String> {
     let (disk, mut wal, recovered) = match open_image(contents) {
         Ok(opened) => opened,
-        Err(Fault::Corrupt { place, detail }) if place.contains("wal/") && detail.contains("empty data directory") => {
+        Err(Fault::CorruptFile { place, remedy, .. })
+            if place.contains("wal/") && remedy.contains("empty data directory") =>
+        {
             return Ok(None);
         }
         Err(Fault::Refused(_)) => return Ok(None),
@@ -175,7 +177,7 @@ fn read_stale_copy() -> Result<Loaded, Fault> {
 
 #[test]
 fn a_stale_record_in_the_place_of_a_newer_one_is_refused() {
-    assert!(matches!(read_stale_copy(), Err(Fault::Corrupt { .. })));
+    assert!(matches!(read_stale_copy(), Err(Fault::CorruptFile { .. })));
 }
 
 #[test]
@@ -197,7 +199,7 @@ fn read_rotten_record() -> Result<Loaded, Fault> {
 
 #[test]
 fn a_rotten_record_is_refused_when_it_is_read() {
-    assert!(matches!(read_rotten_record(), Err(Fault::Corrupt { .. })));
+    assert!(matches!(read_rotten_record(), Err(Fault::CorruptFile { .. })));
 }
 
 #[test]
@@ -232,7 +234,7 @@ fn a_lost_or_misdirected_write_is_found_once_something_follows() {
             drop(wal);
             disk.crash_hard();
             match Wal::open(std::sync::Arc::new(disk), IDENTITY, SMALL) {
-                Err(Fault::Corrupt { .. }) => refused += 1,
+                Err(Fault::CorruptFile { .. }) => refused += 1,
                 Err(other) => panic!("{other}"),
                 Ok((mut wal, recovered)) if wal.reader().damage().is_some() => {
                     assert_eq!(model.compare_damaged(&mut wal, &recovered), Ok(()), "write {nth}, {fault:?}");
@@ -313,7 +315,7 @@ fn a_missing_or_short_segment_is_refused() {
         let image = disk.fork();
         let contents = image.contents(&segment_name(number)).expect("segment");
         image.put(&segment_name(number), &contents[..contents.len() - 100]);
-        assert!(matches!(Wal::open(std::sync::Arc::new(image), IDENTITY, SMALL), Err(Fault::Corrupt { .. })));
+        assert!(matches!(Wal::open(std::sync::Arc::new(image), IDENTITY, SMALL), Err(Fault::CorruptFile { .. })));
     }
 }
 
