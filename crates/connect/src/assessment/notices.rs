@@ -242,7 +242,9 @@ impl<'a> Diagnosis<'a> {
 /// A sentence of the server, with names in place of the IDs of nodes.
 pub fn with_names(text: &str, names: impl Iterator<Item = (u64, String)>) -> String {
     names.fold(text.to_owned(), |text, (id, name)| {
-        let replace = |text: String, end| text.replace(&format!("node {id:x}{end}"), &format!("node {name}{end}"));
+        // A name such as `node2` already says what it names.
+        let named = if name.starts_with("node") { name } else { format!("node {name}") };
+        let replace = |text: String, end| text.replace(&format!("node {id:x}{end}"), &format!("{named}{end}"));
         [" ", ":"].into_iter().fold(text, replace)
     })
 }
@@ -267,4 +269,16 @@ pub fn growth_failure(growth: &PartitionGrowth) -> String {
 fn long_wait(LongWait { partition, key, wait_ms }: &LongWait) -> String {
     let key = if key.is_empty() { String::new() } else { format!(" on key {}", key_name(key)) };
     format!("a request has waited {:.1} s for transactions{key} in partition {partition}", *wait_ms as f64 / 1000.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_does_not_double_the_word_node() {
+        let check = |name: &str| with_names("node a1 does not respond", [(0xa1, name.to_owned())].into_iter());
+        assert_eq!(check("node2"), "node2 does not respond");
+        assert_eq!(check("two"), "node two does not respond");
+    }
 }
