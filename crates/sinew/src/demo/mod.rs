@@ -77,7 +77,8 @@ pub(crate) struct DemoArgs {
 /// Fails if a port is in use, the directory is unusable, or a member does not start.
 pub(crate) fn run(arguments: &DemoArgs) -> Result<(), Failure> {
     private_files::by_default();
-    logging::install(&arguments.log_level, "console", "stderr", None)?;
+    // That module logs why a member stops, which the demo prints itself. After `remove`, it is no error.
+    logging::install_without(&arguments.log_level, "member::shared::failure")?;
     rlimit::raise_for_members()?;
     crate::serve::limit_memory(None)?;
     let port_choice = PortChoice { base: arguments.base_port, is_kept: arguments.data_dir.is_some() };

@@ -12,6 +12,9 @@ use std::sync::Arc;
 use connect::Failure;
 use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub(crate) use audit::AuditFile;
 use file::LogFile;
@@ -43,6 +46,19 @@ pub(crate) fn install(
         if is_json { builder.json().map_event_format(json::WithEtcdKeys::new).try_init() } else { builder.try_init() };
     installed.map_err(|error| Failure::Request(format!("cannot initialise logging: {error}")))?;
     Ok(outputs)
+}
+
+/// Installs a global logger that writes text to standard error, without the events of the module `omitted`.
+///
+/// # Errors
+/// Fails if the level is invalid.
+pub(crate) fn install_without(level: &str, omitted: &str) -> Result<(), Failure> {
+    let level = parse_level(level).map_err(Failure::Usage)?;
+    let outputs = Arc::new(Outputs::open("stderr", None).map_err(Failure::Usage)?);
+    let builder = tracing_subscriber::fmt().with_max_level(level).with_ansi(outputs.is_terminal()).with_writer(outputs);
+    let filter = Targets::new().with_default(level).with_target(omitted, LevelFilter::OFF);
+    let installed = builder.finish().with(filter).try_init();
+    installed.map_err(|error| Failure::Request(format!("cannot initialise logging: {error}")))
 }
 
 /// etcd's levels above `error` are accepted and treated as `error`.
