@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use connect::Failure;
 use connect::flags::duration_or_seconds;
 use connect::identity::{Identity, IdentityArgs};
 use connect::security::TlsArgs;
@@ -287,10 +286,7 @@ impl Plan {
             };
             endpoints.into_iter().map(secure).collect()
         };
-        let identity = args.user.identity().map_err(|failure| match failure {
-            Failure::Usage(reason) | Failure::Request(reason) => reason,
-            Failure::Silent | Failure::Exit(_) => "no password".to_owned(),
-        })?;
+        let identity = args.user.identity().map_err(|failure| failure.text().unwrap_or("no password").to_owned())?;
         Ok(Self {
             identity,
             endpoints: secured(args.endpoints, &args.metadata)?,

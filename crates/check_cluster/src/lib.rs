@@ -43,7 +43,7 @@ pub fn run(arguments: CheckArgs, settings: &Settings) -> Result<(), Failure> {
         return perf::run(arguments, settings);
     }
     let report = verdict(arguments, settings).map_err(|failure| match failure {
-        Failure::Request(reason) => Failure::Usage(reason),
+        Failure::Request(reason) | Failure::Server(_, reason) => Failure::Usage(reason),
         Failure::Usage(_) | Failure::Exit(_) | Failure::Silent => failure,
     })?;
     if report.is_possible() { Ok(()) } else { Err(Failure::Silent) }

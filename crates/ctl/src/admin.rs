@@ -134,7 +134,7 @@ pub(crate) async fn defrag(
         let started = Instant::now();
         match client.only(endpoint).defragment().await {
             Ok(()) => writeln!(streams.out, "Finished defragmenting etcd member[{endpoint}]")?,
-            Err(Failure::Request(reason) | Failure::Usage(reason)) => {
+            Err(Failure::Usage(reason) | Failure::Request(reason) | Failure::Server(_, reason)) => {
                 let took = duration(started.elapsed());
                 writeln!(streams.err, "Failed to defragment etcd member[{endpoint}] after {took} ({reason})")?;
                 failed = true;
@@ -162,7 +162,7 @@ pub(crate) async fn scrub(
                 continue;
             }
             Ok(found) => writeln!(streams.out, "{endpoint}: {}", found.damage)?,
-            Err(Failure::Request(reason) | Failure::Usage(reason)) => {
+            Err(Failure::Usage(reason) | Failure::Request(reason) | Failure::Server(_, reason)) => {
                 writeln!(streams.err, "{endpoint}: cannot scrub the data: {reason}")?;
             }
             Err(Failure::Silent | Failure::Exit(_)) => {}

@@ -57,7 +57,7 @@ pub(crate) async fn run(
 /// The client URLs of all members.
 pub(crate) async fn cluster_endpoints(settings: &Settings) -> Result<Vec<String>, Failure> {
     let members = Client::new(settings).members(true).await.map_err(|failure| match failure {
-        Failure::Request(reason) => {
+        Failure::Request(reason) | Failure::Server(_, reason) => {
             Failure::Request(format!("failed to fetch endpoints from etcd cluster member list: {reason}"))
         }
         other => other,
@@ -83,8 +83,7 @@ async fn probe(client: Client, endpoint: String) -> Health {
         Ok(_) => alarms(&client).await,
         // Permissions are checked through the quorum, so a denial also proves health.
         Err(failure) if failure.server_error() == Some(ServerError::PermissionDenied) => alarms(&client).await,
-        Err(Failure::Request(reason) | Failure::Usage(reason)) => Some(reason),
-        Err(Failure::Silent | Failure::Exit(_)) => Some("unknown error".to_owned()),
+        Err(failure) => Some(failure.text().unwrap_or("unknown error").to_owned()),
     };
     Health { endpoint, took, error }
 }
@@ -119,7 +118,7 @@ async fn status(settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Fa
     for (endpoint, result) in results {
         match result {
             Ok(response) => list.push(Status { endpoint, response }),
-            Err(Failure::Request(reason) | Failure::Usage(reason)) => {
+            Err(Failure::Usage(reason) | Failure::Request(reason) | Failure::Server(_, reason)) => {
                 writeln!(streams.err, "Failed to get the status of endpoint {endpoint} ({reason})")?;
                 failed = true;
             }
@@ -136,11 +135,12 @@ async fn hash_kv(settings: &Settings, revision: i64, streams: &mut Streams<'_>) 
     for endpoint in &settings.endpoints {
         match client.only(endpoint).hash_kv(revision).await {
             Ok(response) => list.push(HashKv { endpoint: endpoint.clone(), response }),
-            Err(Failure::Request(reason)) => {
-                writeln!(streams.err, "Failed to get the hash of endpoint {endpoint} ({reason})")?;
-                failure = Err(Failure::Request(reason));
+            Err(error) => {
+                if let Some(reason) = error.text() {
+                    writeln!(streams.err, "Failed to get the hash of endpoint {endpoint} ({reason})")?;
+                }
+                failure = Err(error);
             }
-            Err(other) => failure = Err(other),
         }
     }
     streams.show(&Output::HashKv(list), settings)?;

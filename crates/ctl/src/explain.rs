@@ -76,7 +76,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
     let found = if may_be_own { committed_at(&client, revision).await } else { Ok(None) };
     // The transaction has run, so its result is reported even without the details, which require the root role.
     let found = match found {
-        Err(Failure::Request(reason)) => {
+        Err(Failure::Request(reason) | Failure::Server(_, reason)) => {
             writeln!(streams.err, "Warning: cannot show the steps in each partition: {reason}")?;
             None
         }

@@ -114,7 +114,9 @@ async fn keep_alive(
 /// Wraps a server error in etcdctl's message.
 fn failed(what: &str, failure: Failure) -> Failure {
     match failure {
-        Failure::Request(reason) => Failure::Request(format!("failed to {what} lease ({reason})")),
+        Failure::Request(reason) | Failure::Server(_, reason) => {
+            Failure::Request(format!("failed to {what} lease ({reason})"))
+        }
         other => other,
     }
 }

@@ -128,8 +128,7 @@ fn environment(name: &str, peer_urls: &str, response: &api::etcdserverpb::Member
 
 /// Appends advice to etcd's membership errors.
 fn advise(failure: Failure) -> Failure {
-    let Failure::Request(reason) = failure else { return failure };
-    let advice = match ServerError::parse(&reason) {
+    let advice = match failure.server_error() {
         Some(ServerError::NotEnoughStartedMembers) => {
             "; the resulting cluster would have no quorum. Start or remove failed members first, and start the most \
              recently added member before you add another"
@@ -139,7 +138,7 @@ fn advise(failure: Failure) -> Failure {
         Some(ServerError::PeerUrlExists) => "; another member has this peer URL: to replace it, remove it first",
         _ => "",
     };
-    Failure::Request(reason + advice)
+    failure.map_text(|text| text + advice)
 }
 
 /// Parses `--consistency`, which is `l` or `s`.

@@ -71,7 +71,7 @@ pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn 
         let text = match Report::gather(settings, arguments.limit).await {
             Ok(report) => report.text(),
             // The members may recover.
-            Err(Failure::Request(reason)) => format!("{reason}\n"),
+            Err(Failure::Request(reason) | Failure::Server(_, reason)) => format!("{reason}\n"),
             Err(other) => return Err(other),
         };
         out.write_all(screen(&text).as_bytes())?;
@@ -284,8 +284,7 @@ fn reason(failure: Failure) -> String {
         failure if failure.server_error() == Some(ServerError::Unimplemented) => {
             "its version does not know `top`".to_owned()
         }
-        Failure::Request(reason) | Failure::Usage(reason) => reason,
-        Failure::Silent | Failure::Exit(_) => "unknown".to_owned(),
+        failure => failure.reason(),
     }
 }
 

@@ -158,8 +158,8 @@ async fn enable(client: &Client) -> Result<(), Failure> {
     let enable = async || client.call(Kind::Write, pb::AuthEnableRequest {}).await.map(drop);
     match enable().await {
         Err(failure) if failure.server_error() == Some(ServerError::RootRoleMissing) => {}
-        Err(Failure::Request(reason)) if ServerError::parse(&reason) == Some(ServerError::RootUserMissing) => {
-            return Err(Failure::Request(reason + "; add it first: user add root"));
+        Err(failure) if failure.server_error() == Some(ServerError::RootUserMissing) => {
+            return Err(failure.map_text(|text| text + "; add it first: user add root"));
         }
         other => return other,
     }

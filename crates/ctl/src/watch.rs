@@ -237,7 +237,9 @@ fn parse_input(line: &str, preset: &Preset) -> Result<Input, String> {
         }
         Some("watch") => match WatchArgs::from_line(arguments)?.plan(preset) {
             Ok(plan) => Ok(Input::Watch(Box::new(plan))),
-            Err(Failure::Usage(reason) | Failure::Request(reason)) => Err(format!("Invalid command {line} ({reason})")),
+            Err(Failure::Usage(reason) | Failure::Request(reason) | Failure::Server(_, reason)) => {
+                Err(format!("Invalid command {line} ({reason})"))
+            }
             Err(Failure::Silent | Failure::Exit(_)) => Err(format!("Invalid command {line}")),
         },
         Some("progress") => Ok(Input::Progress),

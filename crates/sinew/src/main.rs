@@ -72,7 +72,7 @@ fn exit(result: Result<(), Failure>) -> ExitCode {
         Err(Failure::Silent) => return ExitCode::from(EXIT_FAILURE),
         Err(Failure::Exit(code)) => return ExitCode::from(code),
         Err(Failure::Usage(text)) => (EXIT_USAGE, text),
-        Err(Failure::Request(text)) => (EXIT_FAILURE, text),
+        Err(Failure::Request(text) | Failure::Server(_, text)) => (EXIT_FAILURE, text),
     };
     // If standard error is closed, the exit code still reports the failure.
     let _ = writeln!(io::stderr(), "Error: {text}");

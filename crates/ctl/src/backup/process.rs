@@ -231,7 +231,7 @@ pub(super) async fn run(
         }
     };
     // An empty archive is more likely a mistyped name than a backup that somebody relies on.
-    if let Err(Failure::Usage(reason) | Failure::Request(reason)) = &recorded
+    if let Some(reason) = recorded.as_ref().err().and_then(Failure::text)
         && recorder.has_segments()
     {
         process.tail.set(None);

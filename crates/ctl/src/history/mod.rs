@@ -198,7 +198,9 @@ fn with_advice(failure: Failure, revision: i64) -> Failure {
             "revision {revision} is compacted; list the retained versions with `sinew get --history`, or read the \
              value from a snapshot with --snapshot FILE"
         )),
-        Failure::Request(reason) => Failure::Request(format!("cannot read revision {revision}: {reason}")),
+        Failure::Request(reason) | Failure::Server(_, reason) => {
+            Failure::Request(format!("cannot read revision {revision}: {reason}"))
+        }
         failure => failure,
     }
 }

@@ -40,7 +40,7 @@ impl Source {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
         match self {
             Self::Cluster(client) => client.range(request).await,
-            Self::File(saved) => saved.range(request).map_err(|status| Failure::Request(describe(&status))),
+            Self::File(saved) => saved.range(request).map_err(Failure::from),
         }
     }
 
@@ -48,7 +48,7 @@ impl Source {
     pub(super) fn floor(&self) -> Result<i64, Failure> {
         match self {
             Self::Cluster(_) => Ok(0),
-            Self::File(saved) => saved.floor().map_err(|status| Failure::Request(describe(&status))),
+            Self::File(saved) => saved.floor().map_err(Failure::from),
         }
     }
 
@@ -68,7 +68,7 @@ impl Source {
                 collect(client, settings, create, collector).await
             }
             Self::File(saved) => {
-                let events = saved.events(from).map_err(|status| Failure::Request(describe(&status)))?;
+                let events = saved.events(from).map_err(Failure::from)?;
                 events.into_iter().for_each(|event| collector.take(event));
                 Ok(None)
             }

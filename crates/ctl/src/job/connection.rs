@@ -35,13 +35,14 @@ pub(super) struct Connection {
     shared: raw::Connection,
     /// See [`Self::pinned`].
     epoch: Option<Epoch>,
-    last_error: Arc<Mutex<String>>,
+    last_error: Arc<Mutex<Failure>>,
 }
 
 impl Connection {
     pub(super) fn new(settings: &Settings) -> Self {
         let (client, timeout) = (Client::new(settings), settings.command_timeout);
-        Self { shared: raw::Connection::new(&client), client, timeout, epoch: None, last_error: Arc::default() }
+        let last_error = Arc::new(Mutex::new(Failure::Request(String::new())));
+        Self { shared: raw::Connection::new(&client), client, timeout, epoch: None, last_error }
     }
 
     /// Another connection, which sends nothing once the cluster has a new history.
@@ -66,7 +67,7 @@ impl Connection {
     }
 
     /// Why the last failed request got no response.
-    pub(super) fn last_error(&self) -> String {
+    pub(super) fn last_error(&self) -> Failure {
         self.last_error.lock().clone()
     }
 
@@ -104,7 +105,7 @@ impl Connection {
                 StoreResponse::Refused(error.cause.to_string())
             }
             Err(error) => {
-                *self.last_error.lock() = error.cause.to_string();
+                *self.last_error.lock() = error.into();
                 StoreResponse::Unknown
             }
         }
@@ -114,14 +115,18 @@ impl Connection {
     pub(super) async fn send_with_retry(&self, txn: &Txn) -> Result<(Revision, TxnResult), Failure> {
         let deadline = Instant::now() + self.timeout;
         loop {
-            match self.send(txn).await {
-                StoreResponse::Done(revision, result) => return Ok((revision, result)),
-                StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
-                StoreResponse::Unknown if Instant::now() >= deadline => {
-                    return Err(Failure::Request(self.last_error()));
+            match self.shared.call(&self.options(Kind::Write), convert::request(txn)).await {
+                Ok(response) => {
+                    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+                    return Ok((Revision(revision), convert::result(response)));
                 }
-                StoreResponse::Unknown => sleep(RETRY_BACKOFF).await,
+                Err(error) if error.cause.status().is_some_and(is_permanent) => return Err(error.into()),
+                Err(error) => *self.last_error.lock() = error.into(),
             }
+            if Instant::now() >= deadline {
+                return Err(self.last_error());
+            }
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -151,7 +156,7 @@ impl Connection {
                 Err(error) if request.limit > 1 && error.cause.has_code(ErrorCode::ResponseTooLarge) => {
                     request.limit /= 2;
                 }
-                Err(error) => return Err(Failure::Request(error.cause.to_string())),
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -210,11 +215,6 @@ fn only_range(result: TxnResult) -> Result<RangeResult, Failure> {
         Some(OpResult::Range(range)) => Ok(range),
         _ => Err(Failure::Request("the response to a range request has the wrong type".to_owned())),
     }
-}
-
-/// Whether a request failed for lack of permission.
-pub(super) fn is_denied(reason: &str) -> bool {
-    ServerError::parse(reason) == Some(ServerError::PermissionDenied)
 }
 
 /// Whether the request was not applied, and a retry would fail in the same way. The next call renews a stale

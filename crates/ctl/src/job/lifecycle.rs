@@ -120,10 +120,11 @@ pub(super) async fn change(
             StoreResponse::Refused(reason) => return Err(Failure::Request(reason)),
             StoreResponse::Unknown => {
                 let kind = if known.job.is_queue() { "queue" } else { "job" };
-                return Err(Failure::Request(format!(
-                    "{}; it is unknown whether the {kind} was changed; check with `sinew {kind} status {name}`",
-                    connection.last_error()
-                )));
+                return Err(connection.last_error().map_text(|text| {
+                    format!(
+                        "{text}; it is unknown whether the {kind} was changed; check with `sinew {kind} status {name}`"
+                    )
+                }));
             }
         }
     }

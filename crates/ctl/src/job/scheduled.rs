@@ -10,13 +10,13 @@ use api::etcdserverpb::WatchCreateRequest;
 use base::Revision;
 use bytes::Bytes;
 use connect::Failure;
-use connect::client::describe;
+use connect::server_error::ServerError;
 use jobs::pool_set::POOLS_MAX;
 use jobs::{JobRecord, keys, schedule, txn};
 use mvcc::{KeyValue, RangeRequest};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::connection::{Connection, is_denied};
+use super::connection::Connection;
 use super::convert;
 use crate::streams::Streams;
 
@@ -53,7 +53,8 @@ impl<'a> Follower<'a> {
             match self.wait().await {
                 Ok(Some(jobs)) => return Ok(jobs),
                 Ok(None) => {}
-                Err(Failure::Request(reason)) if !is_denied(&reason) => {
+                Err(denied @ Failure::Server(ServerError::PermissionDenied, _)) => return Err(denied),
+                Err(Failure::Request(reason) | Failure::Server(_, reason)) => {
                     // A lost fence is no outage.
                     let read = txn::always(vec![txn::get(keys::schedule(self.name))]);
                     self.connection.send_for_worker(&read, false).await.map_err(Failure::Request)?;
@@ -88,7 +89,7 @@ impl<'a> Follower<'a> {
         loop {
             tokio::select! {
                 response = changes.responses.message() => {
-                    let response = match response.map_err(|status| Failure::Request(describe(&status)))? {
+                    let response = match response? {
                         Some(response) if response.compact_revision > 0 => return Ok(None),
                         Some(response) if !response.canceled => response,
                         _ => return Err(Failure::Request("the watch for new jobs was closed".to_owned())),

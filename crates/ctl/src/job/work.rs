@@ -10,6 +10,7 @@ use std::time::Duration;
 use base::{LeaseId, Prng, Revision};
 use clap::Args;
 use connect::flags::duration_or_seconds;
+use connect::server_error::ServerError;
 use connect::{Failure, Settings};
 use jobs::{Effect, End, JobRecord, LaneKeys, Outcome, PoolSet, Run, StopReason, StoreResponse, keys, pool_set, txn};
 use sinew_client::Tally;
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster_time::monotonic_ms;
 use super::command_flags::CommandArgs;
-use super::connection::{Connection, is_denied};
+use super::connection::Connection;
 use super::signals::stop;
 use super::worker::{self, Assignment, RunOptions, Stop};
 use super::{lifecycle, now_ms, scheduled, stream};
@@ -350,7 +351,7 @@ impl Work {
         if self.is_dismissed || !matches!(response, StoreResponse::Unknown) {
             return self.reported.clear();
         }
-        let reason = self.connection.last_error();
+        let reason = self.connection.last_error().reason();
         if self.reported.insert(reason.clone()) {
             self.warnings.push(format!("{reason}; trying again"));
         }
@@ -378,11 +379,11 @@ impl Work {
                     let _ = events.send(Event::SessionEnded(pool, id));
                 });
             }
-            Event::Opened(_, Err(Failure::Request(reason))) if is_denied(&reason) => {
+            Event::Opened(_, Err(Failure::Server(ServerError::PermissionDenied, reason))) => {
                 self.dismiss(format!("{reason}: a worker needs write permission on {}", keys::ROOT));
             }
             Event::Opened(pool, Err(failure)) => {
-                if let Failure::Request(reason) | Failure::Usage(reason) = failure {
+                if let Some(reason) = failure.text() {
                     self.warnings.push(format!("cannot open a session: {reason}"));
                 }
                 self.crews.at(pool).session_lost(monotonic_ms());
@@ -431,8 +432,8 @@ impl Work {
         let target = match target {
             Ok(target) => target,
             Err(failure) => {
-                if let (Failure::Request(reason), Some(target)) = (failure, &run.task.target)
-                    && is_denied(&reason)
+                if let Failure::Server(ServerError::PermissionDenied, reason) = failure
+                    && let Some(target) = &run.task.target
                 {
                     self.dismiss(format!("{reason}: a worker needs read permission on its target {target}"));
                 }

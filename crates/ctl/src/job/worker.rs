@@ -207,10 +207,8 @@ async fn execute(options: &RunOptions, task: &Assignment) -> Result<End, String>
         Some(Captured::TooLarge) => Ok(too_large(options)),
         Some(Captured::Exited { status, output, .. }) if status.success() => {
             let file = std::fs::File::open(&changes.0).map_err(Failure::from);
-            let changes = file.and_then(changes_of).map_err(|failure| match failure {
-                Failure::Usage(reason) | Failure::Request(reason) => reason,
-                Failure::Silent | Failure::Exit(_) => "cannot be read".to_owned(),
-            });
+            let changes =
+                file.and_then(changes_of).map_err(|failure| failure.text().unwrap_or("cannot be read").to_owned());
             let changes = changes.and_then(convert::changes).map_err(|error| format!("$SINEW_CHANGES: {error}"))?;
             Ok(done(options, task, output, changes))
         }

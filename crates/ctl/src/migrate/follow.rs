@@ -75,7 +75,7 @@ pub(super) async fn until_finished(
             }
             error => {
                 let failure = Failure::from(error);
-                if let Failure::Request(reason) = &failure {
+                if let Failure::Request(reason) | Failure::Server(_, reason) = &failure {
                     report_failure(format!("cannot continue: {reason}")).await?;
                 }
                 return Err(failure.into());

@@ -102,14 +102,18 @@ impl Listing {
 
     /// Names the nodes in a refusal: in place on a terminal, and otherwise on further lines, which scripts ignore.
     pub(super) fn name_nodes(&self, failure: Failure) -> Failure {
-        let Failure::Request(text) = failure else { return failure };
-        if std::io::stderr().is_terminal() {
-            return Failure::Request(self.with_names(&text));
+        if matches!(failure, Failure::Usage(_)) {
+            return failure;
         }
-        let named =
-            self.response.nodes.iter().filter(|it| !it.name.is_empty() && text.contains(&format!(" {:x}", it.id)));
-        let lines: String = named.map(|node| format!("\nnode {:x} is {}", node.id, self.name(node.id))).collect();
-        Failure::Request(text + &lines)
+        failure.map_text(|text| {
+            if std::io::stderr().is_terminal() {
+                return self.with_names(&text);
+            }
+            let named =
+                self.response.nodes.iter().filter(|it| !it.name.is_empty() && text.contains(&format!(" {:x}", it.id)));
+            let lines: String = named.map(|node| format!("\nnode {:x} is {}", node.id, self.name(node.id))).collect();
+            text + &lines
+        })
     }
 
     /// The moves that are running or planned.

@@ -176,12 +176,11 @@ async fn poll(goal: Goal, version: u64, client: &Client, mut display: Display<'_
                 display.show(position, &text, &obstacle.unwrap_or_default())?;
             }
             Ok(_) => client.skip_endpoint(),
-            Err(Failure::Request(reason)) if last_contact.elapsed() < CONTACT_TIMEOUT => {
+            Err(Failure::Request(reason) | Failure::Server(_, reason)) if last_contact.elapsed() < CONTACT_TIMEOUT => {
                 client.skip_endpoint();
                 display.show(progress.position(), "retrying", &reason)?;
             }
-            Err(Failure::Request(reason)) => return Err(Failure::Request(format!("{reason}; {CONTINUES}"))),
-            Err(other) => return Err(other),
+            Err(failure) => return Err(failure.map_text(|text| format!("{text}; {CONTINUES}"))),
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -109,7 +109,7 @@ fn is_final(failure: &Failure) -> bool {
         failure.server_error(),
         Some(ServerError::UserNameEmpty | ServerError::PermissionDenied | ServerError::AuthFailed)
     );
-    is_denied || !matches!(failure, Failure::Request(_))
+    is_denied || !matches!(failure, Failure::Request(_) | Failure::Server(..))
 }
 
 /// Runs `node can-stop`.

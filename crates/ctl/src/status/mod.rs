@@ -457,12 +457,10 @@ async fn warnings(client: &Client) -> Vec<ClusterEvent> {
 
 /// Explains how to authenticate if the request had no user.
 fn with_advice(failure: Failure) -> Failure {
-    match failure {
-        Failure::Request(reason) if ServerError::parse(&reason) == Some(ServerError::UserNameEmpty) => {
-            Failure::Request(format!("{reason}; authentication is enabled: add --user NAME, or set SINEW_USER"))
-        }
-        other => other,
+    if failure.server_error() != Some(ServerError::UserNameEmpty) {
+        return failure;
     }
+    failure.map_text(|text| text + "; authentication is enabled: add --user NAME, or set SINEW_USER")
 }
 
 /// Adds what the endpoints report about themselves. A member responds to that even while it refuses all other calls.

@@ -62,6 +62,13 @@ fn reason(error: &CommitError, id: Option<&str>) -> String {
     }
 }
 
+fn failure(error: &CommitError, id: Option<&str>) -> Failure {
+    match error {
+        CommitError::Refused(cause) => Failure::reworded(cause, reason(error, id)),
+        _ => Failure::Request(reason(error, id)),
+    }
+}
+
 fn record(id: &str) -> Bytes {
     format!("{RECORDS}{id}").into()
 }
@@ -83,7 +90,7 @@ pub(crate) async fn run(
         ));
     }
     let begun = Txn::begin(ClusterStore(client), isolation).await;
-    let mut txn = begun.map_err(|error| Failure::Request(reason(&CommitError::Refused(error.cause), id)))?;
+    let mut txn = begun.map_err(|error| failure(&CommitError::Refused(error.cause), id))?;
     writeln!(streams.err, "the transaction reads revision {}; {HELP}", txn.snapshot())?;
     let mut input = Lines::new(&mut *streams.input);
     let mut writes = 0;
@@ -130,12 +137,10 @@ fn report(outcome: Result<i64, CommitError>, id: Option<&str>, streams: &mut Str
         (Ok(revision), _) => committed(revision, streams),
         (Err(error @ CommitError::IdUsed(_)), _) => exit(ALREADY_COMMITTED, &reason(&error, id), streams),
         (Err(error @ CommitError::Refused(_)), _) => {
-            Err(Failure::Request(format!("{}; nothing was written", reason(&error, id))))
+            Err(failure(&error, id).map_text(|text| text + "; nothing was written"))
         }
         (Err(error @ (CommitError::NotDone | CommitError::Denied | CommitError::IdClosed)), _)
-        | (Err(error @ (CommitError::Lost(_) | CommitError::TooLarge { .. })), _) => {
-            Err(Failure::Request(reason(&error, id)))
-        }
+        | (Err(error @ (CommitError::Lost(_) | CommitError::TooLarge { .. })), _) => Err(failure(&error, id)),
         (Err(CommitError::Unknown(_)), Some(id)) => exit(
             UNKNOWN_OUTCOME,
             &format!(

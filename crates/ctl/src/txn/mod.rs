@@ -224,7 +224,7 @@ pub(crate) fn parse_operation(line: &str) -> Result<RequestOp, String> {
     };
     match request {
         Ok(request) => Ok(RequestOp { request: Some(request) }),
-        Err(Failure::Usage(reason) | Failure::Request(reason)) => {
+        Err(Failure::Usage(reason) | Failure::Request(reason) | Failure::Server(_, reason)) => {
             Err(format!("invalid txn request: {line} ({reason})"))
         }
         Err(Failure::Silent | Failure::Exit(_)) => Err(format!("invalid txn request: {line}")),

@@ -84,11 +84,7 @@ impl Sources {
 
     /// Applies [`Self::substitute`] to the message of a failure.
     pub(crate) fn substitute_in_failure(&self, failure: Failure) -> Failure {
-        match failure {
-            Failure::Usage(text) => Failure::Usage(self.substitute(&text)),
-            Failure::Request(text) => Failure::Request(self.substitute(&text)),
-            Failure::Silent | Failure::Exit(_) => failure,
-        }
+        failure.map_text(|text| self.substitute(&text))
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use api::etcdserverpb::maintenance_client::MaintenanceClient;
 use api::etcdserverpb::{RangeRequest, SnapshotRequest};
 use bytes::Bytes;
-use connect::client::describe;
+use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, begin_step, for_each, private_files};
 use indicatif::ProgressBar;
 use offline::{Input, InputOptions, Summary};
@@ -23,11 +23,11 @@ pub(super) struct Member {
     is_leader: bool,
     revision: i64,
     /// Why the member may be out of date, if a linearizable read was not possible there.
-    stale_reason: Option<String>,
+    stale_reason: Option<Failure>,
 }
 
 /// An endpoint, with the state of its member or the reason why it did not respond.
-type Probed = (String, Result<Member, String>);
+type Probed = (String, Result<Member, Failure>);
 
 /// A member to take a snapshot from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,8 +71,8 @@ pub(super) async fn plan(settings: &Settings) -> Result<Plan, Failure> {
     decide(probed.await)
 }
 
-async fn probe(client: &Client) -> Result<Member, String> {
-    let status = client.status().await.map_err(message_of)?;
+async fn probe(client: &Client) -> Result<Member, Failure> {
+    let status = client.status().await?;
     let header = status.header.unwrap_or_default();
     let mut member = Member {
         cluster: header.cluster_id,
@@ -81,43 +81,39 @@ async fn probe(client: &Client) -> Result<Member, String> {
         stale_reason: None,
     };
     if status.leader == 0 {
-        member.stale_reason = Some("it has no leader".to_owned());
+        member.stale_reason = Some(Failure::Request("it has no leader".to_owned()));
         return Ok(member);
     }
     // Any key works: a member responds only after applying every previously acknowledged write.
     let read = RangeRequest { key: Bytes::from_static(b"health"), count_only: true, ..Default::default() };
     match client.range(read).await {
         Ok(response) => member.revision = response.header.map_or(member.revision, |header| header.revision),
-        Err(failure) => member.stale_reason = Some(message_of(failure)),
+        Err(failure) => member.stale_reason = Some(failure),
     }
     Ok(member)
 }
 
-fn message_of(failure: Failure) -> String {
-    match failure {
-        Failure::Request(reason) | Failure::Usage(reason) => reason,
-        Failure::Silent | Failure::Exit(_) => "unknown error".to_owned(),
-    }
+fn joined(failures: &[Failure]) -> String {
+    failures.iter().filter_map(Failure::text).collect::<Vec<_>>().join("; ")
 }
-
-/// Part of the server's message when the user lacks permission.
-const DENIED: &str = "permission denied";
 
 /// Which members to take a snapshot from, and in which order.
 fn decide(probed: Vec<Probed>) -> Result<Plan, Failure> {
     let is_alone = probed.len() == 1;
-    let (mut choices, mut reasons) = (Vec::new(), Vec::new());
+    let mut choices = Vec::new();
+    let mut failures = Vec::new();
     for (endpoint, response) in probed {
         match response {
             Ok(member) => choices.push(Choice { endpoint, member }),
-            Err(reason) if is_alone => return Err(Failure::Request(reason)),
+            Err(failure) if is_alone => return Err(failure),
             // Some reasons already include the endpoint.
-            Err(reason) if reason.contains(&endpoint) => reasons.push(reason),
-            Err(reason) => reasons.push(format!("{endpoint}: {reason}")),
+            Err(failure) => failures.push(
+                failure.map_text(|text| if text.contains(&endpoint) { text } else { format!("{endpoint}: {text}") }),
+            ),
         }
     }
     let Some(first) = choices.first() else {
-        return Err(Failure::Request(format!("cannot reach any member ({})", reasons.join("; "))));
+        return Err(Failure::Request(format!("cannot reach any member ({})", joined(&failures))));
     };
     let cluster = first.member.cluster;
     if let Some(other) = choices.iter().find(|choice| choice.member.cluster != cluster) {
@@ -129,20 +125,23 @@ fn decide(probed: Vec<Probed>) -> Result<Plan, Failure> {
     if !is_alone {
         let furthest = choices.iter().max_by_key(|choice| choice.member.revision).cloned();
         for Choice { endpoint, member } in &choices {
-            reasons.extend(member.stale_reason.iter().map(|stale_reason| format!("{endpoint}: {stale_reason}")));
+            if let Some(failure) = member.stale_reason.clone() {
+                failures.push(failure.map_text(|text| format!("{endpoint}: {text}")));
+            }
         }
         choices.retain(|choice| choice.member.stale_reason.is_none());
-        if choices.is_empty() && reasons.iter().all(|reason| reason.contains(DENIED)) {
+        let is_denied = |failure: &Failure| failure.server_error() == Some(ServerError::PermissionDenied);
+        if choices.is_empty() && failures.iter().all(is_denied) {
             return Err(Failure::Request(format!(
                 "a snapshot contains all data, so it requires the root role ({})",
-                reasons.join("; ")
+                joined(&failures)
             )));
         }
         if let (true, Some(Choice { endpoint, member })) = (choices.is_empty(), furthest) {
             return Err(Failure::Request(format!(
                 "no member is known to be up to date ({}); to save the data up to revision {}, specify a single member: \
                  --endpoints {endpoint}",
-                reasons.join("; "),
+                joined(&failures),
                 member.revision,
             )));
         }
@@ -198,7 +197,7 @@ fn remove(path: &Path) -> Result<(), Failure> {
 /// Why a download failed.
 enum DownloadError {
     /// The member failed; another one may succeed.
-    Remote(String),
+    Remote(Failure),
     /// The local file cannot be written, so trying another member is pointless.
     Local(std::io::Error),
 }
@@ -214,16 +213,16 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
             // One address may be a load balancer for several members. A member without a leader may have reported a
             // revision of the oracle that no write has.
             Ok(summary) if summary.revision < member.revision && member.stale_reason.is_none() => {
-                Err(DownloadError::Remote(format!(
+                Err(DownloadError::Remote(Failure::Request(format!(
                     "its snapshot ends at revision {}, although it had already reported revision {}",
                     summary.revision, member.revision
-                )))
+                ))))
             }
             other => other,
         };
         match (summary, &member.stale_reason) {
             (Ok(summary), stale_reason) => {
-                warnings.extend(stale_reason.as_ref().map(|stale_reason| {
+                warnings.extend(stale_reason.as_ref().and_then(Failure::text).map(|stale_reason| {
                     format!(
                         "{endpoint} may be out of date ({stale_reason}): the snapshot ends at revision {} and does not include \
                          later writes on other members",
@@ -232,8 +231,10 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
                 }));
                 return Ok(Taken { from, summary, warnings });
             }
-            (Err(DownloadError::Remote(reason)), _) if is_alone => return Err(Failure::Request(reason)),
-            (Err(DownloadError::Remote(reason)), _) => warnings.push(format!("no snapshot from {endpoint}: {reason}")),
+            (Err(DownloadError::Remote(failure)), _) if is_alone => return Err(failure),
+            (Err(DownloadError::Remote(failure)), _) => {
+                warnings.push(format!("no snapshot from {endpoint}: {}", failure.reason()));
+            }
             (Err(DownloadError::Local(error)), _) => {
                 return Err(Failure::Request(format!("cannot write {}: {error}", part.0.display())));
             }
@@ -244,9 +245,9 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
 
 /// Receives a snapshot and verifies it. The file is not used on this thread, where `backup run` copies changes.
 async fn receive(client: &Client, part: &Path, bar: ProgressBar) -> Result<Summary, DownloadError> {
-    let refused = |status: tonic::Status| DownloadError::Remote(describe(&status));
+    let refused = |status: tonic::Status| DownloadError::Remote(status.into());
     let connected = client.connected(SnapshotRequest {}).await;
-    let (channel, request) = connected.map_err(|error| DownloadError::Remote(error.to_string()))?;
+    let (channel, request) = connected.map_err(|error| DownloadError::Remote(error.into()))?;
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
     let mut output = private_files::create(part).map_err(DownloadError::Local)?;
@@ -263,7 +264,7 @@ async fn receive(client: &Client, part: &Path, bar: ProgressBar) -> Result<Summa
         // Verify the file on disk, because that is what will be restored.
         let progress = &Observer::new(bar);
         let summary = Input::open(&part, &InputOptions::default(), progress).and_then(|input| input.summary(progress));
-        summary.map_err(|fault| DownloadError::Remote(fault.to_string()))
+        summary.map_err(|fault| DownloadError::Remote(Failure::Request(fault.to_string())))
     });
     verified.await.expect("reading a snapshot does not panic")
 }
@@ -277,19 +278,19 @@ mod tests {
     use connect::Globals;
     use fake_server::{Reply, frame, start};
 
-    fn member(is_leader: bool, revision: i64, stale_reason: &str) -> Result<Member, String> {
-        let stale_reason = Some(stale_reason.to_owned()).filter(|stale_reason| !stale_reason.is_empty());
+    fn member(is_leader: bool, revision: i64, stale_reason: &str) -> Result<Member, Failure> {
+        let stale_reason = Some(stale_reason.to_owned()).filter(|text| !text.is_empty()).map(Failure::Request);
         Ok(Member { cluster: 1, is_leader, revision, stale_reason })
     }
 
-    fn decided(responses: Vec<Result<Member, String>>) -> Result<Vec<String>, Failure> {
+    fn decided(responses: Vec<Result<Member, Failure>>) -> Result<Vec<String>, Failure> {
         let probed = responses.into_iter().zip(["a", "b", "c"]).map(|(response, name)| (name.to_owned(), response));
         decide(probed.collect()).map(|plan| plan.choices.into_iter().map(|choice| choice.endpoint).collect())
     }
 
     #[test]
     fn followers_that_have_everything_come_before_the_leader_and_others_not_at_all() {
-        let down = || Err("refused".to_owned());
+        let down = || Err(Failure::Request("refused".to_owned()));
         for (responses, expected) in [
             (vec![member(true, 9, ""), member(false, 9, ""), member(false, 8, "")], &["b", "c", "a"][..]),
             (vec![member(true, 9, ""), member(false, 7, "slow"), down()], &["a"]),
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn without_a_good_member_the_error_gives_reasons_and_advice() {
-        let down = || Err("refused".to_owned());
+        let down = || Err(Failure::Request("refused".to_owned()));
         let other = Member { cluster: 2, is_leader: true, revision: 9, stale_reason: None };
         for (responses, expected) in [
             (vec![down()], &["refused"][..]),
@@ -322,6 +323,16 @@ mod tests {
             };
             assert!(expected.iter().all(|part| message.contains(part)), "{responses:?}: {message}");
         }
+    }
+
+    #[test]
+    fn only_a_denial_by_every_member_suggests_the_root_role() {
+        let check = |failure: Failure| {
+            let member = Member { cluster: 1, is_leader: false, revision: 1, stale_reason: Some(failure) };
+            decided(vec![Ok(member.clone()), Ok(member)]).expect_err("no plan").reason().contains("the root role")
+        };
+        assert!(check(tonic::Status::permission_denied("etcdserver: permission denied").into()));
+        assert!(!check(Failure::Request("the socket: permission denied".to_owned())));
     }
 
     #[tokio::test]

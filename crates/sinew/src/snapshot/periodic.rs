@@ -103,7 +103,7 @@ pub(super) async fn run(directory: &Path, every: Duration, keep: u32, settings: 
             is_failing.set(result.is_err());
             let pause = result.unwrap_or_else(|failure| {
                 let pause = RETRY_DELAY.min(every);
-                let (Failure::Request(reason) | Failure::Usage(reason)) = failure else { return pause };
+                let Some(reason) = failure.text() else { return pause };
                 tracing::error!(target: LOG_TARGET, reason, next_attempt_in = ?pause, "no snapshot was saved");
                 pause
             });

@@ -5,9 +5,9 @@
 use std::fmt;
 
 use api::ErrorCode;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::server_error::{DEADLINE_EXCEEDED, ServerError, has_etcd_prefix, has_own_prefix, is_transient};
+use super::server_error::{DEADLINE_EXCEEDED, ServerError, has_etcd_prefix, is_timeout, is_transient};
 use super::transport;
 
 /// Why one attempt failed.
@@ -113,12 +113,7 @@ pub fn describe(status: &Status) -> String {
         return format!("cannot connect: {TLS_REQUIRED}");
     }
     let message = status.message();
-    // tonic reports its own timeout with this message.
-    let is_timeout = status.code() == Code::DeadlineExceeded || message == tonic::TimeoutExpired(()).to_string();
-    // Scripts recognize an unknown outcome by this output.
-    let is_timeout =
-        is_timeout || status.code() == Code::Internal && ServerError::of(status) == Some(ServerError::TimedOut);
-    if is_timeout && !has_own_prefix(message) {
+    if is_timeout(status) {
         DEADLINE_EXCEEDED.to_owned()
     } else if let Some(limit) = status.metadata().get(ErrorCode::LIMIT_METADATA) {
         format!("{message} (limit {}; see `sinew limit list`)", limit.as_bytes().escape_ascii())

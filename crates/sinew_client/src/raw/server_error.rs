@@ -18,6 +18,9 @@ pub(super) const COMPACTED: &str = "etcdserver: mvcc: required revision has been
 /// The text for any timeout, as in etcdctl.
 pub(crate) const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 
+/// The start of the text with which a member refuses calls during a repair. It has no [`ErrorCode`].
+const REPAIRING: &str = "sinew: this member is repairing its data";
+
 /// A server error that the client handles specially.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerError {
@@ -82,7 +85,7 @@ pub enum ServerError {
 }
 
 /// The start of each error's text. Servers may append details.
-const PREFIXES: [(&str, ServerError); 31] = [
+const PREFIXES: [(&str, ServerError); 29] = [
     ("etcdserver: authentication failed", ServerError::AuthFailed),
     (AUTH_NOT_ENABLED, ServerError::AuthNotEnabled),
     ("etcdserver: invalid auth token", ServerError::StaleToken),
@@ -112,10 +115,7 @@ const PREFIXES: [(&str, ServerError); 31] = [
     ("stored data is damaged: ", ServerError::DataDamaged),
     ("its replica stays behind the leader in ", ServerError::NoProgress),
     ("it makes no progress in ", ServerError::NoProgress),
-    // gRPC codes, as `describe` formats them.
     (DEADLINE_EXCEEDED, ServerError::DeadlineExceeded),
-    ("rpc error: code = Unavailable desc = sinew: this member is repairing its data", ServerError::Repairing),
-    ("rpc error: code = Unimplemented", ServerError::Unimplemented),
 ];
 
 impl ServerError {
@@ -124,8 +124,20 @@ impl ServerError {
         ErrorCode::of(status).map(Self::Own).or_else(|| Self::parse(status.message()))
     }
 
-    /// Recognizes a message from a server, or the output of [`describe`](crate::raw::describe). Only a status has
-    /// the code for [`ServerError::Own`].
+    /// Recognizes the status with which a call has ended, for a tool that explains it. Unlike [`Self::of`], it treats
+    /// all timeouts alike, as [`describe`](crate::raw::describe) does, so it says nothing about a write's outcome.
+    pub fn of_final(status: &Status) -> Option<Self> {
+        let message = status.message();
+        match status.code() {
+            _ if is_timeout(status) => Some(Self::DeadlineExceeded),
+            _ if has_etcd_prefix(message) => Self::parse(message),
+            Code::Unimplemented => Some(Self::Unimplemented),
+            Code::Unavailable if message.starts_with(REPAIRING) => Some(Self::Repairing),
+            _ => None,
+        }
+    }
+
+    /// Recognizes a message from a server. Only a status has the code for [`ServerError::Own`].
     pub fn parse(message: &str) -> Option<Self> {
         PREFIXES.iter().find(|(prefix, _)| message.starts_with(prefix)).map(|&(_, error)| error)
     }
@@ -192,6 +204,21 @@ pub fn is_transient(status: &Status) -> bool {
     }
 }
 
+/// Whether a status is a timeout that Sinew has not explained in its own words.
+pub(super) fn is_timeout(status: &Status) -> bool {
+    let message = status.message();
+    if has_own_prefix(message) {
+        return false;
+    }
+    match status.code() {
+        Code::DeadlineExceeded => true,
+        // Scripts recognize an unknown outcome by the text of a timeout.
+        Code::Internal if ServerError::of(status) == Some(ServerError::TimedOut) => true,
+        // tonic reports its own timeout with this message.
+        _ => message == tonic::TimeoutExpired(()).to_string(),
+    }
+}
+
 /// How long an overloaded server wants the client to wait.
 pub(crate) fn pushback(status: &Status) -> Option<Duration> {
     status.metadata().get("grpc-retry-pushback-ms")?.to_str().ok()?.parse().ok().map(Duration::from_millis)
@@ -210,7 +237,6 @@ pub(crate) fn has_etcd_prefix(message: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raw::describe;
 
     #[test]
     fn no_prefix_hides_another() {
@@ -228,8 +254,12 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_recognized_after_formatting() {
-        let parse = |status| ServerError::parse(&describe(&status));
+    fn the_final_status_of_a_call_is_recognized() {
+        let parse = |status| ServerError::of_final(&status);
+        assert_eq!(parse(Status::internal("etcdserver: request timed out")), Some(ServerError::DeadlineExceeded));
+        assert_eq!(parse(Status::unavailable("etcdserver: request timed out")), Some(ServerError::TimedOut));
+        assert_eq!(parse(Status::deadline_exceeded("sinew: a partition has no leader")), None);
+        assert_eq!(parse(Status::unavailable(REPAIRING)), Some(ServerError::Repairing));
         assert_eq!(parse(Status::unimplemented("")), Some(ServerError::Unimplemented));
         let compacted = Status::out_of_range("etcdserver: mvcc: required revision has been compacted");
         assert_eq!(parse(compacted), Some(ServerError::Compacted));

@@ -90,7 +90,7 @@ pub(super) async fn change(
     let connection = Connection::new(settings);
     lifecycle::change(&connection, queue, |known| control.step(known, now_ms()).map_err(Failure::Request)).await?;
     let unconfirmed = |failure: Failure| {
-        Failure::Request(format!("{}; the change was accepted, and the cluster will complete it", failure.reason()))
+        failure.map_text(|text| text + "; the change was accepted, and the cluster will complete it")
     };
     let state = loop {
         match service.find(queue).await.map_err(unconfirmed)? {

@@ -31,7 +31,7 @@ impl Service {
     pub(super) async fn write<M: UnaryRequest>(&self, request: M, advice: &str) -> Result<M::Response, Failure> {
         match self.connection.call(&self.options(Kind::Write), request).await {
             Err(error) if error.may_be_applied => {
-                Err(Failure::Request(format!("{}; the outcome is unknown: {advice}", error.cause)))
+                Err(Failure::from(error).map_text(|text| format!("{text}; the outcome is unknown: {advice}")))
             }
             result => result.map_err(failure),
         }
@@ -93,6 +93,6 @@ fn failure(error: CallError) -> Failure {
         (Code::Unimplemented, _) | (_, Some(ServerError::ValueProvided)) => additions::UNSUPPORTED.to_owned(),
         (Code::InvalidArgument | Code::NotFound | Code::FailedPrecondition, _)
         | (_, Some(ServerError::Own(ErrorCode::QueueFull))) => status.message().to_owned(),
-        _ => cause.to_string(),
+        _ => return cause.into(),
     })
 }
