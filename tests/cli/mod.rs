@@ -2,6 +2,7 @@
 
 mod check;
 mod demo;
+mod etcd_tools;
 mod settings;
 mod sim;
 mod subcommands;

@@ -111,6 +111,8 @@ pub(crate) enum Command {
     Cluster(ClusterArgs),
     /// Check whether the cluster sustains a write load, like `etcdctl check perf`
     Perf(PerfArgs),
+    /// Show how much memory a member needs for a number of keys, like `etcdctl check datascale`
+    Datascale(DatascaleArgs),
 }
 
 /// Arguments of `check perf`.
@@ -124,6 +126,35 @@ pub(crate) struct PerfArgs {
     #[arg(long, default_value = "/etcdctl-check-perf/", value_name = "PREFIX",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) prefix: String,
+    #[command(flatten)]
+    pub(crate) cleanup: CleanupArgs,
+    /// Duration of the check; etcdctl always uses one minute
+    #[arg(long, default_value = "60s", value_parser = duration, value_name = "DURATION")]
+    pub(crate) duration: Duration,
+}
+
+/// Arguments of `check datascale`.
+#[derive(Args, Clone, Debug)]
+#[command(after_help = "Each write creates a 512-byte key with a 512-byte value. The result is the growth of the
+resident memory of the first endpoint. The keys are deleted afterwards.
+
+Example:
+  sinew check datascale --load m --auto-compact")]
+pub(crate) struct DatascaleArgs {
+    /// Size of the load: s (small), m (medium), l (large) or xl (extra large)
+    #[arg(long, value_enum, default_value = "s", value_name = "LOAD")]
+    pub(crate) load: Scale,
+    /// Key prefix to write under; no existing key may have this prefix
+    #[arg(long, default_value = "/etcdctl-check-datascale/", value_name = "PREFIX",
+        value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) prefix: String,
+    #[command(flatten)]
+    pub(crate) cleanup: CleanupArgs,
+}
+
+/// What follows the deletion of the keys of `check perf` and `check datascale`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct CleanupArgs {
     /// Compact the history after the check
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true",
         action = ArgAction::Set, value_parser = go_bool)]
@@ -132,9 +163,23 @@ pub(crate) struct PerfArgs {
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true",
         action = ArgAction::Set, value_parser = go_bool)]
     pub(crate) auto_defrag: bool,
-    /// Duration of the check; etcdctl always uses one minute
-    #[arg(long, default_value = "60s", value_parser = duration, value_name = "DURATION")]
-    pub(crate) duration: Duration,
+}
+
+/// How much `check datascale` writes.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Scale {
+    /// 10,000 keys from 50 clients
+    #[value(name = "s", alias = "small")]
+    Small,
+    /// 100,000 keys from 200 clients
+    #[value(name = "m", alias = "medium")]
+    Medium,
+    /// 1,000,000 keys from 500 clients
+    #[value(name = "l", alias = "large")]
+    Large,
+    /// 3,000,000 keys from 1000 clients
+    #[value(name = "xl", alias = "xLarge")]
+    ExtraLarge,
 }
 
 /// How much `check perf` writes.

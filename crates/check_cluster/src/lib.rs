@@ -15,6 +15,7 @@ mod args;
 mod cluster;
 mod connection;
 mod convert;
+mod datascale;
 mod load;
 mod nemesis;
 mod perf;
@@ -38,9 +39,11 @@ use report::Report;
 /// # Errors
 /// There is no verdict ([`Failure::Usage`], whatever the reason), or it is not "possible" ([`Failure::Silent`]).
 pub fn run(arguments: CheckArgs, settings: &Settings) -> Result<(), Failure> {
-    // `check perf` does not check a history, and has its own exit codes.
-    if let Some(Command::Perf(arguments)) = &arguments.command {
-        return perf::run(arguments, settings);
+    // These do not check a history, and have their own exit codes.
+    match &arguments.command {
+        Some(Command::Perf(arguments)) => return perf::run(arguments, settings),
+        Some(Command::Datascale(arguments)) => return datascale::run(arguments, settings),
+        Some(Command::Cluster(_)) | None => {}
     }
     let report = verdict(arguments, settings).map_err(|failure| match failure {
         Failure::Request(reason) | Failure::Server(_, reason) => Failure::Usage(reason),
@@ -60,7 +63,7 @@ fn verdict(arguments: CheckArgs, settings: &Settings) -> Result<Report, Failure>
     };
     let options = arguments.options();
     let report = match (arguments.command, arguments.history) {
-        (Some(Command::Perf(_)), _) => unreachable!("`run` handles `check perf`"),
+        (Some(Command::Perf(_) | Command::Datascale(_)), _) => unreachable!("`run` handles these"),
         (Some(Command::Cluster(arguments)), _) => cluster::run(&arguments, settings, &options)?,
         (None, Some(path)) => Report { judged: judge(read(&path)?, &options), run: None },
         (None, None) => return Err(Failure::Usage("specify a history file, or use `check cluster`".to_owned())),

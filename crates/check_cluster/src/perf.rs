@@ -10,10 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use api::etcdserverpb::kv_client::KvClient;
-use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest};
 use base::Prng;
 use bytes::Bytes;
-use connect::client::describe;
 use connect::{Client, Failure, Settings, progress_bar};
 use indicatif::ProgressBar;
 use mvcc::end_of_prefix;
@@ -22,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::args::{Load, PerfArgs};
+use crate::args::{CleanupArgs, Load, PerfArgs};
 
 /// Key size after the prefix, and value size, as in etcdctl.
 const KEY_BYTES: usize = 256;
@@ -55,34 +54,58 @@ impl Load {
 /// # Errors
 /// Returns [`Failure::Silent`] if the check failed, which is already printed. Also fails if the cluster is unreachable.
 pub(crate) fn run(arguments: &PerfArgs, settings: &Settings) -> Result<(), Failure> {
+    block_on(check(arguments, settings))
+}
+
+/// Runs a check whose clients are local tasks.
+pub(crate) fn block_on(check: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::Request(format!("cannot start the clients: {error}")))?;
-    LocalSet::new().block_on(&runtime, check(arguments, settings))
+    LocalSet::new().block_on(&runtime, check)
 }
 
 async fn check(arguments: &PerfArgs, settings: &Settings) -> Result<(), Failure> {
     let client = Client::new(settings);
-    let range_end = end_of_prefix(arguments.prefix.as_bytes());
-    let key = Bytes::from(arguments.prefix.clone());
-    let before = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit: 1, ..Default::default() };
-    if !client.range(before).await?.kvs.is_empty() {
-        let prefix = &arguments.prefix;
-        return Err(Failure::Usage(format!(
-            "prefix {prefix:?} has keys. Delete with 'sinew del --prefix {prefix}' first"
-        )));
-    }
+    let deletion = deletion_of_unused(&client, &arguments.prefix).await?;
     let model = arguments.load.model();
     let channels = connect(&client, settings, model.clients).await?;
-    let credentials =
-        Credentials::new(&client, &channels).await.map_err(|status| Failure::Request(describe(&status)))?;
+    let credentials = Credentials::new(&client, &channels).await?;
     let interrupted = tokio::signal::ctrl_c();
     let measured = tokio::select! {
         measured = drive(arguments, model, channels, credentials) => Some(measured),
         _ = interrupted => None,
     };
-    let mut out = io::stdout().lock();
-    let deleted = client.delete_in_parts(DeleteRangeRequest { key, range_end, prev_kv: false }).await?;
+    let deleted = client.delete_in_parts(deletion).await?;
     let Some(measured) = measured else { return Err(Failure::Silent) };
+    clean_up(&arguments.cleanup, &client, settings, &deleted).await?;
+    let (text, passed) = verdict(model, &measured);
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes())?;
+    out.flush()?;
+    if passed { Ok(()) } else { Err(Failure::Silent) }
+}
+
+/// The request that deletes the keys of a check. Fails if the prefix already has keys.
+pub(crate) async fn deletion_of_unused(client: &Client, prefix: &str) -> Result<DeleteRangeRequest, Failure> {
+    let range_end = end_of_prefix(prefix.as_bytes());
+    let key = Bytes::from(prefix.to_owned());
+    let before = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit: 1, ..Default::default() };
+    if !client.range(before).await?.kvs.is_empty() {
+        return Err(Failure::Usage(format!(
+            "prefix {prefix:?} has keys. Delete with 'sinew del --prefix {prefix}' first"
+        )));
+    }
+    Ok(DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+/// Compacts and defragments after the keys were `deleted`, if the flags say so.
+pub(crate) async fn clean_up(
+    arguments: &CleanupArgs,
+    client: &Client,
+    settings: &Settings,
+    deleted: &DeleteRangeResponse,
+) -> Result<(), Failure> {
+    let mut out = io::stdout();
     if arguments.auto_compact {
         let revision = deleted.header.map_or(0, |header| header.revision);
         writeln!(out, "Compacting with revision {revision}")?;
@@ -96,14 +119,11 @@ async fn check(arguments: &PerfArgs, settings: &Settings) -> Result<(), Failure>
             writeln!(out, "Defragmented {endpoint:?}")?;
         }
     }
-    let (text, passed) = verdict(model, &measured);
-    out.write_all(text.as_bytes())?;
-    out.flush()?;
-    if passed { Ok(()) } else { Err(Failure::Silent) }
+    Ok(())
 }
 
 /// A connection for each client, to the endpoints in turn.
-async fn connect(client: &Client, settings: &Settings, clients: u32) -> Result<Vec<Channel>, Failure> {
+pub(crate) async fn connect(client: &Client, settings: &Settings, clients: u32) -> Result<Vec<Channel>, Failure> {
     let mut channels = Vec::new();
     for endpoint in settings.endpoints.iter().cycle().take(clients as usize) {
         let channel = client.connect(endpoint).await;
@@ -114,18 +134,24 @@ async fn connect(client: &Client, settings: &Settings, clients: u32) -> Result<V
 
 /// The credentials for the writes. All connections share one token, which is slow to obtain and stays valid while in
 /// use.
-struct Credentials {
+pub(crate) struct Credentials {
     client: Client,
     token: Option<String>,
 }
 
 impl Credentials {
-    async fn new(client: &Client, channels: &[Channel]) -> Result<Rc<Self>, Status> {
+    pub(crate) async fn new(client: &Client, channels: &[Channel]) -> Result<Rc<Self>, Status> {
         let token = match channels.first() {
             Some(channel) => client.token(channel.clone()).await?,
             None => None,
         };
         Ok(Rc::new(Self { client: client.clone(), token }))
+    }
+
+    /// Sends a put once.
+    pub(crate) async fn put(&self, client: &mut KvClient<Channel>, request: PutRequest) -> Result<(), Status> {
+        let request = self.client.with_metadata(self.token.clone(), request)?;
+        client.put(request).await.map(drop)
     }
 }
 
@@ -206,12 +232,8 @@ async fn write(
         let request =
             PutRequest { key: [prefix.as_bytes(), &key].concat().into(), value: value.clone(), ..Default::default() };
         let begin = Instant::now();
-        let written = match credentials.client.with_metadata(credentials.token.clone(), request) {
-            Ok(request) => client.put(request).await,
-            Err(status) => Err(status),
-        };
-        match written {
-            Ok(_) => measured.latencies.push(begin.elapsed()),
+        match credentials.put(&mut client, request).await {
+            Ok(()) => measured.latencies.push(begin.elapsed()),
             Err(status) => *measured.errors.entry(status.message().to_owned()).or_default() += 1,
         }
     }

@@ -7,8 +7,8 @@ use crate::print::Output;
 use crate::snapshot::SnapshotFiles;
 use crate::streams::Streams;
 use crate::{
-    admin, endpoint, events, explain, history, job, kv, lease, limit, lock, member, nodes, partition, revert, role,
-    snapshot, txn, users, watch,
+    admin, endpoint, events, explain, history, job, kv, lease, limit, lock, member, mirror, nodes, partition,
+    range_stream, revert, role, snapshot, txn, users, watch,
 };
 
 /// The version of the etcd API that the subcommands use.
@@ -51,7 +51,7 @@ pub enum Command {
     Member(member::MemberArgs),
     /// List, admit, drain and remove nodes, and set the replication factor
     Node(nodes::NodeArgs),
-    /// Show and recover partitions, and manage key placement rules
+    /// Split, merge, list and recover partitions, and manage key placement rules
     Partition(partition::PartitionArgs),
     /// Set, list and remove rate limits and quotas for clients
     Limit(limit::LimitArgs),
@@ -69,6 +69,10 @@ pub enum Command {
     Scrub(admin::ScrubArgs),
     /// Save, verify and restore snapshots
     Snapshot(snapshot::SnapshotArgs),
+    /// Print the hash of the keys and their history in a snapshot file
+    Hashkv(snapshot::HashArgs),
+    /// Copy keys to another cluster, and then every change to them
+    MakeMirror(Box<mirror::MirrorArgs>),
     /// Downgrade the cluster to an older version (not supported)
     Downgrade(admin::DowngradeArgs),
     /// Transfer leadership to another member
@@ -136,7 +140,11 @@ pub(crate) async fn run(
             let request = arguments.any_request()?;
             settings.consistency = arguments.level()?;
             arguments.check_format(&mut settings.style)?;
-            let response = Client::new(&settings).range(request).await?;
+            let client = Client::new(&settings);
+            let response = match arguments.stream {
+                true => range_stream::read(&client, request).await?,
+                false => client.range(request).await?,
+            };
             streams.show(&Output::Get(response), &settings)
         }
         Command::Del(arguments) => {
@@ -188,6 +196,8 @@ pub(crate) async fn run(
         Command::Scrub(arguments) => admin::scrub(&arguments, settings, streams).await,
         Command::Defrag(arguments) => admin::defrag(&arguments, settings, streams).await,
         Command::Snapshot(arguments) => snapshot::run(&arguments, &settings, snapshots, streams).await,
+        Command::Hashkv(arguments) => snapshot::hash(&arguments, &settings, snapshots, streams).await,
+        Command::MakeMirror(arguments) => mirror::run(&arguments, settings, streams).await,
         Command::Downgrade(arguments) => admin::downgrade(&arguments, &settings, streams).await,
         Command::MoveLeader(arguments) => admin::move_leader(&arguments, &settings, streams).await,
         Command::Version => {

@@ -199,6 +199,9 @@ pub struct GetArgs {
     /// Omit keys created after this revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_name = "REV")]
     max_create_rev: i64,
+    /// Receive the keys in several messages, so that the server's limit on a response does not apply
+    #[arg(long, conflicts_with_all = ["history", "snapshot"])]
+    pub(crate) stream: bool,
     /// List the retained versions of KEY, newest first; restore one with `sinew put --from-revision`. For a range, list
     /// the revisions that changed it
     #[arg(long)]
@@ -233,6 +236,9 @@ impl GetArgs {
     pub(crate) fn request(&self) -> Result<RangeRequest, Failure> {
         if self.is_historical() {
             return Err(usage("--history and --snapshot cannot be part of a transaction"));
+        }
+        if self.stream {
+            return Err(usage("--stream cannot be part of a transaction"));
         }
         if self.level()?.is_some() {
             return Err(usage("inside a transaction, --consistency must be l or s"));

@@ -24,11 +24,13 @@ mod limit;
 mod lock;
 mod member;
 mod migrate;
+mod mirror;
 mod nodes;
 mod partition;
 mod partition_flags;
 mod print;
 mod quote;
+mod range_stream;
 mod revert;
 mod role;
 mod scratch;
@@ -87,10 +89,7 @@ fn with_hint(failure: Failure, is_write: bool) -> Failure {
         return failure;
     }
     let outcome = if is_write { "The write may still take effect. " } else { "" };
-    Failure::Request(format!(
-        "{}\n{outcome}`sinew status` shows whether a node or a partition is down.",
-        failure.reason()
-    ))
+    failure.map_text(|text| format!("{text}\n{outcome}`sinew status` shows whether a node or a partition is down."))
 }
 
 /// Runs `sinew status`.

@@ -1,4 +1,4 @@
-//! `snapshot`: its arguments, and the interface through which all subcommands access snapshot files.
+//! `snapshot` and `hashkv`: their arguments, and the interface through which all subcommands access snapshot files.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,12 +12,14 @@ use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use connect::flags::duration;
 use connect::{Failure, Settings};
+use mvcc::StateHash;
 use placement::Factor;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::partition_flags::PartitionFlags;
 use crate::print::{Output, SnapshotSummary};
+use crate::scratch::Scratch;
 use crate::streams::Streams;
 
 const SAVE_HELP: &str = "With several --endpoints, the snapshot is taken from an up-to-date member, preferably not the
@@ -186,6 +188,22 @@ struct PeriodicArgs {
     keep: Option<u32>,
 }
 
+/// Arguments of `hashkv`.
+#[derive(Debug, Args)]
+#[command(after_help = "Prints the hash, the revision that was hashed, and the revision of the last compaction.
+If the cluster has one partition and is not managed, `sinew endpoint hashkv` prints the same
+hash for the same two revisions. The keys are loaded into a temporary directory in $TMPDIR.
+
+Example:
+  sinew hashkv backup.snap --rev 100 -w table")]
+pub struct HashArgs {
+    /// Snapshot of Sinew
+    file: PathBuf,
+    /// Revision to hash; 0 means that of the snapshot
+    #[arg(long, default_value_t = 0)]
+    rev: i64,
+}
+
 /// An operation of [`SnapshotFiles`] in progress.
 pub type Operation<'a, T = ()> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
 
@@ -212,6 +230,9 @@ pub trait SnapshotFiles: Sync {
 
     /// Verifies a file and describes its contents.
     fn summary(&self, input: InputArgs) -> Operation<'static, SnapshotSummary>;
+
+    /// Verifies a file and hashes its keys at `revision`. `scratch` is an empty directory for temporary files.
+    fn hash(&self, file: PathBuf, revision: i64, scratch: PathBuf) -> Operation<'static, StateHash>;
 
     /// Verifies a file and returns its users and roles, with their password hashes.
     fn users(&self, file: &Path) -> Result<ImportUsersRequest, Failure>;
@@ -334,6 +355,18 @@ pub(crate) async fn run(
             snapshots.export_to_etcd(snapshot, out, streams).await
         }
     }
+}
+
+/// Runs `hashkv`.
+pub(crate) async fn hash(
+    arguments: &HashArgs,
+    settings: &Settings,
+    snapshots: &dyn SnapshotFiles,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    let scratch = Scratch::temporary()?;
+    let hash = snapshots.hash(arguments.file.clone(), arguments.rev, scratch.path().to_owned()).await?;
+    streams.show(&Output::SnapshotHash(hash), settings)
 }
 
 /// The flags of `sinew serve` that identify the member.

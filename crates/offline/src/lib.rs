@@ -1,8 +1,8 @@
 //! The tools that work on files while no member runs: they restore, inspect and export snapshots, and recover clusters.
 //!
-//! `input` opens a snapshot of Sinew or etcd, and `saved_keys` and `saved_users` read it. `restore` and `recover` write
-//! a new data directory through `seed_data`, `export` writes a snapshot for etcd, and `replay` one with the changes of
-//! an archive.
+//! `input` opens a snapshot of Sinew or etcd, and `saved_keys`, `saved_users` and `hash` read it. `restore` and
+//! `recover` write a new data directory through `seed_data`, `export` writes a snapshot for etcd, and `replay` one with
+//! the changes of an archive.
 //!
 //! `from_etcd` converts etcd's data, and `bounds` chooses ranges for the keys of a snapshot.
 //!
@@ -11,6 +11,7 @@
 mod bounds;
 mod export;
 mod from_etcd;
+mod hash;
 mod input;
 mod offline_engine;
 mod output;
@@ -23,6 +24,7 @@ mod saved_users;
 mod seed_data;
 
 pub use export::{Exported, export_to_etcd};
+pub use hash::hash;
 pub use input::{Input, InputOptions, Summary, summary};
 pub use progress::Progress;
 pub use recover::at_start::{before_start, record_start};

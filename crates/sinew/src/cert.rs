@@ -1,4 +1,4 @@
-//! `sinew cert`: generates a certificate authority and certificates for testing.
+//! `sinew cert`: generates a certificate authority and certificates for members and clients.
 //!
 //! Invariant: an existing authority is reused and never replaced, so certificates issued earlier stay valid.
 

@@ -39,8 +39,9 @@ Examples:
 
 Existing etcd clients work unchanged. These commands are compatible with
 etcdctl: put, get, del, txn, watch, compaction, lease, lock, elect, endpoint,
-member, auth, user, role, alarm, defrag, move-leader, snapshot and version.
-You can also run them as `sinew ctl COMMAND`, or through a link named etcdctl.
+member, auth, user, role, alarm, defrag, move-leader, snapshot, make-mirror,
+hashkv and version. You can also run them as `sinew ctl COMMAND`, or through a
+link named etcdctl or etcdutl.
 
 Exit codes:
   0    Success
@@ -77,7 +78,7 @@ enum Action {
     Edge(Box<EdgeFlags>),
     /// Run a local test cluster in this terminal
     Demo(DemoArgs),
-    /// Generate TLS certificates for testing
+    /// Generate a certificate authority, and TLS certificates for members and clients
     Cert(CertArgs),
     /// Show cluster availability, fault tolerance, leadership and replication lag
     Status(ctl::StatusArgs),
@@ -195,7 +196,7 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
         Action::Bench(arguments) => Invocation::Bench(arguments),
         Action::Sim(arguments) => Invocation::Sim(Box::new(arguments)),
         Action::CompareProtocols(arguments) => Invocation::CompareProtocols(Box::new(arguments)),
-        Action::Completion(arguments) => Invocation::Completion(arguments),
+        Action::Completion(arguments) => Invocation::Completion(arguments.for_link(client_link(&args))),
         Action::Manual(arguments) => Invocation::Manual(arguments),
         Action::Check(arguments) | Action::Ctl { subcommand: CtlCommand::Check(arguments) } => {
             Invocation::Check(Box::new(arguments), globals()?)
@@ -258,7 +259,8 @@ pub(crate) fn expand(
     lookup: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<(Vec<OsString>, Sources), clap::Error> {
     let program = args.first().map(Path::new).and_then(Path::file_name);
-    if program.is_some_and(|program| [OsStr::new("etcdctl"), OsStr::new("etcdutl")].contains(&program)) {
+    // As a subcommand of `ctl`, `completion` would take the abbreviation `comp` from `compaction`.
+    if client_link(&args).is_some() && args.get(1).is_none_or(|first| first != "completion") {
         args.insert(1, "ctl".into());
     } else if program == Some(OsStr::new("etcd")) {
         args.insert(1, "serve".into());
@@ -307,6 +309,12 @@ pub(crate) fn expand(
     Ok((args, Sources::default()))
 }
 
+/// The name of the link through which the program runs, if it is that of one of etcd's client tools.
+fn client_link(args: &[OsString]) -> Option<&'static str> {
+    let program = Path::new(args.first()?).file_name()?;
+    ["etcdctl", "etcdutl"].into_iter().find(|link| program == *link)
+}
+
 /// The flags such as `--from-user`, which can be set in the environment to keep passwords off the command line.
 fn second_cluster_flags(subcommand: &str) -> Command {
     let flags = Command::new("flags");
@@ -335,7 +343,7 @@ fn complete_subcommand(prefix: &str) -> Option<String> {
     let command = Cli::command();
     let names: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
     // A newer subcommand leaves an abbreviation to the one that had it: `ver` means `version`, as in etcdctl.
-    let newer = [("verify", "version"), ("backup", "bench"), ("revert", "recover")];
+    let newer = [("verify", "version"), ("backup", "bench"), ("revert", "recover"), ("make-mirror", "manual")];
     let yields = |name: &str| newer.iter().any(|(newer, older)| *newer == name && older.starts_with(prefix));
     let is_candidate = |name: &str| name.starts_with(prefix) && !yields(name);
     let mut candidates = names.iter().filter(|name| is_candidate(name));
@@ -531,6 +539,7 @@ mod tests {
         }
         assert!(read(&["sinew", "comp", "2"]).is_err(), "compaction, or compare-protocols?");
         assert!(read(&["sinew", "", "2"]).is_err());
+        assert!(matches!(read(&["sinew", "ma", "pages"]), Ok(Invocation::Manual(_))));
         let Ok(Invocation::Check(arguments, _)) = read(&["sinew", "check", "cl"]) else { panic!("a file called cl") };
         assert!(format!("{arguments:?}").contains("\"cl\""), "{arguments:?}");
     }

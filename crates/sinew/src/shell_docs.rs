@@ -20,6 +20,16 @@ use connect::Failure;
 pub(crate) struct CompletionArgs {
     /// Shell to generate the script for
     shell: Shell,
+    /// The name under which the program runs `sinew ctl`, if it was started through a link.
+    #[arg(skip)]
+    link: Option<&'static str>,
+}
+
+impl CompletionArgs {
+    /// Makes the script complete a link such as `etcdctl`, instead of `sinew`.
+    pub(crate) const fn for_link(self, link: Option<&'static str>) -> Self {
+        Self { link, ..self }
+    }
 }
 
 /// Arguments of `manual`.
@@ -38,6 +48,10 @@ pub(crate) struct ManualArgs {
 /// # Errors
 /// Fails if standard output cannot be written.
 pub(crate) fn completion(arguments: &CompletionArgs, grammar: Command) -> Result<(), Failure> {
+    let grammar = match arguments.link {
+        Some(link) => grammar.find_subcommand("ctl").expect("a subcommand").clone().name(link),
+        None => grammar,
+    };
     io::stdout().lock().write_all(&script(arguments.shell, grammar))?;
     Ok(())
 }
@@ -45,8 +59,9 @@ pub(crate) fn completion(arguments: &CompletionArgs, grammar: Command) -> Result
 /// Generates into memory, because the generator panics on a write error.
 fn script(shell: Shell, grammar: Command) -> Vec<u8> {
     let mut script = Vec::new();
+    let name = grammar.get_name().to_owned();
     // `sinew help COMMAND` would make it twice as long.
-    clap_complete::generate(shell, &mut grammar.disable_help_subcommand(true), "sinew", &mut script);
+    clap_complete::generate(shell, &mut grammar.disable_help_subcommand(true), name, &mut script);
     script
 }
 

@@ -100,6 +100,11 @@ pub(super) fn render(output: &Output) -> Vec<u8> {
                 page.0.push('\n');
             }
         }
+        Output::SnapshotHash(hash) => {
+            page.field("Hash", hash.hash);
+            page.field("Hash revision", hash.revision.0);
+            page.field("Compact revision", hash.compacted.0);
+        }
         Output::SnapshotStatus(summary) => {
             page.field("Hash", summary.hash);
             page.field("Revision", summary.revision);

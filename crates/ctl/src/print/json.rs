@@ -104,6 +104,13 @@ pub(super) fn render(output: &Output, hex: bool) -> String {
             object.raw("alarms", list(response.alarms.iter().map(alarm)));
             object.finish()
         }
+        Output::SnapshotHash(hash) => {
+            let mut object = Object::new();
+            object.always_number("hash", i64::from(hash.hash));
+            object.always_number("hashRevision", hash.revision.0);
+            object.always_number("compactRevision", hash.compacted.0);
+            object.finish()
+        }
         Output::SnapshotStatus(summary) => {
             let mut object = Object::new();
             object.raw("hash", Some(summary.hash.to_string()));

@@ -75,6 +75,8 @@ pub(crate) enum Output {
     Alarms(AlarmResponse),
     /// The result of `snapshot status`.
     SnapshotStatus(SnapshotSummary),
+    /// The result of `hashkv`.
+    SnapshotHash(mvcc::StateHash),
 }
 
 /// What a snapshot file holds.
@@ -209,6 +211,7 @@ fn encoded(output: &Output) -> Option<Vec<u8>> {
         | Output::Health(_)
         | Output::Status(_)
         | Output::HashKv(_)
+        | Output::SnapshotHash(_)
         | Output::SnapshotStatus(_) => None,
     }
 }

@@ -7,7 +7,7 @@ use api::etcdserverpb::{DeleteRangeResponse, LeaseTimeToLiveResponse, PutRespons
 use api::mvccpb::KeyValue;
 use connect::Style;
 
-use super::table::{member_row, snapshot_row, status_row};
+use super::table::{hash_row, member_row, snapshot_row, status_row};
 use super::{HashKv, Output, Printed, Version, alarm_text, duration, event_type};
 use crate::quote::counted;
 
@@ -92,6 +92,7 @@ pub(super) fn render(output: &Output, style: Style) -> Printed {
         Output::Alarms(response) => {
             response.alarms.iter().for_each(|alarm| line(out, alarm_text(alarm).as_bytes()));
         }
+        Output::SnapshotHash(hash) => line(out, hash_row(hash).join(", ").as_bytes()),
         Output::SnapshotStatus(summary) => line(out, snapshot_row(summary).join(", ").as_bytes()),
         Output::Status(list) => {
             for status in list {

@@ -43,6 +43,7 @@ pub(super) fn render(output: &Output) -> Option<String> {
             ],
             &list.iter().map(status_row).collect::<Vec<_>>(),
         )),
+        Output::SnapshotHash(hash) => Some(grid(&["HASH", "HASH REVISION", "COMPACT REVISION"], &[hash_row(hash)])),
         Output::SnapshotStatus(summary) => {
             let (titles, row) =
                 (["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "PARTITIONS", "RULES"], snapshot_row(summary));
@@ -108,6 +109,11 @@ pub(super) fn status_row(status: &Status) -> Vec<String> {
         response.raft_applied_index.to_string(),
         response.errors.join(", "),
     ]
+}
+
+/// The cells of `hashkv`.
+pub(super) fn hash_row(hash: &mvcc::StateHash) -> Vec<String> {
+    vec![hash.hash.to_string(), hash.revision.0.to_string(), hash.compacted.0.to_string()]
 }
 
 /// The cells of `snapshot status`, for the formats that show rows.

@@ -62,6 +62,7 @@ macro_rules! prefixed_flags {
     };
 }
 
+prefixed_flags!(DestFlags, "dest", "Options for the destination");
 prefixed_flags!(FromFlags, "from", "Options for the source (also read from the environment, e.g. SINEW_FROM_USER)");
 prefixed_flags!(
     AgainstFlags,

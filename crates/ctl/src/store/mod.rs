@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 pub(crate) use feed::{Feed, compacted, from_wire, to_wire};
-pub(crate) use flags::{AgainstFlags, FromFlags};
+pub(crate) use flags::{AgainstFlags, DestFlags, FromFlags};
 pub(crate) use keys::{ALL_KEYS, PageSource, Pages, Pairs};
 pub(crate) use limit_wait::{LimitRefusal, LimitWait};
 pub(crate) use settings::{auto_flags, limit_flags, partitioning_differences, shares_auto};

@@ -26,7 +26,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "downgrade",
         ],
     ),
-    ("Back up, recover and migrate", &["backup", "snapshot", "revert", "recover", "migrate", "verify"]),
+    (
+        "Back up, recover and migrate",
+        &["backup", "snapshot", "hashkv", "revert", "recover", "migrate", "make-mirror", "verify"],
+    ),
     ("Control access", &["auth", "user", "role", "cert"]),
     ("Test and measure", &["bench", "check", "sim", "compare-protocols"]),
     ("Other commands", &["ctl", "completion", "manual", "version"]),

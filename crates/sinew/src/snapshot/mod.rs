@@ -8,7 +8,7 @@ mod task;
 
 use std::fs::File;
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::{RangeRequest, RangeResponse};
 use api::mvccpb::Event;
@@ -90,6 +90,12 @@ impl SnapshotFiles for LocalSnapshots {
             let Summary { hash, revision, keys, bytes, origin, .. } = input.summary(progress).map_err(failure)?;
             let partitions = origin.map(|origin| origin.layout.map().clone());
             Ok(SnapshotSummary { hash, revision, keys, bytes, partitions })
+        }))
+    }
+
+    fn hash(&self, file: PathBuf, revision: i64, scratch: PathBuf) -> Operation<'static, mvcc::StateHash> {
+        Box::pin(task::run(Leaves::Files, move |progress| {
+            offline::hash(&file, Revision(revision), &scratch, progress).map_err(failure)
         }))
     }
 
