@@ -1,4 +1,5 @@
-//! `sinew demo` adds, drains, kills and removes nodes on commands from its standard input.
+//! `sinew demo` adds, drains, kills and removes nodes on commands from its standard input. It also runs with
+//! the fallbacks for systems other than Linux.
 
 use std::path::Path;
 
@@ -41,6 +42,36 @@ impl Demo {
         self.process.close_input();
         self.process.succeeds().await;
     }
+}
+
+/// Only a debug build reads the variable, so this always runs the binary that was built with the test.
+#[test]
+#[cfg(debug_assertions)]
+fn the_demo_and_client_commands_work_with_the_portable_fallbacks() {
+    run(async {
+        let portable =
+            |line: &str| Cli::program(env!("CARGO_BIN_EXE_sinew")).args(line.split(' ')).env("PORTABLE_FALLBACKS", "1");
+        let command = portable(&format!("demo --base-port={}", free_ports(6)));
+        let demo = Demo { process: command.isolate_temporary_files().interactive().spawn(), matched_bytes: 0 };
+        let endpoints = demo.process.rest_of_line("ETCDCTL_ENDPOINTS=").await;
+        let client = |line: &str| portable(line).env("ETCDCTL_ENDPOINTS", &endpoints);
+
+        assert_eq!(client("put greeting hello").succeeds(), "OK\n");
+        assert_eq!(client("get greeting").succeeds(), "greeting\nhello\n");
+        client("job submit greet --from-keys greeting").succeeds();
+        let report = client("job work greet -- cat").succeeds();
+        assert!(report.contains("1 task committed"), "{report}");
+        let report =
+            portable(&format!("bench --endpoints={endpoints} --rate=100 --duration=100ms --warmup=0s")).succeeds();
+        assert!(report.contains("needs Linux"), "{report}");
+
+        // On Linux, each member would have a timer descriptor.
+        let descriptors =
+            std::fs::read_dir(format!("/proc/{}/fd", demo.process.pid().as_raw_nonzero())).expect("it runs");
+        let targets: Vec<_> = descriptors.flatten().filter_map(|entry| std::fs::read_link(entry.path()).ok()).collect();
+        assert!(!targets.iter().any(|target| target == Path::new("anon_inode:[timerfd]")), "{targets:?}");
+        demo.interrupt().await;
+    });
 }
 
 mod slow {

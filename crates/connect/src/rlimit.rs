@@ -21,8 +21,12 @@ pub fn descriptors() -> u64 {
 pub fn raise() {
     for resource in [Resource::Nofile, Resource::Fsize, Resource::Nproc] {
         let Rlimit { current, maximum } = getrlimit(resource);
-        if current != maximum
-            && let Err(error) = setrlimit(resource, Rlimit { current: maximum, maximum })
+        let highest = match resource {
+            Resource::Nofile => platform::system().descriptor_limit_max(maximum),
+            _ => maximum,
+        };
+        if current.unwrap_or(u64::MAX) < highest.unwrap_or(u64::MAX)
+            && let Err(error) = setrlimit(resource, Rlimit { current: highest, maximum })
         {
             tracing::warn!(target: LOG_TARGET, ?resource, ?current, ?maximum, %error, "cannot raise a resource limit");
         }

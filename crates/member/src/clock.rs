@@ -5,13 +5,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use base::Instant;
 use jiff::Timestamp;
-use rustix::time::{ClockId, clock_gettime};
 
-/// The time of `CLOCK_BOOTTIME` in microseconds. It is monotonic and keeps running while the machine is suspended, so a
+/// The uptime of the machine in microseconds. It is monotonic and keeps running while the machine is suspended, so a
 /// node notices a suspension.
 pub fn now() -> Instant {
-    let time = clock_gettime(ClockId::Boottime);
-    Instant(u64::try_from(time.tv_sec).unwrap_or(0) * 1_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0) / 1_000)
+    let uptime = platform::system().uptime();
+    Instant(uptime.as_secs() * 1_000_000 + u64::from(uptime.subsec_micros()))
 }
 
 /// Seeds jitter and request ids; not for secrets. The standard library's hasher is seeded by the operating system.

@@ -5,7 +5,6 @@
 
 mod system;
 
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{io, thread};
@@ -33,7 +32,7 @@ static LIMIT: AtomicU64 = AtomicU64::new(u64::MAX);
 pub fn follow_limit(flag: Option<u64>) -> io::Result<()> {
     let mut was_failing = false;
     let mut update = move || {
-        let limits = Limits::read(Path::new("/"), flag);
+        let limits = Limits::read(platform::system().procfs_parent(), flag);
         if !was_failing && let Some(error) = &limits.failure {
             warn!(%error, "cannot read a memory limit; retrying");
         }

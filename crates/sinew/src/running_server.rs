@@ -69,7 +69,7 @@ pub(crate) fn tune_allocator() {
 /// and size class, so a member under load needs 50% more memory. The allocator is built not to request huge pages
 /// (`no_thp`); this covers systems that enable them unconditionally.
 fn disable_huge_pages() {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+    if let Err(error) = platform::system().disable_huge_pages() {
         tracing::debug!(target: LOG_TARGET, %error, "cannot disable transparent huge pages");
     }
 }

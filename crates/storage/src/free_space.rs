@@ -9,7 +9,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use base::Fault;
-use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::disk::{DISK_FULL, FreeSpace, io_fault};
 
@@ -66,12 +65,11 @@ impl ReserveFile {
         let fail = |error: &io::Error| io_fault("reserve space in", &self.path, error);
         let file = OpenOptions::new().create(true).truncate(true).write(true).open(&self.path);
         let file: File = file.map_err(|error| fail(&error))?;
-        match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+        match platform::system().preallocate(&file, bytes) {
             Ok(()) => Ok(true),
             Err(error) => {
                 self.release()?;
-                let unsupported = [rustix::io::Errno::OPNOTSUPP, rustix::io::Errno::NOSYS, rustix::io::Errno::INVAL];
-                if unsupported.contains(&error) { Ok(false) } else { Err(fail(&error.into())) }
+                if error.kind() == io::ErrorKind::Unsupported { Ok(false) } else { Err(fail(&error)) }
             }
         }
     }

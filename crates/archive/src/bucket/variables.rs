@@ -19,6 +19,7 @@ use super::transport::{Resolver, Transport};
 /// How long a request may make no progress, by default.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The kernel takes its timeout as a 32-bit number of milliseconds.
+#[cfg(target_os = "linux")]
 const TCP_TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const SECRET_KEY: &str = "AWS_SECRET_ACCESS_KEY";
@@ -129,9 +130,12 @@ impl Variables {
             .https_only(!allows_http.ok_or("AWS_ALLOW_HTTP must be true or false")?)
             .connect_timeout(connect_timeout)
             .dns_resolver(Resolver { connect_timeout })
-            // Only the kernel sees whether its buffer drains, so it detects a dead link sooner than the transport.
-            .tcp_user_timeout(self.stall_timeout()?.clamp(STALL_TIMEOUT, TCP_TIMEOUT_MAX))
             .danger_accept_invalid_certs(flag("AWS_ALLOW_INVALID_CERTIFICATES")?);
+        // Only the kernel sees whether its buffer drains, so it detects a dead link sooner than the transport.
+        #[cfg(target_os = "linux")]
+        {
+            builder = builder.tcp_user_timeout(self.stall_timeout()?.clamp(STALL_TIMEOUT, TCP_TIMEOUT_MAX));
+        }
         builder = if flag("AWS_HTTP2_ONLY")? { builder.http2_prior_knowledge() } else { builder.http1_only() };
         if let Some(proxy) = self.get("AWS_PROXY_URL", "a URL", |url| Proxy::all(url).ok())? {
             let excluded = self.0.get("AWS_PROXY_EXCLUDES").and_then(|hosts| NoProxy::from_string(hosts));

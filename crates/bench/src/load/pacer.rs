@@ -5,13 +5,9 @@
 //! operations that no client could send are counted, not queued.
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
-use tokio::io::unix::AsyncFd;
+use platform::{Timer, system};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Shortest time slept: above 20,000 operations per second several become due at once.
@@ -82,7 +78,8 @@ impl Pacer {
     /// # Errors
     /// If the operating system has no timer left.
     pub(crate) async fn run(&self, deadline: Instant) -> io::Result<()> {
-        let timer = Timer::new()?;
+        // The runtime's own timer has a resolution of one millisecond, longer than most of the measured latencies.
+        let mut timer = Timer::new()?;
         let mut released = 0;
         while Instant::now() < deadline && !self.permits.is_closed() {
             let due = self.schedule.due(Instant::now());
@@ -93,40 +90,11 @@ impl Pacer {
                 break;
             }
             let next = self.schedule.due_at(released).min(deadline);
-            timer.wait(next.saturating_duration_since(Instant::now()).max(PAUSE_MIN)).await?;
+            let pause = next.saturating_duration_since(Instant::now()).max(PAUSE_MIN);
+            timer.set(system().uptime() + pause)?;
+            timer.expired().await?;
         }
         Ok(())
-    }
-}
-
-/// A timer of the operating system. The runtime's own has a resolution of one millisecond, which is longer than most
-/// of the latencies measured here.
-struct Timer(AsyncFd<OwnedFd>);
-
-impl Timer {
-    #[expect(deprecated, reason = "deprecated for types that lie about their descriptor, which OwnedFd cannot")]
-    fn new() -> io::Result<Self> {
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        Ok(Self(AsyncFd::new(timer)?))
-    }
-
-    async fn wait(&self, pause: Duration) -> io::Result<()> {
-        let once = Itimerspec {
-            it_interval: Timespec { tv_sec: 0, tv_nsec: 0 },
-            it_value: Timespec {
-                tv_sec: i64::try_from(pause.as_secs()).expect("a pause is short"),
-                tv_nsec: pause.subsec_nanos().into(),
-            },
-        };
-        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
-        loop {
-            let mut ready = self.0.readable().await?;
-            let read = ready.try_io(|timer| Ok(rustix::io::read(timer, &mut [0; 8])?));
-            // Would block: the readiness was a left-over of the previous wait.
-            if let Ok(result) = read {
-                return result.map(|_expirations| ());
-            }
-        }
     }
 }
 

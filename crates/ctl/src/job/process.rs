@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 
 use rustix::io::{Errno, ioctl_fionread};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, kill_process_group, setsid, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, setsid, waitid};
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
 
@@ -68,7 +68,7 @@ impl Process {
     /// Kills its whole session, including descendants that made their own process group, as `timeout` does.
     pub(super) fn kill(&self) {
         kill_group(self.id);
-        for member in session_members(self.id) {
+        for member in platform::system().session_members(self.id) {
             // It may have exited already.
             let _ = kill_process(member, Signal::KILL);
         }
@@ -100,21 +100,4 @@ fn wait_without_reaping(id: Pid) -> Result<ExitStatus, Errno> {
             Err(error) => return Err(error),
         }
     }
-}
-
-/// The processes of a session. Empty if /proc is missing or shows another PID namespace.
-fn session_members(session: Pid) -> Vec<Pid> {
-    let pid = |text: &str| Pid::from_raw(text.parse().ok()?);
-    if std::fs::read_link("/proc/self").ok().and_then(|own| pid(own.to_str()?)) != Some(getpid()) {
-        return Vec::new();
-    }
-    let member = |entry: std::fs::DirEntry| {
-        let id = pid(entry.file_name().to_str()?)?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // After the name in parentheses come state, parent, process group and session; see proc_pid_stat(5).
-        // The session is 0 or -1 for some processes, which a `Pid` cannot hold.
-        let found: i32 = String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(3)?.parse().ok()?;
-        (found == session.as_raw_nonzero().get()).then_some(id)
-    };
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(member).collect()
 }

@@ -6,7 +6,7 @@
 use std::process::Command;
 
 use connect::Failure;
-use rustix::process::{Pid, Signal, WaitOptions, child_subreaper, getpid, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Waits for SIGINT, SIGTERM, SIGHUP or SIGQUIT.
@@ -33,12 +33,10 @@ pub(super) async fn interrupt() {
 
 /// Waits for a signal. One that is ignored, as SIGHUP is under `nohup`, stays ignored.
 async fn unless_ignored(kind: SignalKind) {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    if mask.is_none_or(|mask| mask >> (kind.as_raw_value() - 1) & 1 == 0) {
-        received(kind).await;
-    } else {
+    if platform::is_signal_ignored(kind.as_raw_value()) {
         std::future::pending().await
+    } else {
+        received(kind).await;
     }
 }
 
@@ -50,7 +48,7 @@ async fn received(kind: SignalKind) {
 
 /// Whether orphaned descendants become children of this process, which must then reap them.
 pub(crate) fn adopts_orphans() -> bool {
-    getpid().is_init() || matches!(child_subreaper(), Ok(Some(_)))
+    getpid().is_init() || platform::system().is_subreaper()
 }
 
 /// Runs the same command line in a child, and reaps every process that exits until that child does.

@@ -27,8 +27,7 @@ pub(crate) fn run(maintenance: &Arc<Maintenance>, engine: &Arc<LsmEngine>) -> Re
         paced.throttle.pace(Worker::Compaction, bytes, || paced.is_urgent() || compacted.is_compaction_behind());
     });
     // Clients come first. If compaction falls behind, writers are slowed down, and leave the processor to it.
-    let lower = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
-    if let Err(error) = lower {
+    if let Err(error) = platform::system().set_thread_niceness(NICENESS) {
         tracing::debug!(%error, "compaction runs at normal priority");
     }
     let mut reclaimer = Reclaimer { maintenance, engine, running: None, requested: 0, ended_at: Instant::now() };

@@ -1,27 +1,20 @@
 //! A high-resolution timer. The node paces its rounds in tenths of a millisecond, but tokio's timers have millisecond
 //! resolution.
 
-use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use base::{Fault, Instant};
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
-use tokio::io::unix::AsyncFd;
 
 /// A timer on the node's clock. Must be created inside a runtime.
 pub(crate) struct Timer {
-    descriptor: AsyncFd<OwnedFd>,
+    inner: platform::Timer,
     due: Instant,
 }
 
 impl Timer {
     pub(crate) fn new() -> Result<Self, Fault> {
-        let descriptor = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)
-            .map_err(|error| fault(&error.into()))?;
-        #[expect(deprecated, reason = "its successor is unsafe, and the descriptor is ours alone")]
-        let descriptor = AsyncFd::new(descriptor).map_err(|error| fault(&error))?;
-        Ok(Self { descriptor, due: Instant(0) })
+        let inner = platform::Timer::new().map_err(|error| fault(&error))?;
+        Ok(Self { inner, due: Instant(0) })
     }
 
     /// Arms the timer to fire once at `due`, or immediately if that has passed.
@@ -30,23 +23,12 @@ impl Timer {
             return Ok(());
         }
         self.due = due;
-        // Zero would switch the timer off; the clock's first microsecond has passed in any case.
-        let due = due.0.max(1);
-        let value = Timespec {
-            tv_sec: i64::try_from(due / 1_000_000).unwrap_or(i64::MAX),
-            tv_nsec: (due % 1_000_000 * 1000) as i64,
-        };
-        let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: value };
-        timerfd_settime(self.descriptor.get_ref(), TimerfdTimerFlags::ABSTIME, &once)
-            .map(drop)
-            .map_err(|error| fault(&error.into()))
+        self.inner.set(Duration::from_micros(due.0)).map_err(|error| fault(&error))
     }
 
     /// Waits until the timer fires.
     pub(crate) async fn expired(&mut self) -> Result<(), Fault> {
-        let mut ready = self.descriptor.readable().await.map_err(|error| fault(&error))?;
-        // Setting the timer makes the descriptor unreadable until it fires again, so its counter need not be read.
-        ready.clear_ready();
+        self.inner.expired().await.map_err(|error| fault(&error))?;
         self.due = Instant(0);
         Ok(())
     }
@@ -58,8 +40,6 @@ fn fault(error: &std::io::Error) -> Fault {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::clock;
 

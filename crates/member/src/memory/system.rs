@@ -14,13 +14,15 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// Reads the files below `root`. The value of `--memory-limit` is one more limit, but 0 excludes the cgroup's.
-    pub(super) fn read(root: &Path, flag: Option<u64>) -> Self {
+    /// Reads the files below `root`, if the system has them. The value of `--memory-limit` is one more limit, but 0
+    /// excludes the cgroup's.
+    pub(super) fn read(root: Option<&Path>, flag: Option<u64>) -> Self {
         let mut limits = Self { lowest: u64::MAX, failure: None };
+        limits.add(flag.filter(|bytes| *bytes > 0));
+        let Some(root) = root else { return limits };
         let machine = limits.text(&root.join("proc/meminfo")).and_then(|text| field(&text, "MemTotal:"));
         limits.add(machine.map(|kibibytes| kibibytes.saturating_mul(1024)));
         if flag != Some(0) {
-            limits.add(flag);
             limits.add_cgroups(root);
         }
         limits
@@ -96,7 +98,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, format!("{text}\n")).unwrap();
         }
-        Limits::read(root.path(), flag).replacing(CURRENT)
+        Limits::read(Some(root.path()), flag).replacing(CURRENT)
     }
 
     #[test]

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use procfs::process::Process;
-use procfs::{CurrentSI as _, KernelStats, ProcResult};
+use platform::system;
 use rustix::process::{Resource, getrlimit};
 
 use crate::metrics::{gauge, header, line};
@@ -15,7 +14,7 @@ pub fn cpu_time() -> Duration {
 
 /// The resident memory of this process.
 pub fn resident_bytes() -> Option<u64> {
-    Some(Process::myself().ok()?.statm().ok()?.resident * procfs::page_size())
+    system().own_memory().ok()?.resident_bytes
 }
 
 /// Writes the process metrics.
@@ -25,32 +24,24 @@ pub(crate) fn write(out: &mut String) {
         gauge(out, "process_max_fds", "Maximum number of open file descriptors.", limit);
         gauge(out, "os_fd_limit", "The file descriptor limit.", limit);
     }
-    // Not `Process::fd_count`: before Linux 6.2 it also counts `.`, `..` and further descriptors of its own.
-    if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-        let open = files.count();
+    if let Ok(open) = system().open_descriptors() {
         gauge(out, "process_open_fds", "Number of open file descriptors.", open);
         gauge(out, "os_fd_used", "The number of used file descriptors.", open);
     }
-    if let Ok(status) = Process::myself().and_then(|process| process.status()) {
-        if let Some(kibibytes) = status.vmrss {
-            gauge(out, "process_resident_memory_bytes", "Resident memory size in bytes.", kibibytes * 1024);
+    if let Ok(memory) = system().own_memory() {
+        if let Some(bytes) = memory.resident_bytes {
+            gauge(out, "process_resident_memory_bytes", "Resident memory size in bytes.", bytes);
         }
-        if let Some(kibibytes) = status.vmsize {
-            gauge(out, "process_virtual_memory_bytes", "Virtual memory size in bytes.", kibibytes * 1024);
+        if let Some(bytes) = memory.virtual_bytes {
+            gauge(out, "process_virtual_memory_bytes", "Virtual memory size in bytes.", bytes);
         }
     }
     let time = cpu_time();
     header(out, "process_cpu_seconds_total", "counter", "Total user and system CPU time in seconds.");
     line(out, format_args!("process_cpu_seconds_total {}.{:02}", time.as_secs(), time.subsec_millis() / 10));
-    if let Ok(seconds) = start_time() {
+    if let Ok(seconds) = system().start_unix_seconds() {
         gauge(out, "process_start_time_seconds", "Start time of the process, as Unix time.", seconds);
     }
-}
-
-/// The start time of this process, in seconds since the Unix epoch.
-fn start_time() -> ProcResult<f64> {
-    let ticks_since_boot = Process::myself()?.stat()?.starttime;
-    Ok(KernelStats::current()?.btime as f64 + ticks_since_boot as f64 / procfs::ticks_per_second() as f64)
 }
 
 #[cfg(test)]

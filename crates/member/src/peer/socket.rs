@@ -154,11 +154,10 @@ pub(crate) fn set_keepalive(stream: &Stream) -> std::io::Result<()> {
     // A Unix socket loses nothing, and is closed when the other process ends.
     let Stream::Tcp(stream) = stream else { return Ok(()) };
     stream.set_nodelay(true)?;
-    let socket = socket2::SockRef::from(stream);
-    socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT))?;
+    platform::system().limit_retransmission(stream, DEAD_PEER_TIMEOUT)?;
     let probes =
         socket2::TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT).with_interval(PROBE_INTERVAL).with_retries(3);
-    socket.set_tcp_keepalive(&probes)
+    socket2::SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
 pub(crate) async fn read_frame(

@@ -35,6 +35,11 @@ const READ: &[Variable] = &[
     ["NOTIFY_SOCKET", "`serve`, `edge`", "The socket on which readiness is reported; set by systemd"],
     ["PATH", "`job`, `lock`, `queue`, `watch`", "The directories that are searched for the command to run"],
     ["PLANTED_LEAK", "`serve`, `edge`", "Makes a debug build leak, for [a test](../testing.md#endurance)"],
+    [
+        "PORTABLE_FALLBACKS",
+        "all",
+        "Makes a debug build on Linux use [the fallbacks for other systems](../decisions/0067-platforms.md)",
+    ],
 ];
 
 /// Libraries read these, so they do not occur in the source.

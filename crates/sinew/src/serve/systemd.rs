@@ -5,7 +5,6 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
@@ -32,7 +31,7 @@ impl ServiceManager {
     /// Uses the socket at a path, or at an abstract name that follows `@`.
     pub(super) fn at(socket: &OsStr) -> io::Result<Self> {
         let address = match socket.as_bytes() {
-            [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+            [b'@', name @ ..] => platform::system().abstract_address(name)?,
             [b'/', ..] => SocketAddr::from_pathname(socket)?,
             _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "neither a path nor an abstract name")),
         };
@@ -69,6 +68,8 @@ impl ServiceManager {
 
 #[cfg(test)]
 mod tests {
+    use std::os::linux::net::SocketAddrExt as _;
+
     use super::*;
 
     #[test]

@@ -140,7 +140,7 @@ pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
 /// Removes the synced pages of a file from the page cache.
 pub(crate) fn drop_cache(file: &fs::File) {
     // This is only advice: without it, the cache is verified instead of the device.
-    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    platform::system().release_pages(file, 0, None);
 }
 
 struct OsFile {

@@ -11,8 +11,6 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{Advice, fadvise};
-
 use super::disk_full::free_beyond;
 
 /// The tree's directory of tables; each file is named by its number.
@@ -73,9 +71,8 @@ impl EarlyWriteback {
         let Ok(file) = File::open(&self.table) else { return false };
         let Ok(written) = file.metadata().map(|metadata| metadata.len()) else { return false };
         let Some(fresh) = NonZeroU64::new(written.saturating_sub(self.pushed)) else { return false };
-        // Pages that are on their way to the disk are not dropped, whatever the name says, and those that were sent
-        // before are not named again.
-        let _ = fadvise(&file, self.pushed, Some(fresh), Advice::DontNeed);
+        // Pages that are on their way to the disk are not dropped, and those that were sent before are not named again.
+        platform::system().release_pages(&file, self.pushed, Some(fresh));
         self.pushed = written;
         true
     }

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use base::Fault;
 use bytes::Bytes;
-use rustix::fs::{Advice, fadvise};
 
 use super::reference::Reference;
 use crate::disk::{io_fault, sync_directory};
@@ -46,7 +45,7 @@ impl Files {
         let mut file = File::create_new(&path).map_err(|error| io_fault("create", &path, &error))?;
         file.write_all(value).map_err(|error| io_fault("write", &path, &error))?;
         // This is only advice, as in `early_writeback`.
-        let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        platform::system().release_pages(&file, 0, None);
         Ok(file)
     }
 
