@@ -21,3 +21,20 @@ jobs:
       # GitHub sets CI=true, which adds the conformance checks and the package.
       command: .ci/run
       timeout-minutes: 120
+
+  # The tests run only on amd64 Linux. This keeps the binary and the published crates compiling elsewhere.
+  type-check:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - name: Install Rust
+        run: rustup toolchain install 1.95 --profile minimal
+      - name: Check the types
+        run: cargo +1.95 check --locked --package sinew
