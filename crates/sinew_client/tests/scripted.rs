@@ -9,7 +9,9 @@ use api::sinew::v1::{CommitResponse, CommitStatus, SettleResponse, Settlement, T
 use fake_server::Reply;
 use parking_lot::Mutex;
 use prost::Message as _;
-use sinew_client::{Ack, Client, CommitProtocol, Consistency, Counter, Error, ErrorKind, KeyValue, Outcome, Tls};
+use sinew_client::{
+    Ack, Client, CommitProtocol, Consistency, Counter, Error, ErrorKind, KeyValue, Outcome, QueueSettings, Tls,
+};
 
 const EMPTY: Reply = Reply::Message(Vec::new());
 
@@ -128,6 +130,32 @@ async fn a_commit_is_repeated_only_if_the_server_has_ruled_it_out() {
         assert_eq!(write(&db).await.err().map(|error| error.outcome()), outcome, "{calls}");
         assert_eq!(methods.lock().join(" "), format!("Ticket Commit {calls}"));
     }
+}
+
+#[tokio::test]
+async fn commits_that_are_lost_until_the_timeout_are_not_a_conflict() {
+    let server = fake_server::start(|_, path| match path.rsplit('/').next().expect("a method") {
+        "Ticket" => Reply::Message(TicketResponse { ticket: "t".into(), ..Default::default() }.encode_to_vec()),
+        "Commit" => Reply::HangUp,
+        "Settle" => {
+            let response = SettleResponse { settlement: Settlement::NotCommitted.into(), ..Default::default() };
+            Reply::Message(response.encode_to_vec())
+        }
+        _ => EMPTY,
+    });
+    let builder = Client::builder([server.await]).connect_timeout(Duration::from_secs(30));
+    let db = builder.timeout(Duration::from_secs(2)).connect().await.expect("a connection");
+    let error = write(&db).await.expect_err("no commit arrives");
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::Unavailable, Outcome::NotApplied), "{error}");
+}
+
+#[tokio::test]
+async fn a_change_of_a_task_is_not_repeated_after_a_lost_response() {
+    let (db, methods) = scripted(vec![EMPTY, Reply::HangUp, Reply::HangUp]).await;
+    let task = db.queue("mail", QueueSettings::default()).await.expect("a queue").task("id");
+    assert_eq!(task.cancel().await.expect_err("no response").outcome(), Outcome::Unknown);
+    assert_eq!(task.retry().await.expect_err("no response").outcome(), Outcome::Unknown);
+    assert_eq!(*methods.lock(), ["Open", "CancelTask", "RetryTask"]);
 }
 
 #[tokio::test]
