@@ -30,7 +30,8 @@ use super::client::Client;
 use super::member_clocks::MemberClocks;
 use super::{hello, range, session, store_response};
 
-/// An idle pool is woken by changes; it polls at this interval only in case one was missed.
+/// An idle pool is woken by changes. It polls at this interval in case one was missed, and to see which delayed tasks
+/// become due next.
 const IDLE_POLL_INTERVAL_MS: u64 = 30_000;
 /// How long a disconnected worker keeps its tasks.
 const RECONNECT_TIMEOUT_MS: u64 = 5_000;

@@ -46,6 +46,8 @@ pub(crate) struct Window {
 pub(crate) struct QueueScan {
     ready_from: Bytes,
     delayed_from: Bytes,
+    /// The end of the search for the next due time.
+    upcoming_end: Bytes,
     unix_ms: u64,
     /// The number, token and status key of each run to check.
     runs: Vec<(u32, Revision, Bytes)>,
@@ -104,10 +106,14 @@ impl Window {
             self.delayed_from = self.lane.group(Group::Delayed);
         }
         let runs = if self.checks.take_due(now_ms) { self.runs_to_check(held) } else { Vec::new() };
+        // An idle pool scans once in each interval, so it finds later tasks in time. A search without an end would step
+        // over the tombstones of all tasks that were cancelled long before they were due.
+        let lookahead_ms = self.rewinds.interval_ms.saturating_mul(2);
+        let upcoming_end = self.lane.queued(Group::Delayed, unix_ms.saturating_add(lookahead_ms), "");
         // The response, and the changes until then, lower the cursors again.
         let ready_from = std::mem::replace(&mut self.ready_from, self.lane.queued(Group::Ready, unix_ms, ""));
-        let delayed_from = std::mem::replace(&mut self.delayed_from, self.lane.queued(Group::Delayed, u64::MAX, ""));
-        QueueScan { ready_from, delayed_from, unix_ms, runs }
+        let delayed_from = std::mem::replace(&mut self.delayed_from, upcoming_end.clone());
+        QueueScan { ready_from, delayed_from, upcoming_end, unix_ms, runs }
     }
 
     fn runs_to_check(&mut self, held: &mut dyn Iterator<Item = &Run>) -> Vec<(u32, Revision, Bytes)> {
@@ -178,13 +184,13 @@ impl QueueScan {
         let names = |request: RangeRequest| RangeRequest { keys_only: true, ..request };
         let future = lane.queued(Group::Delayed, self.unix_ms.saturating_add(1), "");
         let due_from = self.delayed_from.clone().min(lane.queued(Group::Delayed, self.unix_ms, ""));
-        let upcoming_from = self.delayed_from.clone().max(future.clone());
+        let upcoming_from = self.delayed_from.clone().max(future.clone()).min(self.upcoming_end.clone());
         let mut reads = vec![
             get(keys::job(lane.job())),
             get(lane.open()),
             txn::uncounted(self.ready_from.clone(), end(lane, Group::Ready), TASKS_MAX),
             txn::uncounted(due_from, future, TASKS_MAX),
-            names(txn::uncounted(upcoming_from, end(lane, Group::Delayed), UPCOMING_MAX)),
+            names(txn::uncounted(upcoming_from, self.upcoming_end.clone(), UPCOMING_MAX)),
         ];
         reads.extend(self.runs.iter().map(|(_, _, status)| names(get(status.clone()))));
         txn::always(reads.into_iter().map(|read| Op::Range(RangeRequest { serializable: true, ..read })).collect())

@@ -16,6 +16,8 @@ const NAME: &str = "mail";
 const CLAIMS: usize = 300;
 const BATCH: usize = 100;
 const DAY_MS: u64 = 24 * 3_600_000;
+/// As on a member.
+const POLL_INTERVAL_MS: u64 = 30_000;
 
 /// The state of the tasks that fill the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +25,7 @@ enum Filling {
     Waiting,
     Delayed,
     Finished,
-    /// Cancelled long before they were due.
+    /// Cancelled long before they were due. An earlier task is still delayed.
     Cancelled,
 }
 
@@ -56,7 +58,7 @@ impl Queue {
     }
 
     fn pool(&self) -> WorkerPool {
-        WorkerPool::new(self.record.clone(), self.record.lane_of(0), 1, DAY_MS)
+        WorkerPool::new(self.record.clone(), self.record.lane_of(0), 1, POLL_INTERVAL_MS)
     }
 
     fn add(&mut self, tasks: usize, delay_ms: u64) -> Vec<String> {
@@ -135,6 +137,9 @@ impl Queue {
 fn cost(filling: Filling, tasks: usize) -> Cost {
     let mut queue = Queue::new();
     let mut earlier_pool = queue.pool();
+    if filling == Filling::Cancelled {
+        queue.add(1, DAY_MS / 2);
+    }
     for _ in 0..tasks / BATCH {
         let ids = queue.add(BATCH, if matches!(filling, Filling::Delayed | Filling::Cancelled) { DAY_MS } else { 0 });
         match filling {
@@ -165,8 +170,10 @@ fn check(tasks: usize) -> String {
     let figures = format!("rows with 1000 and {tasks} tasks, for {CLAIMS} further claims: {costs:?}");
     for (filling, few, many) in costs {
         assert!(many.further_claims <= 2 * few.further_claims, "{figures}");
-        if matches!(filling, Filling::Waiting | Filling::Delayed) {
+        if filling != Filling::Finished {
             assert!(many.first_claim <= 2 * few.first_claim, "{figures}");
+        }
+        if matches!(filling, Filling::Waiting | Filling::Delayed) {
             assert!(many.backlog < 20_000, "a count visits more than a few buckets: {figures}");
         }
     }
@@ -176,6 +183,24 @@ fn check(tasks: usize) -> String {
 #[test]
 fn a_claim_reads_no_more_rows_in_a_longer_queue() {
     check(5000);
+}
+
+#[test]
+fn an_idle_pool_starts_a_task_on_time_that_is_due_after_many_poll_intervals() {
+    let mut queue = Queue::new();
+    let mut pool = queue.pool();
+    let due_ms = queue.now_ms + 7 * POLL_INTERVAL_MS / 2;
+    queue.add(1, due_ms - queue.now_ms);
+    pool.add_workers(1);
+    let mut runs = Vec::new();
+    while runs.is_empty() {
+        assert!(queue.now_ms <= due_ms + 10, "the task is late: {pool:?}");
+        runs = queue.run_until(&mut pool, |_| true);
+        if runs.is_empty() && pool.busy() == 0 && pool.waiting() == 0 {
+            queue.now_ms = queue.now_ms.max(pool.wake_ms().saturating_sub(1));
+        }
+    }
+    assert!((due_ms..=due_ms + 10).contains(&queue.now_ms), "due at {due_ms}, started at {}", queue.now_ms);
 }
 
 mod soak {
