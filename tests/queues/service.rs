@@ -11,7 +11,7 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use crate::support::auth::{Admin, sign_in, with};
-use crate::support::client::{Client, prefix_request, put_op, put_request, swap_request};
+use crate::support::client::{Client, prefix_request, put, put_op, put_request, swap_request};
 use crate::support::cluster::Cluster;
 use crate::support::json_client::Http;
 use crate::support::metrics::metrics;
@@ -48,6 +48,7 @@ fn check(flags: &[&str]) {
         a_result_adds_tasks_or_fails_its_attempt(&client).await;
         failed_tasks_are_listed_in_bounded_pages(&client).await;
         the_gateway_and_the_metrics_have_the_backlog(&cluster).await;
+        a_malformed_task_fails_alone(&cluster).await;
         a_producer_is_restricted_to_its_queue(&client).await;
     });
 }
@@ -99,7 +100,9 @@ async fn a_task_exists_exactly_if_its_transaction_commits(client: &Client) {
 
 async fn an_invalid_addition_fails_its_transaction(client: &Client) {
     let garbage = PutRequest { ignore_value: true, ..put_request("sinew-jobs/mail:0/add/c", [0xff_u8]) };
+    let nested = RequestOp { request: Some(Op::RequestTxn(always(vec![addition("mail", "c", "", 0)]))) };
     for (op, code, part) in [
+        (nested, Code::InvalidArgument, "value is provided"),
         (addition("none", "c", "", 0), Code::NotFound, "there is no queue"),
         (addition("a/b", "c", "", 0), Code::InvalidArgument, "is not allowed in the name"),
         (addition("mail", "", "", 0), Code::InvalidArgument, "the ID of a task"),
@@ -204,6 +207,26 @@ async fn the_gateway_and_the_metrics_have_the_backlog(cluster: &Cluster) {
         if is_counted { Ok(()) } else { Err(format!("{tasks:?}, {ages:?}")) }
     })
     .await;
+}
+
+async fn a_malformed_task_fails_alone(cluster: &Cluster) {
+    let client = cluster.client(0);
+    let edited = Queue::open(&client, "edited", pb::QueueSettings::default()).await;
+    // Quoted in an error, this value exceeds the limit on a request.
+    let state = format!("\"{}\"", "\x7f".repeat(300_000));
+    put(&client, "sinew-jobs/edited:0/edited/q/0000000000000000/waiting", state).await;
+    put(&client, "sinew-jobs/edited:0/edited/f/0000000000000000/failed", "?").await;
+    edited.add("sound", "", 0).await.expect("an addition");
+    let mut worker = edited.worker(Vec::new()).await;
+    let task = worker.take().await;
+    assert_eq!(task.id, "edited/sound");
+    assert!(worker.commit(&task, "", Vec::new()).await);
+    assert_eq!(edited.finished("waiting").await.expect("a task").state, "failed");
+
+    let mut http = Http::connect(&cluster.nodes[0].endpoint()).await;
+    let listed = http.post("/console/api/failures", json!({"job": "edited"})).await.ok();
+    assert_eq!(listed["failures"][0]["task"], "failed", "{listed}");
+    assert_eq!(listed["failures"][1]["task"], "waiting", "{listed}");
 }
 
 async fn a_producer_is_restricted_to_its_queue(client: &Client) {

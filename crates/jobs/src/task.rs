@@ -20,6 +20,10 @@ use crate::txn;
 pub const CHANGES_MAX: usize = 60;
 /// Maximum size of a result.
 pub const RESULT_BYTES_MAX: usize = 1_000_000;
+/// Error texts are truncated to this size.
+const ERROR_BYTES_MAX: usize = 4096;
+/// Their size as JSON. The 512 values of a queue's scan must fit into the smallest limit on a response, 4 MiB.
+const ESCAPED_ERROR_BYTES_MAX: usize = 6144;
 
 /// A task that no worker holds, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,8 +57,10 @@ impl IdleTask {
     /// The key suffices to run the task, so a damaged value only becomes its last error.
     pub(crate) fn read_queued(lane: &LaneKeys, kv: &KeyValue) -> Option<Self> {
         let (group, position, id) = lane.read_queued(&kv.key)?;
-        let past = decode::<TaskHistory>(kv)
+        let mut past = decode::<TaskHistory>(kv)
             .unwrap_or_else(|damaged| TaskHistory { error: damaged.to_string(), ..TaskHistory::default() });
+        // The error may quote the whole value, and a claim that is too large would stop every worker of the queue.
+        past.error = shortened(&past.error);
         Self::queued(group, Queued { id, position }, kv.mod_revision, past)
     }
 
@@ -465,6 +471,15 @@ pub fn set_aside(lane: &LaneKeys, idle: &IdleTask, key: &str) -> Txn {
     shift(lane, idle, &State::Blocked { key: key.to_owned(), priority: idle.past.priority }, &idle.past)
 }
 
+/// Truncates an error text at a character boundary.
+pub(crate) fn shortened(error: &str) -> String {
+    let mut kept = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
+    while encode(&kept).len() > ESCAPED_ERROR_BYTES_MAX {
+        kept = &kept[..kept.floor_char_boundary(kept.len() / 2)];
+    }
+    kept.to_owned()
+}
+
 /// The error of a run whose worker is gone.
 pub const LOST: &str = "its worker was lost; it may have run";
 
@@ -486,6 +501,12 @@ pub(crate) const PAUSE_MS_MAX: u64 = 5 * 60 * 1000;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_is_bounded_also_as_json() {
+        assert_eq!(shortened(&"  File \"a.py\", line 1\n".repeat(500)).len(), ERROR_BYTES_MAX);
+        assert!(encode(&shortened(&"\0é".repeat(5000))).len() <= ESCAPED_ERROR_BYTES_MAX);
+    }
 
     #[test]
     fn the_retry_backoff_doubles_and_attempts_are_bounded() {

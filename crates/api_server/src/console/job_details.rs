@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use jobs::cron::Cron;
-use jobs::keys::{self, Entry, Group};
-use jobs::record::{TaskHistory, decode};
+use jobs::keys::{self, Group};
 use jobs::schedule::{self, Planned};
-use jobs::{Damaged, JobRecord, LaneKeys, txn};
+use jobs::{Damaged, IdleTask, JobRecord, txn};
 use member::clock;
 use member::errors::Error;
 use member::request::{Context, Reader};
@@ -49,9 +48,12 @@ impl JobDetails {
         for lane in JobRecord::read(&found).map_err(damaged)?.lane_keys() {
             let failed = txn::first_of(lane.group(Group::Failed), FAILURES_MAX - failures.len());
             for pair in self.reader.range(context, failed).await?.response.result.kvs {
-                let Some(task) = task_of(&lane, &pair.key) else { continue };
-                let history = decode::<TaskHistory>(&pair).map_err(damaged)?;
-                failures.push(json!({ "task": task, "attempts": history.tries(), "error": history.error }));
+                let Some(IdleTask { index, past, .. }) = IdleTask::read(&lane, &pair).map_err(damaged)? else {
+                    continue;
+                };
+                // A task of a queue is known by its ID, and one of a job by its number.
+                let task = past.id().map_or_else(|| Value::from(index), Value::from);
+                failures.push(json!({ "task": task, "attempts": past.tries(), "error": past.error }));
             }
             if failures.len() == FAILURES_MAX {
                 break;
@@ -59,15 +61,6 @@ impl JobDetails {
         }
         Ok(json!({ "failures": failures }))
     }
-}
-
-/// The ID of a task in a queue, or the number of one in a job.
-fn task_of(lane: &LaneKeys, key: &[u8]) -> Option<Value> {
-    if lane.is_queue() {
-        return lane.read_queued(key).map(|(_, _, id)| id.into());
-    }
-    let Entry::State(_, number) = lane.read(key)? else { return None };
-    Some(number.into())
 }
 
 fn describe(Planned { name, schedule, last, running, .. }: &Planned) -> Value {

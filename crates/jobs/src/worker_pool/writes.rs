@@ -9,16 +9,12 @@ use super::{Effect, End, PendingStep, Session, Step, WorkerPool};
 use crate::batch::{Batch, PARTS_MAX};
 use crate::candidates::Allocation;
 use crate::keys::State;
-use crate::record::{Holder, JobRecord, TaskHistory, encode};
+use crate::record::{Holder, JobRecord, TaskHistory};
 use crate::task::{self, IdleTask};
 use crate::txn;
 
 /// One in this many claims goes to the lowest priority that has tasks.
 const LOWEST_EVERY: usize = 16;
-/// Error texts are truncated to this size.
-const ERROR_BYTES_MAX: usize = 4096;
-/// Their size as JSON. The 512 values of a queue's scan must fit into the smallest limit on a response, 4 MiB.
-const ESCAPED_ERROR_BYTES_MAX: usize = 6144;
 /// The error of a dismissed run that must not be repeated.
 const DISMISSED: &str = "its worker lost its lock or lacks a permission; it may have run";
 
@@ -145,7 +141,7 @@ impl WorkerPool {
             End::Released => State::Ready { priority: past.priority },
             End::Failed(error, is_final) => {
                 past.errors = past.errors.saturating_add(1);
-                past.error = shortened(error);
+                past.error = task::shortened(error);
                 if *is_final { State::Failed } else { after(&self.record, &past, unix_ms, &mut self.prng) }
             }
             End::Lost => {
@@ -165,24 +161,4 @@ impl WorkerPool {
 fn after(record: &JobRecord, past: &TaskHistory, unix_ms: u64, prng: &mut Prng) -> State {
     let rules = &record.job.rules;
     task::after_failure(past, rules.tries, rules.pause_ms, unix_ms, prng.next_u64())
-}
-
-/// Truncates an error text at a character boundary.
-fn shortened(error: &str) -> String {
-    let mut kept = &error[..error.floor_char_boundary(ERROR_BYTES_MAX)];
-    while encode(&kept).len() > ESCAPED_ERROR_BYTES_MAX {
-        kept = &kept[..kept.floor_char_boundary(kept.len() / 2)];
-    }
-    kept.to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_error_is_bounded_also_as_json() {
-        assert_eq!(shortened(&"  File \"a.py\", line 1\n".repeat(500)).len(), ERROR_BYTES_MAX);
-        assert!(encode(&shortened(&"\0é".repeat(5000))).len() <= ESCAPED_ERROR_BYTES_MAX);
-    }
 }
