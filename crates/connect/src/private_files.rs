@@ -11,8 +11,9 @@ use rustix::process::umask;
 /// Sets the umask so that all files created later are private. For subcommands that run members, whose files are mostly
 /// created by a library that relies on the umask. Not for subcommands that run user commands, which would inherit it.
 /// Returns the permission bits that the previous umask allowed.
+#[cfg_attr(target_os = "linux", expect(clippy::useless_conversion, reason = "a mode has only 16 bits on macOS"))]
 pub fn by_default() -> u32 {
-    !umask(Mode::RWXG | Mode::RWXO).bits() & 0o777
+    !u32::from(umask(Mode::RWXG | Mode::RWXO).bits()) & 0o777
 }
 
 /// Options for opening a file for writing; a new file is private.
