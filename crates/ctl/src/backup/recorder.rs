@@ -123,7 +123,7 @@ impl<'a> Recorder<'a> {
         self.maybe_settle();
         polls::leases(process).await?;
         let (after, latest) = (self.publish().after, process.cluster.revision().await?);
-        let feed = Feed::open(&process.cluster, after, false).await?;
+        let feed = Feed::open(&process.cluster, after).await?;
         process.check_history(observation.history_id).await?;
         self.follow(feed, Pending::after(after, latest)).await
     }

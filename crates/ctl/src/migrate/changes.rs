@@ -40,7 +40,7 @@ impl<'a, 'b> Copier<'a, 'b> {
             let is_switching = context.may_be_committed().await?;
             return Err(if is_switching { unfinished_switch() } else { origin::ahead(cursor, latest) });
         }
-        let mut feed = Feed::open(&context.source, cursor, false).await?;
+        let mut feed = Feed::open(&context.source, cursor).await?;
         let first = match latest > cursor {
             true => Some(feed.next().await?),
             false => timeout(FIRST_EVENTS_TIMEOUT, feed.next()).await.ok().transpose()?,
@@ -74,7 +74,7 @@ impl<'a, 'b> Copier<'a, 'b> {
         if !self.copy_next().await? {
             let (context, status) = (self.context, self.context.status().await?);
             let cursor = ImportCursor { revision: Revision(status.cursor), events: status.offset };
-            let feed = Feed::open(&context.source, status.cursor, false).await?;
+            let feed = Feed::open(&context.source, status.cursor).await?;
             context.check_histories().await?;
             context.cursor.set(status.cursor);
             *self = Self { context, feed, first: None, batcher: ImportBatcher::new(cursor) };

@@ -7,12 +7,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::ErrorCode;
+use api::etcdserverpb::RangeRequest;
 use api::mvccpb::Event;
 use api::mvccpb::event::EventType;
 use api::sinew::v1::ImportFinishRequest;
 use connect::Failure;
 use connect::follow::revision_of;
 use connect::server_error::ServerError;
+use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
 use tonic::Code;
 
@@ -29,6 +31,8 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 pub(super) const LEASES_REFRESHED_MAX: usize = 1_000;
 /// Attempts to finish at the target's cursor, which a following `migrate` moves when leases expire at the source.
 pub(super) const ATTEMPTS_MAX: usize = 20;
+/// Concurrent reads of the leases of deleted keys.
+const LOOKUPS_MAX: usize = 32;
 
 /// The state of the source at one moment.
 struct Observation {
@@ -176,14 +180,17 @@ async fn first_key_write(source: &Store, after: i64, through: i64) -> Result<Opt
         return Ok(None);
     }
     let leases = source.lease_ids().await?;
-    let mut feed = Feed::open(source, after, true).await?;
+    let mut feed = Feed::open(source, after).await?;
     loop {
-        let update = feed.next().await?;
-        let mut events = update.events.iter().filter(|event| (after + 1..=through).contains(&revision_of(event)));
-        if let Some(event) = events.find(|event| !is_expiry(event, &leases)) {
-            let key = quoted(event.kv.as_ref().map_or(&[], |pair| &pair.key));
-            let change = if event.r#type() == EventType::Put { "written" } else { "deleted" };
-            return Ok(Some(format!("the key {key} was {change} at revision {}", revision_of(event))));
+        let mut update = feed.next().await?;
+        update.events.retain(|event| (after + 1..=through).contains(&revision_of(event)));
+        for events in update.events.chunks(LOOKUPS_MAX) {
+            let deleted = try_join_all(events.iter().map(|event| deleted_lease(source, event))).await?;
+            if let Some((event, _)) = events.iter().zip(deleted).find(|(_, lease)| !is_expiry(*lease, &leases)) {
+                let key = quoted(event.kv.as_ref().map_or(&[], |pair| &pair.key));
+                let change = if event.r#type() == EventType::Put { "written" } else { "deleted" };
+                return Ok(Some(format!("the key {key} was {change} at revision {}", revision_of(event))));
+            }
         }
         if update.complete >= through {
             return Ok(None);
@@ -191,26 +198,31 @@ async fn first_key_write(source: &Store, after: i64, through: i64) -> Result<Opt
     }
 }
 
-/// Whether the event deletes a key whose lease is not among the `remaining` ones.
-fn is_expiry(event: &Event, remaining: &BTreeSet<i64>) -> bool {
-    let lease = event.prev_kv.as_ref().map_or(0, |pair| pair.lease);
-    event.r#type() == EventType::Delete && lease != 0 && !remaining.contains(&lease)
+/// The lease of the key that the event deletes; `None` for a put, or if the deleted version is compacted.
+///
+/// A watch with `prev_kv` would report it too, but Sinew cancels one at a delete whose values fit into no response.
+async fn deleted_lease(source: &Store, event: &Event) -> Result<Option<i64>, Error> {
+    let (EventType::Delete, Some(pair)) = (event.r#type(), &event.kv) else { return Ok(None) };
+    let request = RangeRequest { key: pair.key.clone(), revision: pair.mod_revision - 1, ..RangeRequest::default() };
+    match source.call(request).await {
+        Err(error) if error.is(ServerError::Compacted) => Ok(None),
+        response => Ok(response?.kvs.first().map(|previous| previous.lease)),
+    }
+}
+
+/// Whether the lease of a deleted key is not among the `remaining` ones.
+fn is_expiry(lease: Option<i64>, remaining: &BTreeSet<i64>) -> bool {
+    lease.is_some_and(|id| id != 0 && !remaining.contains(&id))
 }
 
 #[cfg(test)]
 mod tests {
-    use api::mvccpb::KeyValue;
-
     use super::*;
 
     #[test]
     fn only_the_deletion_of_a_key_whose_lease_is_gone_is_an_expiry() {
-        let check = |kind: EventType, lease: Option<i64>| {
-            let prev_kv = lease.map(|lease| KeyValue { lease, ..Default::default() });
-            is_expiry(&Event { r#type: kind.into(), kv: None, prev_kv }, &BTreeSet::from([7]))
-        };
-        assert!(check(EventType::Delete, Some(8)));
-        assert!(!check(EventType::Put, Some(8)));
-        assert_eq!([Some(7), Some(0), None].map(|lease| check(EventType::Delete, lease)), [false; 3]);
+        let remaining = BTreeSet::from([7]);
+        assert!(is_expiry(Some(8), &remaining));
+        assert_eq!([Some(7), Some(0), None].map(|lease| is_expiry(lease, &remaining)), [false; 3]);
     }
 }

@@ -34,12 +34,11 @@ pub(crate) struct Feed<'a> {
 impl<'a> Feed<'a> {
     /// Watches from the revision `after` on, inclusive. A compaction at exactly the first revision of a watch makes
     /// etcd omit that revision's deletes, so the events of `after` may be incomplete, but later ones are not.
-    pub(crate) async fn open(store: &'a Store, after: i64, prev_kv: bool) -> Result<Self, Error> {
+    pub(crate) async fn open(store: &'a Store, after: i64) -> Result<Self, Error> {
         let create = WatchCreateRequest {
             key: ALL_KEYS,
             range_end: ALL_KEYS,
             start_revision: after,
-            prev_kv,
             ..WatchCreateRequest::default()
         };
         let open = store.with_link(async |link| {
