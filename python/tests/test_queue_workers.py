@@ -176,6 +176,18 @@ def test_child_that_is_stuck_in_native_code_ends_with_its_parent(db: Client, ser
         wait_for_exit(*pids)
 
 
+def test_child_that_freezes_while_idle_is_replaced(db: Client, server: Cluster, tmp_path: Path) -> None:
+    queue = db.queue("frozen", codec=sinew.JSON, tries=1)
+    with service(server, tmp_path, "frozen"):
+        frozen = queue.add(db, {}).result(TIMEOUT_SECONDS)
+        os.kill(frozen, signal.SIGSTOP)
+        # This payload exceeds the buffer of the pipe.
+        blocked = queue.add(db, "x" * 900_000)
+        wait_until(lambda: queue.backlog().running == 1)
+        assert blocked.cancel()
+        assert queue.add(db, {}).result(TIMEOUT_SECONDS) != frozen
+
+
 def test_children_continue_in_a_new_history(tmp_path: Path) -> None:
     def count_once(server: Cluster) -> None:
         with server.connect() as db:

@@ -29,6 +29,8 @@ from ._transaction import Transaction, Transactions
 POLL_INTERVAL_SECONDS = 0.1
 # How long an idle child may take to flush its files and exit.
 EXIT_TIMEOUT_SECONDS = 5
+# A request of this size fits into the buffer of the pipe on every system.
+BUFFERED_BYTES_MAX = 4096
 
 # Starting a process also reaps all others, which would race with a thread that reads an exit status.
 _reaping = threading.Lock()
@@ -80,7 +82,7 @@ class Child:
 
     def _call(self, request: bytes, is_stopped: Callable[[], bool]) -> bytes | None:
         try:
-            self._pipe.send_bytes(request)
+            self._send(request, is_stopped)
             while not self._pipe.poll(POLL_INTERVAL_SECONDS):
                 # A process that the handler has forked keeps the pipe open.
                 if is_stopped() or not self.is_alive():
@@ -89,6 +91,25 @@ class Child:
         except (EOFError, OSError):
             self._wait_for_exit(after(EXIT_TIMEOUT_SECONDS))
             return None
+
+    def _send(self, request: bytes, is_stopped: Callable[[], bool]) -> None:
+        """A large request blocks until the child reads it. If the wait is stopped, killing the child ends it."""
+        if len(request) <= BUFFERED_BYTES_MAX:
+            self._pipe.send_bytes(request)
+            return
+        is_sent = threading.Event()
+
+        def kill_if_stopped() -> None:
+            while not is_sent.wait(POLL_INTERVAL_SECONDS):
+                if is_stopped():
+                    with _reaping:
+                        self._process.kill()
+
+        threading.Thread(target=kill_if_stopped, name="sinew send", daemon=True).start()
+        try:
+            self._pipe.send_bytes(request)
+        finally:
+            is_sent.set()
 
     def _wait_for_exit(self, deadline: float) -> None:
         multiprocessing.connection.wait([self._process.sentinel], max(deadline - monotonic(), 0))

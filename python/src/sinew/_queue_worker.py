@@ -86,7 +86,7 @@ class ProcessWorker(Worker):
             if (report := child.run(task)) is not None:
                 return report
             ending = child.kill()
-            state = "was stopped" if task.stop.is_set() else "has failed"
+            state = "has timed out, or was cancelled or taken back" if task.stop.is_set() else "has failed"
             log.warning("task %s %s: its process %s", task.id, state, ending)
             # The thread stays busy meanwhile, so that the start does not count towards the timeout of the next task.
             child = self._replace(child)
