@@ -65,7 +65,7 @@ pub trait Disk: Send + Sync {
 
 /// An open file; positioned access only, so that threads can share it.
 pub trait File: Send + Sync {
-    /// Fills `into` from `offset`; a shorter file is an error. An unreadable sector is a [`Fault::Corrupt`].
+    /// Fills `into` from `offset`; a shorter file is an error. An unreadable sector is a [`Fault::CorruptFile`].
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), Fault>;
 
     /// Writes all of `bytes` at `offset`. Not durable before [`File::sync_data`].
