@@ -91,6 +91,8 @@ mod slow {
             demo.check("start node2", &["node2 is serving"]).await;
             demo.check("drain node2", &["node2 is drained"]).await;
             demo.check("remove node2", &["node2 is removed"]).await;
+            let output = demo.process.output();
+            assert!(!output.contains("stopping the node"), "a removal is logged as an error: {output}");
             demo.interrupt().await;
 
             let mut demo = Demo::start(folder.path(), base_port);
