@@ -172,7 +172,7 @@ impl Store {
         stage(&mut apply, writer.journal.as_mut())?;
         let copies = apply.take_history_copies();
         let (batch, changes) = apply.finish(MARK);
-        copies.write(&self.engine, &|| ())?;
+        copies.write_all(&self.engine)?;
         self.engine.write(batch)?;
         self.maybe_checkpoint(writer)?;
         Ok(changes)

@@ -121,8 +121,8 @@ pub enum Denial {
         once or delete smaller ranges, as `sinew del --in-parts` does",
         .0 >> 20)]
     DeleteTooLarge(usize),
-    /// Likewise, for the bytes that can be deleted without disk space.
-    #[error("etcdserver: too much to delete at once: the member's full disk allows {} MiB, delete smaller ranges, as \
+    /// Likewise, for the bytes that can be deleted with the free disk space.
+    #[error("etcdserver: too much to delete at once: the member's disk space allows {} MiB, delete smaller ranges, as \
         `sinew del --in-parts` does",
         .0 >> 20)]
     NoSpaceToDelete(usize),

@@ -145,6 +145,9 @@ enum Batch {
     Applied(usize),
     /// None is applied, because they have reached the scan limit or met damage.
     Interrupted,
+    /// None is applied, because the node stops. The group has no state machine any more, and the next start applies
+    /// them from the log.
+    Abandoned,
 }
 
 impl Applier {
@@ -195,38 +198,43 @@ impl Applier {
         ControlFlow::Continue(())
     }
 
-    /// Lets the engine catch up between the history copies of a large delete.
-    fn pause_copying(&self, stop: &watch::Receiver<bool>) {
+    /// Lets the engine catch up between the history copies of a large delete. Breaks if the node stops.
+    fn pause_copying(&self, stop: &watch::Receiver<bool>) -> ControlFlow<()> {
         self.dependencies.maintenance.wake();
-        // A batch that has begun is finished even if the node stops. The writer then flushes by itself.
-        let _ = self.wait_for_engine(stop);
+        self.wait_for_engine(stop)
     }
 
     /// Runs the commands of each group in one atomic batch and responds to the clients that wait for them. Returns
-    /// early after a full batch, and leaves the rest in the round.
+    /// early after a full batch, and leaves the rest in the round. Breaks if the node stops; nothing may follow then.
     pub(crate) fn apply(
         &self,
         round: &mut Round,
         outbox: &mut Outbox,
         stop: &watch::Receiver<bool>,
-    ) -> Result<(), Fault> {
+    ) -> Result<ControlFlow<()>, Fault> {
         let mut machines = self.machines.lock();
         while let Some(decided) = round.groups.front_mut() {
-            let Batch::Applied(count) =
-                self.apply_group(&mut machines, decided, Thread::Apply(stop), outbox, &mut round.events)?
-            else {
-                round.blocked.extend(round.groups.pop_front());
-                continue;
-            };
+            let count =
+                match self.apply_group(&mut machines, decided, Thread::Apply(stop), outbox, &mut round.events)? {
+                    Batch::Applied(count) => count,
+                    Batch::Interrupted => {
+                        round.blocked.extend(round.groups.pop_front());
+                        continue;
+                    }
+                    Batch::Abandoned => {
+                        self.finish_round(Vec::new(), outbox);
+                        return Ok(ControlFlow::Break(()));
+                    }
+                };
             decided.commands.drain(..count);
             if !decided.commands.is_empty() {
                 self.finish_round(Vec::new(), outbox);
-                return Ok(());
+                return Ok(ControlFlow::Continue(()));
             }
             round.groups.pop_front();
         }
         self.finish_round(std::mem::take(&mut round.events), outbox);
-        Ok(())
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Like [`Self::apply`], unless the calling thread would have to wait or to scan much. Returns whether it did.
@@ -471,26 +479,36 @@ impl Applier {
         let (leases, steps, revisions) = (apply.take_lease_changes(), apply.take_txn_steps(), apply.take_revisions());
         let (members_changed, topology_changed) = (apply.members_changed(), apply.topology_changed());
         let version = apply.cluster_version();
-        if version > version_before && group == GroupId::META {
-            self.dependencies.data.raise_format(version)?;
-            self.dependencies.stores.engine().raise_format(version);
-            self.dependencies.member_list.reached(version);
-            info!(level = %version, "the cluster version was raised: all members support it");
-        }
-        // Publish the auth state before any write made under it becomes visible.
-        self.publish_auth(group, apply.auth(), apply.is_fenced(), index);
-        if !Arc::ptr_eq(&rules_before, apply.rules()) {
-            self.publish_rules(group, &rules_before, apply.rules())?;
-        }
         let usage_changes = apply.take_usage_changes();
         let copies = apply.take_history_copies();
         let (batch, changes) = apply.finish(encoded.into());
-        match thread {
+        // Nothing is published before the copies are complete, because the batch may be abandoned until then.
+        let commit = || -> Result<ControlFlow<()>, Fault> {
+            if version > version_before && group == GroupId::META {
+                self.dependencies.data.raise_format(version)?;
+                self.dependencies.stores.engine().raise_format(version);
+                self.dependencies.member_list.reached(version);
+                info!(level = %version, "the cluster version was raised: all members support it");
+            }
+            // Publish the auth state before any write made under it becomes visible.
+            self.publish_auth(group, machine.auth(), machine.is_fenced(), index);
+            if !Arc::ptr_eq(&rules_before, machine.rules()) {
+                self.publish_rules(group, &rules_before, machine.rules())?;
+            }
+            store.write(batch)?;
+            Ok(ControlFlow::Continue(()))
+        };
+        let written = match thread {
             Thread::Apply(stop) if !copies.is_empty() => stores.engine().keeping_sizes(|| {
-                copies.write(&*store, &|| self.pause_copying(stop))?;
-                store.write(batch)
+                let copied = copies.write(&*store, &|| self.pause_copying(stop))?;
+                if copied.is_break() { Ok(copied) } else { commit() }
             })?,
-            Thread::Apply(_) | Thread::Node => store.write(batch)?,
+            Thread::Apply(_) | Thread::Node => commit()?,
+        };
+        if written.is_break() {
+            // The state machine is ahead of its store.
+            machines.by_group.remove(&group);
+            return Ok(Batch::Abandoned);
         }
         meters.applied(group, index, machine.state().newest(), usage_changes.as_deref());
         if let Some(first_stamp) = revisions.first().filter(|_| is_stamped) {

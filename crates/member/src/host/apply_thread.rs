@@ -71,7 +71,9 @@ impl ApplyThread {
                     // No more commands: the next batch depends on this one. The next start applies both from the log.
                     return Ok(ControlFlow::Break(()));
                 }
-                self.applier.apply(&mut round, &mut self.outbox, &self.stop)?;
+                if self.applier.apply(&mut round, &mut self.outbox, &self.stop)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
             }
             self.blocked.extend(round.blocked.into_iter().map(|decided| (decided.group, decided)));
         }

@@ -92,6 +92,9 @@ impl DiskThread {
                     continue;
                 }
             };
+            if *path == self.paths[1] {
+                self.space.measured_engine(space);
+            }
             let found = space_level(before, space, reserved);
             if found >= now {
                 (now, fullest) = (found, Some((path, space)));

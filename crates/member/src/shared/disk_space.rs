@@ -8,7 +8,7 @@
 //! Invariant: reads, deletes, compaction, leases and elections continue at every level. `host::disk_thread`
 //! measures the space, and `background::quota_alarm` raises the alarm.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use storage::FreeSpace;
 
@@ -71,13 +71,35 @@ pub(crate) fn space_level(before: SpaceLevel, space: FreeSpace, reserved_bytes: 
 }
 
 /// What the threads of this member know about its disks.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct DiskSpace {
     space_level: AtomicU8,
     log_waits: AtomicBool,
+    /// The [`usable_bytes`] of the engine's disk, or the maximum if they are unknown.
+    engine_bytes: AtomicU64,
+}
+
+impl Default for DiskSpace {
+    fn default() -> Self {
+        Self {
+            space_level: AtomicU8::new(0),
+            log_waits: AtomicBool::new(false),
+            engine_bytes: AtomicU64::new(u64::MAX),
+        }
+    }
 }
 
 impl DiskSpace {
+    /// The bytes that a delete may copy to history. A quarter of the usable space is left for compactions.
+    pub(crate) fn copy_bytes_max(&self) -> u64 {
+        self.engine_bytes.load(Ordering::Relaxed) / 4 * 3
+    }
+
+    /// Records the free space of the engine's disk.
+    pub(crate) fn measured_engine(&self, space: FreeSpace) {
+        self.engine_bytes.store(usable_bytes(space), Ordering::Relaxed);
+    }
+
     /// The level of the fullest disk.
     pub(crate) fn space_level(&self) -> SpaceLevel {
         match self.space_level.load(Ordering::Relaxed) {

@@ -176,6 +176,12 @@ impl StorageQuota {
         self.disk.space_level() != SpaceLevel::Ample
     }
 
+    /// The bytes that one request may copy to history, unless the disk has space for a copy of all stored data.
+    pub(crate) fn copy_bytes_max(&self) -> Option<usize> {
+        let bytes_max = self.disk.copy_bytes_max().max(limits::DELETE_BYTES_MAX as u64);
+        usize::try_from(bytes_max).ok().filter(|_| self.sizes.taken() > bytes_max)
+    }
+
     /// Whether a `NOSPACE` alarm concerns one of these groups. Once the partitions have rows, that is a partition of
     /// which the member of the alarm has a replica, and never group 0.
     pub fn is_alarmed_in(&self, topology: &Topology, groups: &[GroupId]) -> bool {
@@ -209,6 +215,19 @@ mod tests {
         quota.alarmed(&[]);
         quota.disk.measured(SpaceLevel::Low);
         assert_eq!(quota.spare_bytes(), 0);
+    }
+
+    #[test]
+    fn deletes_are_limited_only_if_the_disk_cannot_hold_a_copy_of_the_data() {
+        let quota = StorageQuota::new(Arc::default(), None, Arc::default());
+        quota.sizes.measured(1000 << 20);
+        assert_eq!(quota.copy_bytes_max(), None, "the free space is unknown");
+        for (free_mib, expected) in [(2256_u64, None), (1256, Some(750 << 20)), (400, Some(limits::DELETE_BYTES_MAX))] {
+            quota.disk.measured_engine(storage::FreeSpace { free_bytes: free_mib << 20, total_bytes: 100 << 30 });
+            assert_eq!(quota.copy_bytes_max(), expected, "with {free_mib} MiB free");
+        }
+        quota.sizes.measured(100 << 20);
+        assert_eq!(quota.copy_bytes_max(), None);
     }
 
     #[test]

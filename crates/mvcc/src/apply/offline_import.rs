@@ -154,7 +154,7 @@ impl Store<'_> {
         run(&mut apply)?;
         let copies = apply.take_history_copies();
         let (batch, _) = apply.finish(self.mark.clone());
-        copies.write(self.engine, &|| ())?;
+        copies.write_all(self.engine)?;
         Ok(self.engine.write(batch)?)
     }
 

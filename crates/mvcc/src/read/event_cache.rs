@@ -22,7 +22,8 @@ use crate::store::engine::View;
 use crate::store::keys;
 use crate::store::rows::{self, EventRow};
 
-/// The memory of the blocks, beyond which the oldest are dropped.
+/// The memory of the blocks, beyond which the oldest are dropped. The newest is kept whatever its size, or each watch
+/// would read all events of a large delete again.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The memory of a block without events, roughly.
 const BLOCK_OVERHEAD_BYTES: usize = 512;
@@ -136,6 +137,7 @@ impl EventCache {
             blocks.oldest_first.push_back(start);
         }
         while blocks.bytes > BYTES_MAX
+            && blocks.oldest_first.len() > 1
             && let Some(oldest) = blocks.oldest_first.pop_front()
         {
             blocks.bytes -= blocks.by_start.remove(&oldest).expect("a listed block is stored").bytes();
@@ -193,5 +195,14 @@ mod tests {
         }
         assert_eq!([1, 2, 3, 4, 5].map(|first| cache.find(&start(first)).is_some()), [false, false, true, true, false]);
         assert!(cache.find(&(Arc::from([GroupId(2)]), Revision(4))).is_none());
+    }
+
+    #[test]
+    fn a_block_above_the_capacity_is_kept_until_the_next() {
+        let (cache, start) = (EventCache::default(), |first| (Arc::from([GroupId(1)]), Revision(first)));
+        cache.insert(start(1), Block { next: Revision(2), events: Vec::new(), keys: vec![0; BYTES_MAX + 1] });
+        assert!(cache.find(&start(1)).is_some());
+        cache.insert(start(2), Block { next: Revision(3), events: Vec::new(), keys: Vec::new() });
+        assert_eq!([1, 2].map(|first| cache.find(&start(first)).is_some()), [false, true]);
     }
 }

@@ -7,6 +7,7 @@
 //! hash depends on such a row, so the delete is atomic. After a crash, the replayed entry writes the same rows again.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use base::Fault;
 use base::limits::APPLY_BYTES_MAX;
@@ -28,18 +29,28 @@ impl HistoryCopies {
     }
 
     /// Writes the rows to the engine that is about to get their batch. `pause` is called before each write, and may
-    /// wait for the engine's flushes.
+    /// wait for the engine's flushes. If it breaks, so does this, and the batch must not be written.
     ///
     /// # Errors
     /// [`Fault`] of the engine. The batch must not be written then.
-    pub fn write(mut self, engine: &dyn Engine, pause: &dyn Fn()) -> Result<(), Fault> {
+    pub fn write(mut self, engine: &dyn Engine, pause: &dyn Fn() -> ControlFlow<()>) -> Result<ControlFlow<()>, Fault> {
         while !self.is_empty() {
-            pause();
+            if pause().is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
             // A view for each batch, because a single one would keep everything that compactions replace meanwhile.
             let batch = self.take_batch(&*engine.view())?;
             engine.write(batch)?;
         }
-        Ok(())
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Like [`Self::write`], without pauses.
+    ///
+    /// # Errors
+    /// [`Fault`] of the engine. The batch must not be written then.
+    pub fn write_all(self, engine: &dyn Engine) -> Result<(), Fault> {
+        self.write(engine, &|| ControlFlow::Continue(())).map(drop)
     }
 
     fn take_batch(&mut self, view: &dyn View) -> Result<Batch, Fault> {

@@ -1,6 +1,7 @@
 //! Deletes of more values than a batch holds: their limit, their copies to history, and their events.
 
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use base::limits::{DELETE_BYTES_MAX, DELETE_PAIR_BYTES, KEY_BYTES_MAX};
@@ -51,7 +52,7 @@ fn stage(store: &mut Store, commands: &[Command]) -> Staged {
 
 fn apply_deferring(store: &mut Store, commands: &[Command]) -> Vec<Outcome> {
     let Staged { outcomes, copies, batch, .. } = stage(store, commands);
-    copies.write(&store.engine, &|| ()).unwrap();
+    copies.write_all(&store.engine).unwrap();
     store.engine.write(batch).unwrap();
     outcomes
 }
@@ -96,12 +97,27 @@ fn values_are_copied_in_steps_and_are_not_in_the_batch() {
     assert!(store.machine.has_dropped_changes(before));
 
     let steps = Cell::new(0);
-    copies.write(&store.engine, &|| steps.set(steps.get() + 1)).unwrap();
+    let count_step = || {
+        steps.set(steps.get() + 1);
+        ControlFlow::Continue(())
+    };
+    assert!(copies.write(&store.engine, &count_step).unwrap().is_continue());
     assert_eq!(steps.get(), 3);
     store.engine.write(batch).unwrap();
     let deleted_at = store.machine.state().revision;
     assert_eq!(stage(&mut store, &[put("a", "1")]).changes.len(), 1);
     assert!(!store.machine.has_dropped_changes(deleted_at));
+}
+
+#[test]
+fn copying_ends_when_its_pause_breaks() {
+    let mut store = filled(ClusterVersion::LARGE_DELETES, 13, MIB);
+    let rows_before = data_rows(&store.engine).len();
+    let copies = stage(&mut store, &[Command::DeleteRange(without_values("k", "l"))]).copies;
+    let has_paused = Cell::new(false);
+    let break_second = || if has_paused.replace(true) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+    assert!(copies.write(&store.engine, &break_second).unwrap().is_break());
+    assert_eq!(data_rows(&store.engine).len(), rows_before + 4, "one step of three");
 }
 
 #[test]
@@ -132,7 +148,7 @@ fn copies_without_their_batch_are_invisible_and_the_entry_can_be_replayed() {
     let mut plain = filled(ClusterVersion::LARGE_DELETES, 9, 10);
     let mut crashed = filled(ClusterVersion::LARGE_DELETES, 9, 10);
     let copies = stage(&mut crashed, &delete).copies;
-    copies.write(&crashed.engine, &|| ()).unwrap();
+    copies.write_all(&crashed.engine).unwrap();
     crashed.machine = Machine::open(&crashed.engine).unwrap();
     assert_eq!(data_rows(&crashed.engine).len(), data_rows(&plain.engine).len() + 8);
 
@@ -174,7 +190,7 @@ fn a_partition_copies_into_its_own_rows() {
             apply.defer_history(HELD_BYTES);
         }
         apply.execute(&stamped(9, Command::DeleteRange(without_values("k", "l"))), false).unwrap();
-        apply.take_history_copies().write(&group.engine, &|| ()).unwrap();
+        apply.take_history_copies().write_all(&group.engine).unwrap();
         group.engine.write(apply.finish(Bytes::new()).0).unwrap();
         assert_eq!(group.machine.has_dropped_changes(Revision(5)), defers);
         shared.rows()
