@@ -21,6 +21,7 @@ use crate::support::cluster::Cluster;
 use crate::support::commands::{ctl, says};
 use crate::support::edge::{Edge, Mode, Relay, metric, read, read_at};
 use crate::support::json_client::{Http, base64};
+use crate::support::queues::Queue;
 use crate::support::scenario::{eventually, run};
 use crate::support::watch::{Stream, from, key, prefix, revisions, shorts};
 
@@ -147,6 +148,10 @@ fn what_the_copy_cannot_serve_is_forwarded() {
         assert_eq!(http.post("/v3/watch", watch).await.status, 200);
         assert_eq!(http.result().await["created"], true);
         assert_eq!(http.result().await["events"][0]["kv"]["value"], pair["value"]);
+
+        let mail = Queue::open(&client, "mail", api::sinew::v1::QueueSettings::default()).await;
+        mail.add("a", "forwarded", 0).await.expect("an addition");
+        assert_eq!(mail.task("a").await.expect("a task").payload, "forwarded");
 
         assert!(edge.terminate().await.success());
         assert_eq!(stream.try_next().await.expect_err("the edge has stopped").code(), Code::Unavailable);

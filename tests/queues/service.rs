@@ -1,10 +1,12 @@
 //! Additions and the `Queues` service, as any gRPC client sees them.
 
 use api::ErrorCode;
+use api::authpb::Permission;
 use api::authpb::permission::Type;
+use api::etcdserverpb::auth_client::AuthClient;
 use api::etcdserverpb::request_op::Request as Op;
 use api::etcdserverpb::response_op::Response;
-use api::etcdserverpb::{PutRequest, RequestOp, TxnRequest, TxnResponse};
+use api::etcdserverpb::{AuthRoleGrantPermissionRequest, PutRequest, RequestOp, TxnRequest, TxnResponse};
 use api::sinew::v1 as pb;
 use api::sinew::v1::change_request::Action;
 use serde_json::json;
@@ -14,6 +16,7 @@ use crate::support::auth::{Admin, sign_in, with};
 use crate::support::client::{Client, prefix_request, put, put_op, put_request, swap_request};
 use crate::support::cluster::Cluster;
 use crate::support::json_client::Http;
+use crate::support::leases::fenced;
 use crate::support::metrics::metrics;
 use crate::support::queues::{Queue, addition, queues};
 use crate::support::scenario::{eventually, run};
@@ -49,7 +52,10 @@ fn check(flags: &[&str]) {
         failed_tasks_are_listed_in_bounded_pages(&client).await;
         the_gateway_and_the_metrics_have_the_backlog(&cluster).await;
         a_malformed_task_fails_alone(&cluster).await;
+        malformed_runs_are_restored_or_deleted(&client).await;
+        an_addition_needs_its_fence(&client).await;
         a_producer_is_restricted_to_its_queue(&client).await;
+        a_worker_is_restricted_to_its_queue(&client).await;
     });
 }
 
@@ -229,6 +235,35 @@ async fn a_malformed_task_fails_alone(cluster: &Cluster) {
     assert_eq!(listed["failures"][1]["task"], "waiting", "{listed}");
 }
 
+async fn malformed_runs_are_restored_or_deleted(client: &Client) {
+    const RUNS: &str = "sinew-jobs/held:0/held/r/";
+    let held = Queue::open(client, "held", pb::QueueSettings::default()).await;
+    held.add("a", "", 0).await.expect("an addition");
+    let mut worker = held.worker(Vec::new()).await;
+    let task = worker.take().await;
+    let claim = client.range(prefix_request(RUNS)).await.expect("a read").kvs.remove(0);
+    put(client, &claim.key.escape_ascii().to_string(), "?").await;
+    put(client, &format!("{RUNS}00000007"), "?").await;
+    eventually("only the claim is left", || async {
+        let kvs = client.range(prefix_request(RUNS)).await.expect("a read").kvs;
+        if kvs.len() == 1 && kvs[0].value == claim.value { Ok(()) } else { Err(format!("{kvs:?}")) }
+    })
+    .await;
+    assert!(worker.commit(&task, "", Vec::new()).await);
+}
+
+async fn an_addition_needs_its_fence(client: &Client) {
+    let guarded = Queue::open(client, "guarded", pb::QueueSettings::default()).await;
+    let token = put(client, "lock", "").await;
+    let add = |id: &str| fenced(always(vec![addition("guarded", id, "", 0)]), "lock", token);
+    client.kv().txn(add("held")).await.expect("the fence holds");
+    assert_eq!(guarded.task("held").await.expect("a task").state, "ready");
+    client.delete("lock").await.expect("a deletion");
+    let status = client.kv().txn(add("lost")).await.expect_err("the fence is lost");
+    assert_eq!(ErrorCode::of(&status), Some(ErrorCode::FenceLost), "{status}");
+    assert_eq!(guarded.task("lost").await.expect_err("no task").code(), Code::NotFound);
+}
+
 async fn a_producer_is_restricted_to_its_queue(client: &Client) {
     let mut admin = Admin::new(client.channel());
     admin.add_user("producer", Some((Type::Readwrite, "sinew-jobs/mail:", "sinew-jobs/mail;"))).await;
@@ -248,4 +283,22 @@ async fn a_producer_is_restricted_to_its_queue(client: &Client) {
     let backlog = |queue: &str| with(&token, pb::BacklogRequest { queue: queue.to_owned() });
     queues(client).backlog(backlog("mail")).await.expect("its own backlog");
     assert_eq!(queues(client).backlog(backlog("")).await.expect_err("all queues").code(), Code::PermissionDenied);
+}
+
+/// Authentication is enabled by now. A producer that may read the definition can work.
+async fn a_worker_is_restricted_to_its_queue(client: &Client) {
+    let root = sign_in(client.channel(), "root").await.expect("a token");
+    let read = Permission { perm_type: Type::Read as i32, key: "sinew-jobs/-/job/mail".into(), ..Default::default() };
+    let grant = AuthRoleGrantPermissionRequest { name: "producer".to_owned(), perm: Some(read) };
+    AuthClient::new(client.channel()).role_grant_permission(with(&root, grant)).await.expect("a permission");
+    let token = sign_in(client.channel(), "producer").await.expect("a token");
+    let [mail, steps] = ["mail", "steps"].map(|name| Queue { client: client.clone(), name: name.to_owned() });
+    let refused = steps.try_worker(Vec::new(), Some(&token)).await.err();
+    assert_eq!(refused.map(|status| status.code()), Some(Code::PermissionDenied));
+
+    let mut worker = mail.try_worker(Vec::new(), Some(&token)).await.expect("its own queue");
+    let task = worker.take().await;
+    assert!(!worker.commit(&task, "", vec![addition("steps", "foreign", "", 0)]).await);
+    let task = worker.take().await;
+    assert!(worker.commit(&task, "", vec![addition("mail", "next", "", 0)]).await);
 }

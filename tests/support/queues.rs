@@ -14,6 +14,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use crate::support::auth::with;
 use crate::support::client::{Client, put_request};
 use crate::support::scenario::{TIMEOUT, eventually};
 
@@ -89,11 +90,21 @@ impl Queue {
 
     /// Connects a worker that holds these runs, and has not requested a task yet.
     pub(crate) async fn worker(&self, held: Vec<pb::Run>) -> Worker {
+        self.try_worker(held, None).await.expect("a stream")
+    }
+
+    /// Like [`Self::worker`], as the user with this token, if there is one.
+    pub(crate) async fn try_worker(&self, held: Vec<pb::Run>, token: Option<&str>) -> Result<Worker, Status> {
         let (requests, sent) = mpsc::unbounded_channel();
         let hello = work_request::Is::Hello(pb::Hello { job: self.name.clone(), held });
         requests.send(pb::WorkRequest { is: Some(hello) }).expect("an open stream");
-        let opened = JobsClient::new(self.client.channel()).work(UnboundedReceiverStream::new(sent)).await;
-        Worker { requests, responses: opened.expect("a stream").into_inner() }
+        let stream = UnboundedReceiverStream::new(sent);
+        let request = match token {
+            Some(token) => with(token, stream),
+            None => tonic::Request::new(stream),
+        };
+        let opened = JobsClient::new(self.client.channel()).work(request).await?;
+        Ok(Worker { requests, responses: opened.into_inner() })
     }
 }
 

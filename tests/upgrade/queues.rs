@@ -6,7 +6,7 @@ use base::ClusterVersion;
 use sinew_client::{Addition, Error, ErrorKind, QueueSettings};
 use tonic::Code;
 
-use crate::support::client::put_op;
+use crate::support::client::{put, put_op};
 use crate::support::cluster::Cluster;
 use crate::support::library::{connect, kind};
 use crate::support::queues::{Queue, addition};
@@ -59,6 +59,14 @@ mod slow {
             start_as(&mut cluster, 0, None).await;
             check_refused(&cluster, 0, Code::FailedPrecondition, &mail).await;
             check_refused(&cluster, 1, Code::InvalidArgument, &mail).await;
+
+            // A standby imports the keys of a queue whatever its own version is.
+            let definition = current.client(0).get("sinew-jobs/-/job/mail").await.expect("a get").kvs.remove(0);
+            let imported = Queue { client: cluster.client(0), name: "imported".to_owned() };
+            put(&imported.client, "sinew-jobs/-/job/imported", definition.value).await;
+            let refused = imported.try_worker(Vec::new(), None).await.err();
+            assert_eq!(refused.map(|status| status.code()), Some(Code::FailedPrecondition));
+            imported.client.delete("sinew-jobs/-/job/imported").await.expect("a deletion");
 
             start_as(&mut cluster, 1, None).await;
             let queue = Queue::open(&cluster.client(0), "mail", pb::QueueSettings::default()).await;

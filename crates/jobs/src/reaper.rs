@@ -33,6 +33,8 @@ const RUN_READS: usize = 2;
 const RETRIED: usize = 512;
 /// Sessions of a lane.
 const SESSIONS_MAX: usize = 10_000;
+/// Longer than the name of any session.
+const SESSION_BYTES_MAX: usize = 128;
 /// Keys of a removed job that one scan reads.
 const REMOVED: usize = 1000;
 
@@ -159,8 +161,13 @@ fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult) -> LaneScan {
     let mut runs = Vec::new();
     let mut damaged = None;
     for kv in ranges.by_ref().take(RUN_READS).flatten() {
-        let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) else { continue };
-        match Run::read(index, &kv) {
+        let parsed = if record.job.is_queue() {
+            read_queue_run(&lane, &kv)
+        } else {
+            let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) else { continue };
+            Run::read(index, &kv)
+        };
+        match parsed {
             Ok(run) => runs.push(run),
             Err(error) => damaged = Some(error),
         }
@@ -168,6 +175,48 @@ fn read(record: &JobRecord, lane: LaneKeys, result: TxnResult) -> LaneScan {
     let sessions = ranges.next().unwrap_or_default();
     let sessions = sessions.iter().filter_map(|kv| lane.read_session(&kv.key)).collect();
     LaneScan { lane, counts, runs, damaged, sessions, rest: ranges.flatten().collect() }
+}
+
+/// Parses a run of a queue. Producers can write its key, and a step that the store refuses would block the other runs.
+fn read_queue_run(lane: &LaneKeys, kv: &KeyValue) -> Result<Run, Damaged> {
+    let malformed = || crate::record::damaged(&kv.key, &"it is not the run of a task in this queue");
+    let Some(Entry::State(State::Running, index)) = lane.read(&kv.key) else { return Err(malformed()) };
+    let run = Run::read(index, kv)?;
+    let past = &run.holder.past;
+    let names_task = past.id().is_some_and(|id| crate::keys::is_id(id) && crate::keys::number_of(id) == index);
+    let is_sound = names_task && past.key.is_none() && run.holder.session.len() <= SESSION_BYTES_MAX;
+    if is_sound { Ok(run) } else { Err(malformed()) }
+}
+
+/// The runs in the response to the [`scan`] of a queue that need a [`repair`].
+#[must_use]
+pub fn malformed_runs(record: &JobRecord, result: &TxnResult) -> Vec<(LaneKeys, KeyValue)> {
+    let mut found = Vec::new();
+    if !record.job.is_queue() {
+        return found;
+    }
+    for (lane, response) in record.lane_keys().into_iter().zip(&result.responses) {
+        let OpResult::Txn(scanned) = &response.result else { continue };
+        for outcome in scanned.responses.iter().take(RUN_READS) {
+            let OpResult::Range(range) = &outcome.result else { continue };
+            let malformed = range.kvs.iter().filter(|kv| read_queue_run(&lane, kv).is_err());
+            found.extend(malformed.map(|kv| (lane.clone(), kv.clone())));
+        }
+    }
+    found
+}
+
+/// Restores a malformed run from `first`, its key at its create revision: only the claim tells the task's ID. Deletes
+/// the key if no claim has created it, or if that revision is compacted.
+#[must_use]
+pub fn repair(lane: &LaneKeys, malformed: &KeyValue, first: Option<&KeyValue>) -> Txn {
+    let key = &malformed.key;
+    let op = match first.filter(|kv| read_queue_run(lane, kv).is_ok()) {
+        Some(claim) => txn::put(key.clone(), claim.value.clone()),
+        None => txn::delete(key.clone()),
+    };
+    let is_unchanged = txn::is_changed_at(key.clone(), malformed.mod_revision);
+    Txn { compares: vec![is_unchanged], success: vec![op], failure: Vec::new() }
 }
 
 /// The steps to take. If there are any, scan again at once. `jobs` holds the [`dependencies`] that exist.

@@ -19,6 +19,7 @@ use member::clock::{self, unix_ms};
 use member::duties::{Duties, Duty};
 use member::errors::Error;
 use member::request::{Context, RequestPath};
+use mvcc::{KeyValue, RangeRequest, Reject};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -29,7 +30,7 @@ use super::load::load;
 use super::member_clocks::MemberClocks;
 use super::queue_gauges::QueueGauges;
 use super::schedules::Schedules;
-use super::{data_loss, get, is_permanent, lookup};
+use super::{data_loss, get, is_permanent, lookup, range};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -37,6 +38,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const PASSES_MAX: usize = 20;
 /// The most expired jobs that a round removes. It also stops after [`INTERVAL`], so that a backlog delays no other job.
 const REMOVALS_MAX: usize = 1000;
+/// The most malformed runs of one queue that a round repairs.
+const REPAIRS_MAX: usize = 16;
 /// The most problems of one kind in a log line.
 const LOGGED_PROBLEMS_MAX: usize = 10;
 
@@ -195,7 +198,9 @@ impl Known {
         self.refresh(client, time).await?;
         let removed = self.remove_expired(client, time).await;
         self.schedules.round(client, time).await;
-        self.sweep_queues(client, time).await;
+        if has_queues(client) {
+            self.sweep_queues(client, time).await;
+        }
         if client.cluster_version() >= ClusterVersion::RUNNING_TIME
             && let Some(step) = self.retention.maybe_save(now(time))
         {
@@ -285,6 +290,21 @@ impl Known {
     }
 }
 
+/// Whether all members understand the reads of a queue. A former standby may have imported one before its upgrade.
+fn has_queues(client: &Client) -> bool {
+    client.cluster_version() >= ClusterVersion::QUEUES
+}
+
+/// Restores or deletes a malformed run of a queue.
+async fn repair(client: &Client, lane: &keys::LaneKeys, malformed: &KeyValue) -> Result<(), Error> {
+    let read = RangeRequest { key: malformed.key.clone(), revision: malformed.create_revision, ..Default::default() };
+    let first = match range(client, read).await {
+        Err(Error::Rejected(Reject::Compacted)) => None,
+        found => found?.pop(),
+    };
+    client.txn(reaper::repair(lane, malformed, first.as_ref())).await.map(drop)
+}
+
 /// Reads the next page of a sweep, and deletes its expired tasks. Returns the revision of the read.
 async fn sweep_page(client: &Client, sweep: &mut Sweep) -> Result<Revision, Error> {
     let Some(read) = sweep.request() else { return Ok(Revision(0)) };
@@ -318,6 +338,9 @@ async fn advance(
     prng: &mut Prng,
 ) -> Result<(), Error> {
     for _ in 0..PASSES_MAX {
+        if record.job.is_queue() && !has_queues(client) {
+            break;
+        }
         let mut dependencies = Jobs::new();
         for name in reaper::dependencies(&record) {
             if let Some(other) = lookup(client, name).await? {
@@ -326,7 +349,14 @@ async fn advance(
         }
         let (_, result) = client.txn(reaper::scan(&record, prng)).await?;
         let has_runs = reaper::has_runs(&record, &result);
+        let malformed = reaper::malformed_runs(&record, &result);
         let steps = reaper::steps(&record, &dependencies, result, now(time).unix_ms, prng);
+        if steps.is_err() {
+            // No other step is left. The damage is still reported.
+            for (lane, kv) in malformed.into_iter().take(REPAIRS_MAX) {
+                repair(client, &lane, &kv).await?;
+            }
+        }
         let steps = steps.map_err(|damaged| data_loss(&damaged))?;
         if steps.is_empty() {
             if !has_runs {

@@ -323,3 +323,25 @@ fn the_reaper_leaves_an_empty_queue_open_and_reclaims_runs_beside_a_damaged_one(
     assert_eq!(queue.status("lost").past.losses, 1);
     assert_eq!(reap(&mut queue), None);
 }
+
+#[test]
+fn a_forged_run_blocks_no_other_and_is_deleted() {
+    let mut queue = Queue::new();
+    queue.add("lost", 0, 0);
+    queue.claim().unwrap();
+    let id = "a".repeat(100_000);
+    let value = format!(r#"{{"session":"s","since_ms":0,"past":{{"queued":{{"id":"{id}","position":0}}}}}}"#);
+    let key = lane().state(&keys::State::Running, keys::number_of(&id));
+    queue.apply(txn::always(vec![txn::put(key, value.into()), txn::put("sinew-jobs/m:0/m/r/!".into(), Bytes::new())]));
+    assert_eq!(reap(&mut queue), Some(1));
+    assert_eq!(queue.status("lost").past.losses, 1);
+
+    let record = queue.record();
+    let (_, result) = queue.apply(reaper::scan(&record, &mut Prng::new(1)));
+    let malformed = reaper::malformed_runs(&record, &result);
+    assert_eq!(malformed.len(), 2);
+    for (_, kv) in malformed {
+        queue.apply(reaper::repair(&lane(), &kv, Some(&kv)));
+    }
+    assert_eq!(reap(&mut queue), Some(0));
+}
