@@ -21,6 +21,9 @@ impl Cluster {
         let peers = peers.collect::<Vec<_>>().join(",");
         let at = self.prepare_node(&[&["--join", &peers, "--join-token", &token], flags].concat());
         self.restart(at);
+        // The node may admit a read before it knows that it is a learner, and serve it once it has caught up. Only a
+        // later read shows that it no longer is one.
+        self.wait_ready().await;
         self.wait_ready().await;
         at
     }
