@@ -14,7 +14,15 @@ use crate::target;
 
 const LIBRARIES: Tool = Tool::new(
     "queue-libraries",
-    &[Packages::Python(&["celery==5.7.0", "grpcio==1.86.1", "protobuf==7.37.1", "redis==8.2.1", "rq==3.1.0"])],
+    &[Packages::Python(&[
+        "celery==5.7.0",
+        "grpcio==1.86.1",
+        // Celery's transport for Redis imports it without declaring it.
+        "packaging==26.4",
+        "protobuf==7.37.1",
+        "redis==8.2.1",
+        "rq==3.1.0",
+    ])],
 );
 const ROUNDS: u32 = 3;
 const ROUND_SECONDS: f64 = 2.0;
