@@ -1,6 +1,6 @@
 //! The program under test and the flags of its members, as the environment selects them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The program under test.
 pub(crate) fn binary() -> PathBuf {
@@ -23,8 +23,12 @@ pub(crate) fn has_partitions() -> bool {
 }
 
 /// The library that gives a process another wall clock, if it is installed.
+///
+/// The `faketime` command cannot be asked for the path. It fails if a killed process with its ID has left a semaphore
+/// behind, which the library itself tolerates.
 pub(crate) fn faketime_library() -> Option<String> {
-    let output =
-        std::process::Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output().ok()?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let directories = [debian.as_str(), "/usr/lib64", "/usr/lib", "/usr/local/lib"];
+    let paths = directories.map(|directory| format!("{directory}/faketime/libfaketimeMT.so.1"));
+    paths.into_iter().find(|path| Path::new(path).exists())
 }
