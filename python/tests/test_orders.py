@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import pytest
 from cluster import TIMEOUT_SECONDS, USER, Cluster, wait_until
 from drivers import LANGUAGES, participant
 
@@ -92,6 +93,7 @@ class Shop(ExitStack):
         print(len(tasks), "orders,", len(aborted), "aborted,", len(started), "runs")
 
 
+@pytest.mark.soak
 def test_each_committed_order_has_one_result_under_faults(cluster: Cluster, tmp_path: Path) -> None:
     with cluster.connect(timeout=TIMEOUT_SECONDS) as db, Shop(cluster, db, tmp_path) as shop:
         first = shop.start("work")

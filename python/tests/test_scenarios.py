@@ -22,8 +22,17 @@ def wait_for_confirmation(driver: Driver) -> None:
     wait_until(lambda: time.monotonic() - started > float(driver.call("age")))
 
 
-@pytest.mark.parametrize("address", ["balancer", "name"])
-@pytest.mark.parametrize("fault", ["frozen", "cut_off", "lagging"])
+@pytest.mark.parametrize(
+    ("fault", "address"),
+    [
+        ("frozen", "name"),
+        ("cut_off", "balancer"),
+        ("lagging", "balancer"),
+        pytest.param("frozen", "balancer", marks=pytest.mark.soak),
+        pytest.param("cut_off", "name", marks=pytest.mark.soak),
+        pytest.param("lagging", "name", marks=pytest.mark.soak),
+    ],
+)
 def test_client_leaves_a_faulty_member_behind_one_address(
     tmp_path: Path, fault: str, address: str, record_property: Recorder
 ) -> None:
@@ -80,7 +89,14 @@ def write_history(server: Cluster, name: str, revisions: int) -> int:
 
 
 @pytest.mark.parametrize(
-    ("cause", "revisions"), [("founded", 2), ("founded", 40), ("restored", 20), ("reverted", 2), ("reverted", 20)]
+    ("cause", "revisions"),
+    [
+        ("founded", 40),
+        ("restored", 20),
+        ("reverted", 2),
+        pytest.param("founded", 2, marks=pytest.mark.soak),
+        pytest.param("reverted", 20, marks=pytest.mark.soak),
+    ],
 )
 def test_client_notices_a_new_history(tmp_path: Path, cause: str, revisions: int) -> None:
     def start_history() -> None:

@@ -75,6 +75,7 @@ class Bank(ExitStack):
         print(len(acknowledged), "transfers,", len(writes), "fenced writes,", self.job.progress())
 
 
+@pytest.mark.soak
 def test_everything_counts_once_under_faults(cluster: Cluster, tmp_path: Path) -> None:
     with cluster.connect(failover=3) as db, Bank(db, tmp_path, "bank", tasks=160) as bank:
         # A worker dies with a task.

@@ -60,11 +60,10 @@ const CLIENTS: &[Client] = &[
 /// A check that has no transcript to compare. It takes the repository, `target/conformance` and the binary under test.
 type Check = fn(&Path, &Path, &Path) -> Result<(), String>;
 
-/// Each with its name on the command line.
+/// Each with its name on the command line. The check of the Python package is not listed, because it takes a flag.
 const CHECKS: &[(&str, Check)] = &[
     (lint::NAME, |root, work, _| lint::run(root, work)),
     (guide::NAME, guide::run),
-    (python::NAME, python::run),
     (faults::NAME, faults::run),
     (limits::NAME, limits::run),
     (s3::NAME, s3::run),
@@ -94,7 +93,8 @@ const REMOTE: [&str; 5] = ["etcdctl-3.5", "node", "clientv3", "etcd-client", "cu
 /// Where Debian's package has the Go toolchain.
 const GO_ROOT: &str = "usr/lib/go-1.19";
 
-/// Runs every check and client, or the one after `--only`. With `--all-protocols`, each client tests every protocol.
+/// Runs every check and client, or the one after `--only`. With `--all-protocols`, each client tests every protocol,
+/// and the Python package runs its soak tests too.
 ///
 /// # Errors
 /// The arguments are invalid, a client cannot be installed, a cluster does not start, or a script fails.
@@ -108,7 +108,10 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
         ["--all-protocols"] => true,
         _ => return Err("usage: cargo xtask conformance [--only NAME] [--all-protocols]".to_owned()),
     };
-    let known: Vec<&str> = CHECKS.iter().map(|check| check.0).chain(CLIENTS.iter().map(|client| client.name)).collect();
+    // The longest check starts first.
+    let mut known = vec![python::NAME];
+    known.extend(CHECKS.iter().map(|check| check.0));
+    known.extend(CLIENTS.iter().map(|client| client.name));
     if let Some(name) = only.filter(|name| !known.contains(name)) {
         return Err(format!("unknown client {name}: choose one of {}", known.join(", ")));
     }
@@ -126,6 +129,9 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     };
     let scratch = scratch(&work);
     clear(&scratch)?;
+    if name == python::NAME {
+        python::run(root, &work, &binary, tests_all_protocols)?;
+    }
     if let Some((_, check)) = CHECKS.iter().find(|check| check.0 == name) {
         check(root, &work, &binary)?;
     }

@@ -14,8 +14,8 @@ const PYTEST: Tool = Tool::new("pytest", &[Packages::Requirements("python/tests/
 const PARTICIPANT: &str = "SINEW_TEST_RUST_PARTICIPANT";
 const SOURCES: [&str; 3] = ["src", "tests", "../examples/python"];
 
-/// Runs ruff, mypy and pytest. The tests start their own clusters.
-pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
+/// Runs ruff, mypy and pytest. The tests start their own clusters. Those with the marker `soak` run only in the soak.
+pub(super) fn run(root: &Path, work: &Path, binary: &Path, is_soak: bool) -> Result<(), String> {
     let tests = PYTEST.install(work)?;
     let linters = PYTHON.install(work)?;
     let cache = tests.join("cache");
@@ -38,6 +38,9 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String>
     pytest.env("SINEW_TEST_AETCD_PYTHON", AETCD.install(work)?.join("bin/python"));
     pytest.env("SINEW_TEST_PREVIOUS", root.join(release::build(root, release::PREVIOUS)?));
     pytest.env(PARTICIPANT, rust_participant(root)?);
+    if !is_soak {
+        pytest.args(["-m", "not soak"]);
+    }
     run_command(pytest.arg("--basetemp").arg(scratch(work).join("pytest")))
 }
 
