@@ -135,34 +135,39 @@ async fn connect_from(source: [u8; 4], address: &str) -> TcpStream {
     socket.connect(address.parse().expect("an address")).await.expect("a connection")
 }
 
-#[test]
-fn half_open_handshakes_hold_up_no_other_machine_and_are_ended() {
-    run(async {
-        let certificates = Certificates::new();
-        let mut cluster = Cluster::prepare(1, &[]);
-        with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
-        cluster.nodes[0].flags.extend(certificates.flags(""));
-        cluster.restart(0);
-        let address = cluster.nodes[0].endpoint();
-        let client = eventually("a client", || certificates.client_as("client", &address)).await;
-        let mut open = Vec::new();
-        for _ in 0..HALF_OPEN {
-            let mut stream = connect_from([127, 0, 0, 2], &address).await;
-            // A record of 512 bytes is announced, and does not come.
-            stream.write_all(&[0x16, 3, 1, 2, 0]).await.expect("sent");
-            open.push(stream);
-        }
-        certificates.client_as("client", &address).await.expect("a client of another machine");
-        let log = cluster.output(0);
-        assert!(!log.contains("no TLS handshake within"), "it did not wait for them: {log}");
-        eventually("a put", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
-        let mut rest = Vec::new();
-        // Closed or reset: both end it.
-        drop(tokio::time::timeout(TIMEOUT, open[0].read_to_end(&mut rest)).await.expect("the server ends it"));
-        eventually("a word about them", || async {
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn half_open_handshakes_hold_up_no_other_machine_and_are_ended() {
+        run(async {
+            let certificates = Certificates::new();
+            let mut cluster = Cluster::prepare(1, &[]);
+            with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
+            cluster.nodes[0].flags.extend(certificates.flags(""));
+            cluster.restart(0);
+            let address = cluster.nodes[0].endpoint();
+            let client = eventually("a client", || certificates.client_as("client", &address)).await;
+            let mut open = Vec::new();
+            for _ in 0..HALF_OPEN {
+                let mut stream = connect_from([127, 0, 0, 2], &address).await;
+                // A record of 512 bytes is announced, and does not come.
+                stream.write_all(&[0x16, 3, 1, 2, 0]).await.expect("sent");
+                open.push(stream);
+            }
+            certificates.client_as("client", &address).await.expect("a client of another machine");
             let log = cluster.output(0);
-            if log.contains("no TLS handshake within") { Ok(()) } else { Err(log) }
-        })
-        .await;
-    });
+            assert!(!log.contains("no TLS handshake within"), "it did not wait for them: {log}");
+            eventually("a put", || async { client.put("a", "1").await.map_err(|status| status.to_string()) }).await;
+            let mut rest = Vec::new();
+            // Closed or reset: both end it.
+            drop(tokio::time::timeout(TIMEOUT, open[0].read_to_end(&mut rest)).await.expect("the server ends it"));
+            eventually("a word about them", || async {
+                let log = cluster.output(0);
+                if log.contains("no TLS handshake within") { Ok(()) } else { Err(log) }
+            })
+            .await;
+        });
+    }
 }

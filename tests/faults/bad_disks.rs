@@ -134,24 +134,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_repair_needs_disk_space_only_for_the_compressed_copy() {
-        run(async {
-            let Some((cluster, disk)) = with_small_disk().await else { return };
-            for number in 0..1000 {
-                put(&cluster.client(0), &format!("json/{number}"), format!("{{\"n\":{number}}}").repeat(4000)).await;
-            }
-            let pairs = fill(&cluster, 0..10, 2000, &mut seed(846)).await;
-            flush_all(&cluster).await;
-            leave_free(&disk, 55 << 20);
-            flip(&engine(&cluster, 2), &pairs[&key(5)]);
-            cluster.command(2, &["scrub"]).await;
-            write_until(&cluster, "the repair", || cluster.output(2).contains(REPAIRED)).await;
-            has_all(&cluster, 2, &pairs).await;
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn a_repair_begins_only_if_the_copy_fits() {
         run(async {
             let Some((cluster, disk)) = with_small_disk().await else { return };
@@ -250,6 +232,28 @@ mod slow {
             // It fails if the member restarts meanwhile.
             cluster.command(2, &["defrag"]).await;
             wait_for_repairs(&cluster, 2, 2).await;
+            has_all(&cluster, 2, &pairs).await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_repair_needs_disk_space_only_for_the_compressed_copy() {
+        run(async {
+            let Some((cluster, disk)) = with_small_disk().await else { return };
+            for number in 0..1000 {
+                put(&cluster.client(0), &format!("json/{number}"), format!("{{\"n\":{number}}}").repeat(4000)).await;
+            }
+            let pairs = fill(&cluster, 0..10, 2000, &mut seed(846)).await;
+            flush_all(&cluster).await;
+            leave_free(&disk, 55 << 20);
+            flip(&engine(&cluster, 2), &pairs[&key(5)]);
+            cluster.command(2, &["scrub"]).await;
+            write_until(&cluster, "the repair", || cluster.output(2).contains(REPAIRED)).await;
             has_all(&cluster, 2, &pairs).await;
         });
     }

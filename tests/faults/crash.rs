@@ -39,28 +39,6 @@ fn leader_killed_under_load_loses_and_repeats_nothing() {
 }
 
 #[test]
-fn all_nodes_killed_under_load_lose_and_repeat_nothing() {
-    run_also_on_etcd(async {
-        let mut prng = seed(3);
-        let mut cluster = Cluster::start(3).await;
-        let load = Load::start(&cluster, CLIENTS, &mut prng);
-        for _ in 0..3 {
-            load.progress(SOME).await;
-            tokio::time::sleep(between(&mut prng, 1, 1_000)).await;
-            let first = prng.below(3) as usize;
-            for step in 0..3 {
-                cluster.kill((first + step) % 3);
-            }
-            for step in 0..3 {
-                cluster.restart((first + 2 * step) % 3);
-            }
-        }
-        load.progress(SOME).await;
-        load.finish_and_check(&mut cluster).await;
-    });
-}
-
-#[test]
 fn a_node_that_lost_its_data_cannot_rejoin_under_its_old_identity() {
     run(async {
         let mut cluster = Cluster::start(3).await;
@@ -94,27 +72,6 @@ fn a_node_that_lost_its_data_cannot_rejoin_under_its_old_identity() {
 
 mod slow {
     use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn follower_killed_under_load_loses_and_repeats_nothing() {
-        run_also_on_etcd(async {
-            let mut prng = seed(2);
-            let mut cluster = Cluster::start(3).await;
-            let load = Load::start(&cluster, CLIENTS, &mut prng);
-            for _ in 0..3 {
-                load.progress(SOME).await;
-                let leader = cluster.leader().await;
-                let follower = (leader + 1 + prng.below(2) as usize) % 3;
-                tokio::time::sleep(between(&mut prng, 1, 800)).await;
-                cluster.kill(follower);
-                load.progress(SOME).await;
-                cluster.restart(follower);
-            }
-            load.progress(SOME).await;
-            load.finish_and_check(&mut cluster).await;
-        });
-    }
 
     /// A leader that wakes up after the others have elected another must not answer from what it remembers.
     #[test]
@@ -241,6 +198,54 @@ mod slow {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             assert_eq!(again.get("missed/000").await.expect("a read").kvs.len(), 1);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn all_nodes_killed_under_load_lose_and_repeat_nothing() {
+        run_also_on_etcd(async {
+            let mut prng = seed(3);
+            let mut cluster = Cluster::start(3).await;
+            let load = Load::start(&cluster, CLIENTS, &mut prng);
+            for _ in 0..3 {
+                load.progress(SOME).await;
+                tokio::time::sleep(between(&mut prng, 1, 1_000)).await;
+                let first = prng.below(3) as usize;
+                for step in 0..3 {
+                    cluster.kill((first + step) % 3);
+                }
+                for step in 0..3 {
+                    cluster.restart((first + 2 * step) % 3);
+                }
+            }
+            load.progress(SOME).await;
+            load.finish_and_check(&mut cluster).await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn follower_killed_under_load_loses_and_repeats_nothing() {
+        run_also_on_etcd(async {
+            let mut prng = seed(2);
+            let mut cluster = Cluster::start(3).await;
+            let load = Load::start(&cluster, CLIENTS, &mut prng);
+            for _ in 0..3 {
+                load.progress(SOME).await;
+                let leader = cluster.leader().await;
+                let follower = (leader + 1 + prng.below(2) as usize) % 3;
+                tokio::time::sleep(between(&mut prng, 1, 800)).await;
+                cluster.kill(follower);
+                load.progress(SOME).await;
+                cluster.restart(follower);
+            }
+            load.progress(SOME).await;
+            load.finish_and_check(&mut cluster).await;
         });
     }
 }

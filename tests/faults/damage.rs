@@ -158,12 +158,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_node_with_several_partitions_is_repaired_under_load() {
-        run(async { repair_under_load(4, &["--partitions=4", "--replication-factor=3"], 3, &mut seed(662)).await });
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn damage_that_a_compaction_or_a_write_meets_is_repaired() {
         run(async {
             let cluster = filled(3, &["--partitions=1"], &mut seed(669)).await;
@@ -339,5 +333,11 @@ mod soak {
             let flags = ["--partitions=8", "--replication-factor=3"];
             run(async { repair_under_load(5, &flags, 20, &mut seed(6630 + cluster)).await });
         }
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_node_with_several_partitions_is_repaired_under_load() {
+        run(async { repair_under_load(4, &["--partitions=4", "--replication-factor=3"], 3, &mut seed(662)).await });
     }
 }

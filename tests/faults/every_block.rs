@@ -206,12 +206,6 @@ async fn recover(cluster: &mut Cluster, pairs: &Pairs, case: &Case, disk: &BadDi
 mod slow {
     use super::*;
 
-    #[test]
-    #[ignore = "slow"]
-    fn damage_in_some_blocks_is_repaired() {
-        for_each_case((3, "2"), (Some(2), 851), |_| true, repair_or_replace);
-    }
-
     /// The index, the filter and the properties share the last block of a small table.
     #[test]
     #[ignore = "slow"]
@@ -235,12 +229,6 @@ mod slow {
             }
         });
     }
-
-    #[test]
-    #[ignore = "slow"]
-    fn damage_in_some_blocks_is_recovered() {
-        for_each_case((1, "1"), (Some(4), 852), has_data, recover);
-    }
 }
 
 mod soak {
@@ -257,5 +245,17 @@ mod soak {
     fn damage_in_every_block_is_recovered() {
         for_each_case((1, "1"), (None, 854), has_data, recover);
         for_each_case((1, "2"), (None, 855), has_data, recover);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn damage_in_some_blocks_is_repaired() {
+        for_each_case((3, "2"), (Some(2), 851), |_| true, repair_or_replace);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn damage_in_some_blocks_is_recovered() {
+        for_each_case((1, "1"), (Some(4), 852), has_data, recover);
     }
 }

@@ -55,61 +55,6 @@ async fn check_readable(cluster: &Cluster, at: usize, pairs: &Pairs) -> usize {
 }
 
 #[test]
-fn three_damaged_members_keep_serving_every_key_and_are_recovered_together() {
-    run(async {
-        let (mut cluster, pairs) = damaged_everywhere(821).await;
-        assert_eq!(cluster.client(0).get(&key(DAMAGED[0])).await.expect_err("damage").code(), Code::Unavailable);
-        // The others find their own damage when they verify their copies for this member.
-        for at in 0..3 {
-            reports(&cluster, at, LAST_COPY).await;
-            assert!(!cluster.nodes[at].data_dir.join("damaged").exists());
-        }
-        let clients = cluster.clients();
-        for (key, value) in &pairs {
-            let found = futures_util::future::join_all(clients.iter().map(|client| client.get(key))).await;
-            let values: Vec<_> = found.into_iter().flatten().map(|found| found.kvs[0].value.clone()).collect();
-            assert!(values.len() >= 2 && values.iter().all(|found| found == value), "{key}");
-        }
-        let refusal = cluster.client(0).put("new", "v").await.expect_err("no member could apply every write");
-        assert!(refusal.code() == Code::FailedPrecondition && refusal.message().contains("sinew recover"), "{refusal}");
-        let status = cluster.command(0, &["status"]).await;
-        assert!(status.out.contains("stored data is damaged") && status.out.contains("sinew recover"), "{status:?}");
-
-        cluster.running().into_iter().for_each(|at| cluster.kill(at));
-        refused(&recover_words(&cluster, &[])[..2], &key(DAMAGED[0])[..4]);
-        assert!(recover(&mut cluster, &[]).await.contains("No key is lost"));
-        has_all(&cluster, 0, &pairs).await;
-    });
-}
-
-#[test]
-fn engines_that_all_members_have_set_aside_are_explained_and_recovered() {
-    run(async {
-        let (mut cluster, mut pairs) = restored(3, &["--partitions", "1"], KEYS, &mut seed(823)).await;
-        let old = pairs.clone();
-        pairs.extend(fill(&cluster, (0..KEYS).step_by(20).map(|number| number + 1), 100, &mut seed(824)).await);
-        cluster.client(0).delete(&key(DAMAGED[0])).await.expect("a delete");
-        pairs.remove(&key(DAMAGED[0]));
-        (0..3).for_each(|at| cluster.kill(at));
-        for at in 0..3 {
-            // This is how release 0.5 began every repair.
-            flip(&engine(&cluster, at), &old[&key(DAMAGED[at])]);
-            let damaged = cluster.nodes[at].data_dir.join("damaged");
-            fs::create_dir(&damaged).expect("a directory");
-            fs::rename(engine(&cluster, at), damaged.join("1")).expect("an engine");
-            cluster.restart(at);
-        }
-        for at in 0..3 {
-            reports(&cluster, at, "serves no clients").await;
-        }
-        let status = cluster.command(0, &["status"]).await;
-        assert!(status.code == Some(1) && status.err.contains("sinew recover"), "{status:?}");
-        recover(&mut cluster, &[]).await;
-        has_all(&cluster, 0, &pairs).await;
-    });
-}
-
-#[test]
 fn a_single_member_loses_only_the_damaged_block_and_never_shows_an_older_value() {
     run(async {
         let (mut cluster, mut pairs) = restored(1, &["--partitions", "1"], KEYS, &mut seed(825)).await;
@@ -270,6 +215,69 @@ mod slow {
                 }
             }
             assert!(found == pairs);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn three_damaged_members_keep_serving_every_key_and_are_recovered_together() {
+        run(async {
+            let (mut cluster, pairs) = damaged_everywhere(821).await;
+            assert_eq!(cluster.client(0).get(&key(DAMAGED[0])).await.expect_err("damage").code(), Code::Unavailable);
+            // The others find their own damage when they verify their copies for this member.
+            for at in 0..3 {
+                reports(&cluster, at, LAST_COPY).await;
+                assert!(!cluster.nodes[at].data_dir.join("damaged").exists());
+            }
+            let clients = cluster.clients();
+            for (key, value) in &pairs {
+                let found = futures_util::future::join_all(clients.iter().map(|client| client.get(key))).await;
+                let values: Vec<_> = found.into_iter().flatten().map(|found| found.kvs[0].value.clone()).collect();
+                assert!(values.len() >= 2 && values.iter().all(|found| found == value), "{key}");
+            }
+            let refusal = cluster.client(0).put("new", "v").await.expect_err("no member could apply every write");
+            assert!(
+                refusal.code() == Code::FailedPrecondition && refusal.message().contains("sinew recover"),
+                "{refusal}"
+            );
+            let status = cluster.command(0, &["status"]).await;
+            assert!(
+                status.out.contains("stored data is damaged") && status.out.contains("sinew recover"),
+                "{status:?}"
+            );
+
+            cluster.running().into_iter().for_each(|at| cluster.kill(at));
+            refused(&recover_words(&cluster, &[])[..2], &key(DAMAGED[0])[..4]);
+            assert!(recover(&mut cluster, &[]).await.contains("No key is lost"));
+            has_all(&cluster, 0, &pairs).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn engines_that_all_members_have_set_aside_are_explained_and_recovered() {
+        run(async {
+            let (mut cluster, mut pairs) = restored(3, &["--partitions", "1"], KEYS, &mut seed(823)).await;
+            let old = pairs.clone();
+            pairs.extend(fill(&cluster, (0..KEYS).step_by(20).map(|number| number + 1), 100, &mut seed(824)).await);
+            cluster.client(0).delete(&key(DAMAGED[0])).await.expect("a delete");
+            pairs.remove(&key(DAMAGED[0]));
+            (0..3).for_each(|at| cluster.kill(at));
+            for at in 0..3 {
+                // This is how release 0.5 began every repair.
+                flip(&engine(&cluster, at), &old[&key(DAMAGED[at])]);
+                let damaged = cluster.nodes[at].data_dir.join("damaged");
+                fs::create_dir(&damaged).expect("a directory");
+                fs::rename(engine(&cluster, at), damaged.join("1")).expect("an engine");
+                cluster.restart(at);
+            }
+            for at in 0..3 {
+                reports(&cluster, at, "serves no clients").await;
+            }
+            let status = cluster.command(0, &["status"]).await;
+            assert!(status.code == Some(1) && status.err.contains("sinew recover"), "{status:?}");
+            recover(&mut cluster, &[]).await;
+            has_all(&cluster, 0, &pairs).await;
         });
     }
 }

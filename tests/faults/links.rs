@@ -89,12 +89,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn broken_links_are_named_and_the_connected_nodes_serve_one_partition() {
-        check_broken_links("--partitions=1");
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn the_restart_of_a_proxy_deposes_no_leader() {
         run(async {
             // Only a refused connection can cause an election within this timeout.
@@ -121,5 +115,15 @@ mod slow {
             }
             assert_eq!(term().await, before);
         });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn broken_links_are_named_and_the_connected_nodes_serve_one_partition() {
+        check_broken_links("--partitions=1");
     }
 }

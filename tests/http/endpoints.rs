@@ -107,31 +107,6 @@ fn labels(service: &str, method: &str, kind: &str) -> String {
 }
 
 #[test]
-fn node_without_a_quorum_says_that_it_is_not_healthy_but_lives() {
-    run_also_on_etcd(async {
-        let mut cluster = Cluster::start(3).await;
-        cluster.kill(1);
-        cluster.kill(2);
-        let port = cluster.nodes[0].client_port;
-        eventually("an unhealthy answer", || async {
-            let (code, body) = fetch(port, "/health").await;
-            if code == 503 && body.contains(r#""health":"false""#) { Ok(()) } else { Err(format!("{code} {body}")) }
-        })
-        .await;
-        if !is_reference() {
-            assert_eq!(fetch(port, "/livez").await.0, 200, "restarting it would not help, so it must count as alive");
-            assert_eq!(fetch(port, "/readyz").await.0, 503);
-        }
-        cluster.restart(1);
-        eventually("a healthy answer", || async {
-            let (code, body) = fetch(port, "/health").await;
-            if code == 200 { Ok(()) } else { Err(format!("{code} {body}")) }
-        })
-        .await;
-    });
-}
-
-#[test]
 fn grpc_health_says_serving() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
@@ -165,4 +140,38 @@ fn grpc_reflection_lists_the_services() {
             assert!(names.contains(&name), "no {name} in {names:?}");
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn node_without_a_quorum_says_that_it_is_not_healthy_but_lives() {
+        run_also_on_etcd(async {
+            let mut cluster = Cluster::start(3).await;
+            cluster.kill(1);
+            cluster.kill(2);
+            let port = cluster.nodes[0].client_port;
+            eventually("an unhealthy answer", || async {
+                let (code, body) = fetch(port, "/health").await;
+                if code == 503 && body.contains(r#""health":"false""#) { Ok(()) } else { Err(format!("{code} {body}")) }
+            })
+            .await;
+            if !is_reference() {
+                assert_eq!(
+                    fetch(port, "/livez").await.0,
+                    200,
+                    "restarting it would not help, so it must count as alive"
+                );
+                assert_eq!(fetch(port, "/readyz").await.0, 503);
+            }
+            cluster.restart(1);
+            eventually("a healthy answer", || async {
+                let (code, body) = fetch(port, "/health").await;
+                if code == 200 { Ok(()) } else { Err(format!("{code} {body}")) }
+            })
+            .await;
+        });
+    }
 }

@@ -88,16 +88,6 @@ async fn a_member_alone_serves_the_levels_that_it_meets(flags: &[&str]) {
 }
 
 #[test]
-fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
-    run(async {
-        tokio::join!(
-            a_member_alone_serves_the_levels_that_it_meets(&[]),
-            a_member_alone_serves_the_levels_that_it_meets(&SPREAD)
-        );
-    });
-}
-
-#[test]
 fn a_write_for_all_members_names_a_peer_port_that_cannot_be_reached() {
     run(async {
         let mut cluster = Cluster::start(3).await;
@@ -217,6 +207,17 @@ mod slow {
             write_to_all(&writer, "4").await;
             (0..3).filter(|at| *at != slow).for_each(|at| cluster.kill(at));
             assert_eq!(read(&cluster.client(slow), "eventual", all_keys()).await.expect("its own state"), "4444");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn without_a_majority_a_member_serves_the_levels_that_it_meets() {
+        run(async {
+            tokio::join!(
+                a_member_alone_serves_the_levels_that_it_meets(&[]),
+                a_member_alone_serves_the_levels_that_it_meets(&SPREAD)
+            );
         });
     }
 }

@@ -104,43 +104,6 @@ fn lease_requests_are_refused_with_the_errors_of_etcd() {
 }
 
 #[test]
-fn a_paused_leader_expires_no_lease_when_it_resumes() {
-    run_also_on_etcd(async {
-        let cluster = Cluster::start(3).await;
-        let leader = cluster.leader().await;
-        let other = cluster.client((leader + 1) % 3);
-        let mut renewed = Instant::now();
-        let lease = other.grant(8).await.expect("a lease");
-        other.put_leased("k", lease).await;
-        cluster.pause(leader);
-        let expired_at_old_leader = Instant::now() + Duration::from_secs(9);
-        let old = cluster.client(leader);
-        let mut is_resumed = false;
-        // Renews through the new leader, and at last through the old one, which must have stepped down for that.
-        loop {
-            let requested_at = Instant::now();
-            match if is_resumed { &old } else { &other }.keep_alive(lease).await {
-                Ok(1..) if is_resumed => break,
-                Ok(1..) => {
-                    renewed = requested_at;
-                    if requested_at > expired_at_old_leader {
-                        cluster.resume(leader);
-                        is_resumed = true;
-                    }
-                }
-                Ok(_) => {
-                    assert!(renewed.elapsed() > at_least(8), "ended while its client renewed it");
-                    return skip("the machine was too busy to renew the lease in time");
-                }
-                Err(status) => assert!(renewed.elapsed() < TIMEOUT, "no renewal succeeds: {status}"),
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        assert!(other.has("k").await || renewed.elapsed() > at_least(8));
-    });
-}
-
-#[test]
 fn a_fence_lets_only_the_present_holder_write() {
     run(async {
         let cluster = Cluster::start(1).await;
@@ -432,6 +395,44 @@ mod slow {
                 assert!(pair[0].token <= pair[1].token, "a former holder wrote after the next: {pair:?}");
                 assert!(pair[0].token < pair[0].revision, "{pair:?}");
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_paused_leader_expires_no_lease_when_it_resumes() {
+        run_also_on_etcd(async {
+            let cluster = Cluster::start(3).await;
+            let leader = cluster.leader().await;
+            let other = cluster.client((leader + 1) % 3);
+            let mut renewed = Instant::now();
+            let lease = other.grant(8).await.expect("a lease");
+            other.put_leased("k", lease).await;
+            cluster.pause(leader);
+            let expired_at_old_leader = Instant::now() + Duration::from_secs(9);
+            let old = cluster.client(leader);
+            let mut is_resumed = false;
+            // Renews through the new leader, and at last through the old one, which must have stepped down for that.
+            loop {
+                let requested_at = Instant::now();
+                match if is_resumed { &old } else { &other }.keep_alive(lease).await {
+                    Ok(1..) if is_resumed => break,
+                    Ok(1..) => {
+                        renewed = requested_at;
+                        if requested_at > expired_at_old_leader {
+                            cluster.resume(leader);
+                            is_resumed = true;
+                        }
+                    }
+                    Ok(_) => {
+                        assert!(renewed.elapsed() > at_least(8), "ended while its client renewed it");
+                        return skip("the machine was too busy to renew the lease in time");
+                    }
+                    Err(status) => assert!(renewed.elapsed() < TIMEOUT, "no renewal succeeds: {status}"),
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            assert!(other.has("k").await || renewed.elapsed() > at_least(8));
         });
     }
 }

@@ -135,49 +135,6 @@ async fn open_watch(client: &Client) -> Result<(), Status> {
 }
 
 #[test]
-fn require_leader_fails_fast_without_a_leader_but_waits_for_the_first_election() {
-    run_also_on_etcd(async {
-        let mut cluster = Cluster::start(3).await;
-        let client = cluster.client(0);
-        let lease = client.grant(600).await.expect("a lease");
-        client.kv().put(needy(put_request("k", "v"))).await.expect("there is a leader");
-        let renewals = tokio_stream::once(LeaseKeepAliveRequest { id: lease });
-        let renewals = needy(tokio_stream::StreamExt::chain(renewals, tokio_stream::pending()));
-        let mut renewed =
-            LeaseClient::new(client.channel()).lease_keep_alive(renewals).await.expect("open").into_inner();
-        assert!(renewed.message().await.expect("an answer").is_some());
-        cluster.kill(1);
-        cluster.kill(2);
-        let no_leader = |status: Status| (status.code(), status.message().to_owned());
-        let expected = (Code::Unavailable, "etcdserver: no leader".to_owned());
-        // It ends only when there was none for a while: from here on, all are told at once.
-        assert_eq!(no_leader(renewed.message().await.expect_err("no leader")), expected);
-        assert_eq!(no_leader(client.kv().put(needy(put_request("k", "v"))).await.expect_err("no leader")), expected);
-        assert_eq!(no_leader(client.kv().range(needy(get_request("k"))).await.expect_err("no leader")), expected);
-        assert_eq!(no_leader(open_watch(&client).await.expect_err("no leader")), expected);
-        if is_reference() {
-            return; // It serves nobody before it has a leader.
-        }
-        cluster.kill(0);
-        cluster.restart(0);
-        eventually("the port is open", || async {
-            let port = cluster.nodes[0].client_port;
-            TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| error.to_string())
-        })
-        .await;
-        let client = cluster.client(0);
-        let begun = Instant::now();
-        assert_eq!(no_leader(open_watch(&client).await.expect_err("nobody came")), expected);
-        assert!(begun.elapsed() >= Duration::from_secs(2), "refused after {:?}", begun.elapsed());
-        cluster.restart(1);
-        eventually("the first leader comes", || async {
-            open_watch(&client).await.map_err(|status| status.to_string())
-        })
-        .await;
-    });
-}
-
-#[test]
 fn authenticate_reports_that_authentication_is_not_enabled() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
@@ -279,6 +236,53 @@ mod slow {
             // A few hundred kilobytes on the wire.
             let large = kv.put(put_request("gzip", vec![0; 256 << 20])).await.expect_err("too large");
             assert_eq!(large.code(), Code::ResourceExhausted, "{large}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn require_leader_fails_fast_without_a_leader_but_waits_for_the_first_election() {
+        run_also_on_etcd(async {
+            let mut cluster = Cluster::start(3).await;
+            let client = cluster.client(0);
+            let lease = client.grant(600).await.expect("a lease");
+            client.kv().put(needy(put_request("k", "v"))).await.expect("there is a leader");
+            let renewals = tokio_stream::once(LeaseKeepAliveRequest { id: lease });
+            let renewals = needy(tokio_stream::StreamExt::chain(renewals, tokio_stream::pending()));
+            let mut renewed =
+                LeaseClient::new(client.channel()).lease_keep_alive(renewals).await.expect("open").into_inner();
+            assert!(renewed.message().await.expect("an answer").is_some());
+            cluster.kill(1);
+            cluster.kill(2);
+            let no_leader = |status: Status| (status.code(), status.message().to_owned());
+            let expected = (Code::Unavailable, "etcdserver: no leader".to_owned());
+            // It ends only when there was none for a while: from here on, all are told at once.
+            assert_eq!(no_leader(renewed.message().await.expect_err("no leader")), expected);
+            assert_eq!(
+                no_leader(client.kv().put(needy(put_request("k", "v"))).await.expect_err("no leader")),
+                expected
+            );
+            assert_eq!(no_leader(client.kv().range(needy(get_request("k"))).await.expect_err("no leader")), expected);
+            assert_eq!(no_leader(open_watch(&client).await.expect_err("no leader")), expected);
+            if is_reference() {
+                return; // It serves nobody before it has a leader.
+            }
+            cluster.kill(0);
+            cluster.restart(0);
+            eventually("the port is open", || async {
+                let port = cluster.nodes[0].client_port;
+                TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| error.to_string())
+            })
+            .await;
+            let client = cluster.client(0);
+            let begun = Instant::now();
+            assert_eq!(no_leader(open_watch(&client).await.expect_err("nobody came")), expected);
+            assert!(begun.elapsed() >= Duration::from_secs(2), "refused after {:?}", begun.elapsed());
+            cluster.restart(1);
+            eventually("the first leader comes", || async {
+                open_watch(&client).await.map_err(|status| status.to_string())
+            })
+            .await;
         });
     }
 }

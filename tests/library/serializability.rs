@@ -270,14 +270,19 @@ async fn check(rounds: usize, has_defect: bool) -> Option<String> {
 }
 
 #[test]
-fn random_transactions_are_serializable() {
-    run(async { assert_eq!(check(ROUNDS, false).await, None) });
-}
-
-#[test]
 fn the_check_finds_unguarded_ranges() {
     run(async {
         let violation = check(10 * ROUNDS, true).await.expect("a violation");
         assert!(violation.starts_with("not serializable"), "{violation}");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn random_transactions_are_serializable() {
+        run(async { assert_eq!(check(ROUNDS, false).await, None) });
+    }
 }

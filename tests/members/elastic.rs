@@ -81,71 +81,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_cluster_grows_to_six_nodes_and_shrinks_to_three_without_a_client_error() {
-        run(async {
-            let mut prng = seed(81);
-            let mut cluster = Cluster::prepare(3, &["--partitions=16"]);
-            for (at, zone) in ZONES.into_iter().enumerate() {
-                cluster.nodes[at].flags.push(zone.to_owned());
-                cluster.restart(at);
-            }
-            cluster.wait_ready().await;
-            write_ballast(&cluster.client(0), &mut prng).await;
-            let start = put(&cluster.client(0), "first", "").await;
-            let mut watches = Vec::new();
-            for client in cluster.clients() {
-                watches.push(watch_everything(&client, start).await);
-            }
-            let judge = Judge::of_planned_changes(&cluster.endpoints(), prng.below(1 << 32)).await;
-
-            for zone in ZONES {
-                let at = cluster.join(&[zone]).await;
-                watches.push(watch_everything(&cluster.client(at), start).await);
-            }
-            let grown = cluster.settled().await;
-            assert_eq!(grown.settings.as_ref().expect("settings").replication_factor, "3");
-            assert_even(grown.nodes.iter().map(|node| node.replicas), 48);
-            assert_one_replica_per_zone(&grown);
-
-            let leader = cluster.leader().await;
-            let name = format!("n{leader}");
-            assert_eq!(cluster.succeeds(leader, &["node", "drain", &name]).await, format!("{name} is drained\n"));
-            assert_ne!(cluster.leader().await, leader);
-            cluster
-                .wait_placement("the drained node deletes its data", |placement| {
-                    let node = listed(placement, leader);
-                    node.reachable && node.replicas == 0 && node.bytes < BALLAST_VALUE_BYTES * 4
-                })
-                .await;
-            judge.verdict_without_errors().await;
-            assert_complete(watches, &cluster.client(leader), start).await;
-
-            // One node leaves each zone: the drained one, a founder and one that has joined.
-            let leaving = [leader, (leader + 1) % 3, (leader + 2) % 3 + 3];
-            let staying: Vec<usize> = (0..6).filter(|at| !leaving.contains(at)).collect();
-            let endpoints: Vec<String> = staying.iter().map(|at| cluster.nodes[*at].endpoint()).collect();
-            let judge = Judge::of_planned_changes(&endpoints, prng.below(1 << 32)).await;
-            let id = format!("{:x}", listed(&grown, leaving[2]).id);
-            cluster.succeeds(staying[0], &["node", "remove", &id, "--no-wait"]).await;
-            for at in [leaving[0], leaving[1]] {
-                // The only endpoint is the node that stops.
-                assert_eq!(
-                    cluster.succeeds(at, &["node", "remove", &format!("n{at}")]).await,
-                    format!("n{at} is removed\n")
-                );
-            }
-            for at in leaving {
-                cluster.wait_exit(at).await;
-            }
-            let shrunk = cluster.settled().await;
-            assert_eq!(shrunk.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [16; 3]);
-            judge.verdict_without_errors().await;
-            assert_ballast(&cluster).await;
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn a_killed_node_is_replaced_and_gets_replicas_again_when_it_returns() {
         run(async {
             let mut prng = seed(82);
@@ -207,6 +142,75 @@ mod slow {
             let is_even = |placement: &ListNodesResponse| placement.nodes.iter().all(|node| node.replicas == 6);
             cluster.wait_placement("the moves finish", |placement| is_even(placement) && is_healthy(placement)).await;
             judge.verdict().await;
+            assert_ballast(&cluster).await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_cluster_grows_to_six_nodes_and_shrinks_to_three_without_a_client_error() {
+        run(async {
+            let mut prng = seed(81);
+            let mut cluster = Cluster::prepare(3, &["--partitions=16"]);
+            for (at, zone) in ZONES.into_iter().enumerate() {
+                cluster.nodes[at].flags.push(zone.to_owned());
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            write_ballast(&cluster.client(0), &mut prng).await;
+            let start = put(&cluster.client(0), "first", "").await;
+            let mut watches = Vec::new();
+            for client in cluster.clients() {
+                watches.push(watch_everything(&client, start).await);
+            }
+            let judge = Judge::of_planned_changes(&cluster.endpoints(), prng.below(1 << 32)).await;
+
+            for zone in ZONES {
+                let at = cluster.join(&[zone]).await;
+                watches.push(watch_everything(&cluster.client(at), start).await);
+            }
+            let grown = cluster.settled().await;
+            assert_eq!(grown.settings.as_ref().expect("settings").replication_factor, "3");
+            assert_even(grown.nodes.iter().map(|node| node.replicas), 48);
+            assert_one_replica_per_zone(&grown);
+
+            let leader = cluster.leader().await;
+            let name = format!("n{leader}");
+            assert_eq!(cluster.succeeds(leader, &["node", "drain", &name]).await, format!("{name} is drained\n"));
+            assert_ne!(cluster.leader().await, leader);
+            cluster
+                .wait_placement("the drained node deletes its data", |placement| {
+                    let node = listed(placement, leader);
+                    node.reachable && node.replicas == 0 && node.bytes < BALLAST_VALUE_BYTES * 4
+                })
+                .await;
+            judge.verdict_without_errors().await;
+            assert_complete(watches, &cluster.client(leader), start).await;
+
+            // One node leaves each zone: the drained one, a founder and one that has joined.
+            let leaving = [leader, (leader + 1) % 3, (leader + 2) % 3 + 3];
+            let staying: Vec<usize> = (0..6).filter(|at| !leaving.contains(at)).collect();
+            let endpoints: Vec<String> = staying.iter().map(|at| cluster.nodes[*at].endpoint()).collect();
+            let judge = Judge::of_planned_changes(&endpoints, prng.below(1 << 32)).await;
+            let id = format!("{:x}", listed(&grown, leaving[2]).id);
+            cluster.succeeds(staying[0], &["node", "remove", &id, "--no-wait"]).await;
+            for at in [leaving[0], leaving[1]] {
+                // The only endpoint is the node that stops.
+                assert_eq!(
+                    cluster.succeeds(at, &["node", "remove", &format!("n{at}")]).await,
+                    format!("n{at} is removed\n")
+                );
+            }
+            for at in leaving {
+                cluster.wait_exit(at).await;
+            }
+            let shrunk = cluster.settled().await;
+            assert_eq!(shrunk.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [16; 3]);
+            judge.verdict_without_errors().await;
             assert_ballast(&cluster).await;
         });
     }

@@ -226,32 +226,6 @@ fn a_node_with_a_skewed_clock_or_a_small_disk_requests_no_admission() {
 }
 
 #[test]
-fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
-    run(async {
-        let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
-        let leader = cluster.leader().await;
-        let follower = 1 - leader;
-        let write = |client: Client, key: String| async move {
-            loop {
-                // An error that the client has made itself has a source.
-                match client.put(&key, "v").await {
-                    Err(status) if status.source().is_some() => return,
-                    Ok(_) | Err(_) => {}
-                }
-            }
-        };
-        let writers: JoinSet<_> = (0..8).map(|nth| write(cluster.client(follower), format!("d{nth}/key"))).collect();
-        cluster.succeeds(leader, &["node", "remove", &format!("n{follower}")]).await;
-        assert_eq!(cluster.wait_exit(follower).await.code(), Some(1));
-        writers.join_all().await;
-        // A request without a response would have kept its connection open.
-        let log = cluster.output(follower);
-        assert!(log.contains("was removed from the cluster") && !log.contains("still open at shutdown"), "{log}");
-        assert!(log.contains(&format!("--join {} --join-token", peer_url(&cluster, leader))), "{log}");
-    });
-}
-
-#[test]
 fn settings_and_dry_runs_leave_an_unmanaged_cluster_alone() {
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
@@ -486,6 +460,34 @@ mod slow {
             let (log, address) = (cluster.output(2), peer_url(&cluster, 1));
             let steps = ["sinew member remove", "sinew node token", &format!("--join {address} --join-token")];
             assert!(steps.iter().all(|step| log.contains(step)), "{log}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_removed_node_responds_to_every_request_that_it_has_accepted() {
+        run(async {
+            let mut cluster = Cluster::start_with(2, &["--partitions=2", "--replication-factor=1"]).await;
+            let leader = cluster.leader().await;
+            let follower = 1 - leader;
+            let write = |client: Client, key: String| async move {
+                loop {
+                    // An error that the client has made itself has a source.
+                    match client.put(&key, "v").await {
+                        Err(status) if status.source().is_some() => return,
+                        Ok(_) | Err(_) => {}
+                    }
+                }
+            };
+            let writers: JoinSet<_> =
+                (0..8).map(|nth| write(cluster.client(follower), format!("d{nth}/key"))).collect();
+            cluster.succeeds(leader, &["node", "remove", &format!("n{follower}")]).await;
+            assert_eq!(cluster.wait_exit(follower).await.code(), Some(1));
+            writers.join_all().await;
+            // A request without a response would have kept its connection open.
+            let log = cluster.output(follower);
+            assert!(log.contains("was removed from the cluster") && !log.contains("still open at shutdown"), "{log}");
+            assert!(log.contains(&format!("--join {} --join-token", peer_url(&cluster, leader))), "{log}");
         });
     }
 }

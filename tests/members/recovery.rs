@@ -148,12 +148,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn one_of_five_members_keeps_what_it_had_under_multi_paxos() {
-        survivor_keeps_everything(5, "multi-paxos", false, false);
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn force_new_cluster_recovers_a_grown_cluster_each_time_that_the_flag_is_added() {
         run(async {
             let mut cluster = Cluster::start(1).await;
@@ -240,5 +234,11 @@ mod soak {
     #[ignore = "soak"]
     fn the_only_member_that_is_left_keeps_what_it_had_under_paxos_raft() {
         survivor_keeps_everything(3, "paxos-raft", true, true);
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn one_of_five_members_keeps_what_it_had_under_multi_paxos() {
+        survivor_keeps_everything(5, "multi-paxos", false, false);
     }
 }

@@ -178,11 +178,6 @@ fn check_import(layout: &[&str]) {
 }
 
 #[test]
-fn a_standby_with_one_partition_imports_and_continues() {
-    check_import(&["--partitions", "1"]);
-}
-
-#[test]
 fn a_standby_with_several_partitions_imports_and_continues() {
     check_import(&["--partitions", "4"]);
 }
@@ -369,27 +364,6 @@ fn a_batch_that_one_partition_lacks_is_invisible_until_the_finish_completes_it()
     });
 }
 
-#[test]
-fn a_member_that_joins_a_standby_takes_over_the_import() {
-    run(async {
-        let (mut cluster, mut source) =
-            (standby(1, &["--partitions", "2", "--replication-factor", "1"]).await, Source::new(6));
-        for batch in [source.random(20), source.skip(FAR)] {
-            cluster.client(0).import_changes(&batch).await;
-        }
-        // It receives every group in a snapshot, and then holds all partitions.
-        let joined = cluster.join(&[]).await;
-        cluster.set_drained(0, true).await;
-        let client = cluster.client(joined);
-        check_reads(&cluster, &source).await;
-        assert_refused(client.put(KEY, "v").await, Code::FailedPrecondition, "standby");
-        client.import_changes(&source.random(20)).await;
-        check_reads(&cluster, &source).await;
-        client.finish_import(source.revision).await;
-        assert_continues(put(&client, KEY, "v").await, source.revision, true);
-    });
-}
-
 /// Root, and two users who may read all keys of the source. Each has its name as its password, unless it is changed.
 fn users(auth_revision: u64, bobs_password: &str) -> ImportUsersRequest {
     let user = |name: &str, password: &str, role: &str| {
@@ -470,5 +444,37 @@ mod slow {
     #[ignore = "slow"]
     fn an_import_into_remote_partitions_survives_its_leader() {
         check_failover(4, &["--partitions", "4", "--replication-factor", "3"]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_that_joins_a_standby_takes_over_the_import() {
+        run(async {
+            let (mut cluster, mut source) =
+                (standby(1, &["--partitions", "2", "--replication-factor", "1"]).await, Source::new(6));
+            for batch in [source.random(20), source.skip(FAR)] {
+                cluster.client(0).import_changes(&batch).await;
+            }
+            // It receives every group in a snapshot, and then holds all partitions.
+            let joined = cluster.join(&[]).await;
+            cluster.set_drained(0, true).await;
+            let client = cluster.client(joined);
+            check_reads(&cluster, &source).await;
+            assert_refused(client.put(KEY, "v").await, Code::FailedPrecondition, "standby");
+            client.import_changes(&source.random(20)).await;
+            check_reads(&cluster, &source).await;
+            client.finish_import(source.revision).await;
+            assert_continues(put(&client, KEY, "v").await, source.revision, true);
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn a_standby_with_one_partition_imports_and_continues() {
+        check_import(&["--partitions", "1"]);
     }
 }

@@ -371,14 +371,60 @@ async fn read_and_replace_large_values(cluster: &Cluster) -> u64 {
 }
 
 mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_values_that_concurrent_transactions_read_do_not_add_up() {
+        run(async {
+            let cluster = Cluster::start_with(1, &LIMITED_PARTITIONS).await;
+            wait_for_ordered_transactions(&cluster).await;
+            assert_eq!(read_and_replace_large_values(&cluster).await, 0, "a batch has started at cluster version 6");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn slow_streams_and_lists_delay_no_other_list_of_their_address() {
+        run(async {
+            let cluster = Cluster::start_with(1, &["--max-request-bytes=10MiB"]).await;
+            let (client, port) = (cluster.client(0).with_timeout(TIMEOUT), cluster.nodes[0].client_port);
+            fill(&client, 70).await;
+            let mut bodies = Vec::new();
+            for method in ["RangeStream", "RangeStream", "RangeStream", "RangeStream", "Range"] {
+                bodies.push(request(connect(1, port).await, method, first(15)).await.into_body());
+            }
+            let lists = async {
+                let small = request(connect(1, port).await, "RangeStream", get_request("big/00")).await;
+                assert!(body_bytes(small).await.expect("a stream") > MB);
+                assert_eq!(client.range(first(70)).await.expect("a list").kvs.len(), 70);
+            };
+            assert!(beside_slow_readers(&mut bodies, lists).await > 75 * MB);
+        });
+    }
+}
+
+mod soak {
     use api::etcdserverpb::WatchCreateRequest;
     use api::mvccpb::Event;
 
     use super::*;
 
+    #[test]
+    #[ignore = "soak"]
+    fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
+        run(async {
+            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 2, &LIMITED_PARTITIONS).await;
+            upgrade_all_but(&mut cluster, 1).await;
+            // At most two of them fit in a batch.
+            let together = read_and_replace_large_values(&cluster).await;
+            assert!(together <= 24, "{together} of 40 transactions ran in batches");
+        });
+    }
+
     /// As Kamaji removes a tenant. The previous values of all keys fit a response only without the memory limit.
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "soak"]
     fn a_prefix_of_150_mb_is_deleted_at_one_revision_beside_watches_of_previous_values() {
         const KEYS: usize = 1500;
         let value = |number: usize| vec![number as u8; MB / 10];
@@ -429,52 +475,6 @@ mod slow {
         run(async {
             check(&[]).await;
             check(&LIMITED_PARTITIONS).await;
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn the_values_that_concurrent_transactions_read_do_not_add_up() {
-        run(async {
-            let cluster = Cluster::start_with(1, &LIMITED_PARTITIONS).await;
-            wait_for_ordered_transactions(&cluster).await;
-            assert_eq!(read_and_replace_large_values(&cluster).await, 0, "a batch has started at cluster version 6");
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn slow_streams_and_lists_delay_no_other_list_of_their_address() {
-        run(async {
-            let cluster = Cluster::start_with(1, &["--max-request-bytes=10MiB"]).await;
-            let (client, port) = (cluster.client(0).with_timeout(TIMEOUT), cluster.nodes[0].client_port);
-            fill(&client, 70).await;
-            let mut bodies = Vec::new();
-            for method in ["RangeStream", "RangeStream", "RangeStream", "RangeStream", "Range"] {
-                bodies.push(request(connect(1, port).await, method, first(15)).await.into_body());
-            }
-            let lists = async {
-                let small = request(connect(1, port).await, "RangeStream", get_request("big/00")).await;
-                assert!(body_bytes(small).await.expect("a stream") > MB);
-                assert_eq!(client.range(first(70)).await.expect("a list").kvs.len(), 70);
-            };
-            assert!(beside_slow_readers(&mut bodies, lists).await > 75 * MB);
-        });
-    }
-}
-
-mod soak {
-    use super::*;
-
-    #[test]
-    #[ignore = "soak"]
-    fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
-        run(async {
-            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 2, &LIMITED_PARTITIONS).await;
-            upgrade_all_but(&mut cluster, 1).await;
-            // At most two of them fit in a batch.
-            let together = read_and_replace_large_values(&cluster).await;
-            assert!(together <= 24, "{together} of 40 transactions ran in batches");
         });
     }
 }

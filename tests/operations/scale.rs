@@ -200,22 +200,6 @@ async fn hand_over(cluster: &Cluster) {
     assert_eq!(cluster.leader().await, next);
 }
 
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn stalled_watchers_do_not_affect_other_clients() {
-        run_also_on_etcd(watchers(1_000, 100));
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn thousands_of_leases_that_expire_at_once_do_not_block_clients() {
-        run_also_on_etcd(leases(20_000, 2_000));
-    }
-}
-
 mod soak {
     use super::*;
 
@@ -229,5 +213,17 @@ mod soak {
     #[ignore = "soak"]
     fn half_a_million_leases_of_which_ten_thousand_end_at_once() {
         run_also_on_etcd(leases(500_000, 10_000));
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn thousands_of_leases_that_expire_at_once_do_not_block_clients() {
+        run_also_on_etcd(leases(20_000, 2_000));
+    }
+
+    #[test]
+    #[ignore = "soak"]
+    fn stalled_watchers_do_not_affect_other_clients() {
+        run_also_on_etcd(watchers(1_000, 100));
     }
 }

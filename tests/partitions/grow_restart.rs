@@ -82,33 +82,6 @@ async fn assert_lease_ends(cluster: &Cluster, mut expected: Contents) {
 }
 
 #[test]
-fn a_growth_survives_the_crash_of_any_member_in_each_phase() {
-    if has_partitions() {
-        return skip("it chooses its own partitions");
-    }
-    run(async {
-        let mut prng = seed(301);
-        let mut cluster = Cluster::start(3).await;
-        let expected = populate(&cluster.client(0)).await;
-        let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
-        let first = prng.below(3) as usize;
-        for (round, count) in ["2", "4", "8"].into_iter().enumerate() {
-            let phase = PHASES[(first + round) % PHASES.len()];
-            let victim = if round == 0 { cluster.leader().await } else { prng.below(3) as usize };
-            let before = cluster.output(victim).matches(phase).count();
-            partition_grow(&cluster, victim, &["--to", count, "--no-wait"]).await;
-            logged(&cluster, victim, phase, before + 1).await;
-            cluster.kill(victim);
-            cluster.restart(victim);
-            grow(&cluster, (victim + 1) % 3, count).await;
-            assert_contents(&cluster, &expected).await;
-        }
-        judge.verdict().await;
-        assert_lease_ends(&cluster, expected).await;
-    });
-}
-
-#[test]
 fn a_growth_survives_the_crash_of_all_members_while_the_source_is_sealed() {
     if has_partitions() {
         return skip("it chooses its own partitions");
@@ -242,6 +215,50 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn a_member_that_missed_a_growth_catches_up_by_snapshot() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let (cluster, behind) = check_catching_up(100).await;
+            assert!(cluster.output(behind).contains("installing a snapshot"));
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_growth_survives_the_crash_of_any_member_in_each_phase() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let mut prng = seed(301);
+            let mut cluster = Cluster::start(3).await;
+            let expected = populate(&cluster.client(0)).await;
+            let judge = Judge::start(&cluster.endpoints(), prng.below(1 << 32)).await;
+            let first = prng.below(3) as usize;
+            for (round, count) in ["2", "4", "8"].into_iter().enumerate() {
+                let phase = PHASES[(first + round) % PHASES.len()];
+                let victim = if round == 0 { cluster.leader().await } else { prng.below(3) as usize };
+                let before = cluster.output(victim).matches(phase).count();
+                partition_grow(&cluster, victim, &["--to", count, "--no-wait"]).await;
+                logged(&cluster, victim, phase, before + 1).await;
+                cluster.kill(victim);
+                cluster.restart(victim);
+                grow(&cluster, (victim + 1) % 3, count).await;
+                assert_contents(&cluster, &expected).await;
+            }
+            judge.verdict().await;
+            assert_lease_ends(&cluster, expected).await;
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
     fn a_member_that_missed_a_growth_catches_up_by_log_and_a_new_one_joins() {
         if has_partitions() {
             return skip("it chooses its own partitions");
@@ -252,18 +269,6 @@ mod slow {
             let expected = contents(&cluster.client(0), false).await;
             cluster.join(&["--partitions=4"]).await;
             assert_contents(&cluster, &expected).await;
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn a_member_that_missed_a_growth_catches_up_by_snapshot() {
-        if has_partitions() {
-            return skip("it chooses its own partitions");
-        }
-        run(async {
-            let (cluster, behind) = check_catching_up(100).await;
-            assert!(cluster.output(behind).contains("installing a snapshot"));
         });
     }
 }

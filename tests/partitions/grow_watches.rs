@@ -196,9 +196,13 @@ mod slow {
             check(&cluster, &[&["partition", "grow", "--to", "2"], GROW_TO_4, SPLIT]).await;
         });
     }
+}
+
+mod soak {
+    use super::*;
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "soak"]
     fn watches_and_waits_continue_when_the_first_seal_enables_the_feeds() {
         run(async {
             let cluster = Cluster::start_with(3, &["--partitions=2", "--client-threads=2"]).await;
@@ -207,7 +211,7 @@ mod slow {
     }
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "soak"]
     fn watches_and_waits_continue_on_members_that_lack_the_source() {
         run(async {
             let cluster =

@@ -184,11 +184,11 @@ fn a_snapshot_of_release_0_3_is_restored_whole() {
     });
 }
 
-mod slow {
+mod soak {
     use super::*;
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "soak"]
     fn a_managed_cluster_of_release_0_3_opens_whole() {
         run(async {
             let mut cluster = prepare("0.3/cluster", 4);

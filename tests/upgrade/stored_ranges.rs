@@ -124,21 +124,6 @@ async fn check_events(cluster: &Cluster) {
 }
 
 #[test]
-fn merged_ranges_limits_and_events_of_release_0_4_open_whole() {
-    run(async {
-        let (mut cluster, writes) = open("0.4/merged", 3).await;
-        check_configuration(&cluster).await;
-        wait_for_removal(&cluster).await;
-        for client in cluster.clients() {
-            writes.check_history(&client, FLOOR).await;
-        }
-        check_new_writes(&mut cluster, &RANGES, LEASE, writes.last_revision()).await;
-        check_configuration(&cluster).await;
-        check_events(&cluster).await;
-    });
-}
-
-#[test]
 fn a_snapshot_of_release_0_4_is_restored_whole() {
     run(async {
         let cluster = prepare("0.4/snapshot", 1);
@@ -176,4 +161,24 @@ fn a_switch_to_a_standby_that_release_0_4_began_is_finished() {
         check_new_writes(&mut standby, &RANGES, LEASE, writes.last_revision() + 1_000_000_000).await;
         check_refused(&source.client(0), "a/0", ErrorCode::Fenced).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn merged_ranges_limits_and_events_of_release_0_4_open_whole() {
+        run(async {
+            let (mut cluster, writes) = open("0.4/merged", 3).await;
+            check_configuration(&cluster).await;
+            wait_for_removal(&cluster).await;
+            for client in cluster.clients() {
+                writes.check_history(&client, FLOOR).await;
+            }
+            check_new_writes(&mut cluster, &RANGES, LEASE, writes.last_revision()).await;
+            check_configuration(&cluster).await;
+            check_events(&cluster).await;
+        });
+    }
 }

@@ -85,34 +85,6 @@ fn invalid_requests_are_refused_and_the_stream_continues() {
 }
 
 #[test]
-fn a_watch_starts_in_the_past_the_present_or_the_future() {
-    run_also_on_etcd(async {
-        let cluster = Cluster::start(1).await;
-        let client = cluster.client(0);
-        let mut last = 0;
-        for step in 0..2500 {
-            last = put(&client, if step % 2 == 0 { "p/even" } else { "p/odd" }, step.to_string()).await;
-        }
-        let mut stream = Stream::open(&client).await;
-        stream.created(from(2, prefix("p/"))).await;
-        let expected: Vec<i64> = (last - 2499..=last).collect();
-        assert_eq!(revisions(&stream.events(2500).await), expected);
-        // The past flows into the present without a seam.
-        assert_eq!(put(&client, "p/even", "new").await, last + 1);
-        assert_eq!(revisions(&stream.events(1).await), [last + 1]);
-
-        let mut future = Stream::open(&client).await;
-        future.created(from(last + 4, prefix("p/"))).await;
-        future.request_progress();
-        for _ in 0..4 {
-            last = put(&client, "p/odd", "more").await;
-        }
-        assert_eq!(revisions(&future.events(2).await), [last - 1, last]);
-        future.says_nothing().await;
-    });
-}
-
-#[test]
 fn filters_omit_puts_or_deletes() {
     run_also_on_etcd(async {
         let cluster = Cluster::start(1).await;
@@ -416,6 +388,35 @@ mod slow {
             for (key, revision) in &acknowledged {
                 assert_eq!(by_revision.get(revision), Some(&key), "what was acknowledged at {revision}");
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watch_starts_in_the_past_the_present_or_the_future() {
+        run_also_on_etcd(async {
+            let cluster = Cluster::start(1).await;
+            let client = cluster.client(0);
+            let mut last = 0;
+            for step in 0..2500 {
+                last = put(&client, if step % 2 == 0 { "p/even" } else { "p/odd" }, step.to_string()).await;
+            }
+            let mut stream = Stream::open(&client).await;
+            stream.created(from(2, prefix("p/"))).await;
+            let expected: Vec<i64> = (last - 2499..=last).collect();
+            assert_eq!(revisions(&stream.events(2500).await), expected);
+            // The past flows into the present without a seam.
+            assert_eq!(put(&client, "p/even", "new").await, last + 1);
+            assert_eq!(revisions(&stream.events(1).await), [last + 1]);
+
+            let mut future = Stream::open(&client).await;
+            future.created(from(last + 4, prefix("p/"))).await;
+            future.request_progress();
+            for _ in 0..4 {
+                last = put(&client, "p/odd", "more").await;
+            }
+            assert_eq!(revisions(&future.events(2).await), [last - 1, last]);
+            future.says_nothing().await;
         });
     }
 }

@@ -163,26 +163,6 @@ fn over_the_limit_service_ends_and_no_response_is_wrong() {
     met(&counters, &[Counter::Refusals, Counter::NotApplied]);
 }
 
-/// Under every protocol, and in every profile.
-#[test]
-fn several_partitions_look_like_one_store() {
-    let mut counters = Counters::default();
-    for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
-        for profile in Profile::ALL {
-            let config = Config { protocol: *protocol, ..config(seed, *profile, 10) };
-            counters.merge(&passes(&config.with_partitions(2)).counters);
-        }
-    }
-    met(
-        &counters,
-        &[Counter::RevisionsChecked, Counter::CrossPartitionReads, Counter::SinglePartitionReads, Counter::LocalReads],
-    );
-    met(&counters, &[Counter::ReadsPastTransactions]);
-    met(&counters, &[Counter::LeasesCopied, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
-    met(&counters, &[Counter::CrossPartitionWrites, Counter::Backups, Counter::BackupsInTransactions]);
-    met(&counters, &[Counter::Compactions, Counter::Sweeps, Counter::SnapshotsInstalled, Counter::MembersJoined]);
-}
-
 /// Runs conflicting transactions on four partitions, with further seeds until all these counters are reached.
 fn check_conflicts(releases: Releases, expected: &[Counter]) {
     let mut counters = Counters::default();
@@ -390,6 +370,32 @@ mod soak {
                 assert!(judged > 10, "{protocol} in {profile} checks only {judged} lock operations");
             }
         }
+    }
+
+    /// Under every protocol, and in every profile.
+    #[test]
+    #[ignore = "soak"]
+    fn several_partitions_look_like_one_store() {
+        let mut counters = Counters::default();
+        for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
+            for profile in Profile::ALL {
+                let config = Config { protocol: *protocol, ..config(seed, *profile, 10) };
+                counters.merge(&passes(&config.with_partitions(2)).counters);
+            }
+        }
+        met(
+            &counters,
+            &[
+                Counter::RevisionsChecked,
+                Counter::CrossPartitionReads,
+                Counter::SinglePartitionReads,
+                Counter::LocalReads,
+            ],
+        );
+        met(&counters, &[Counter::ReadsPastTransactions]);
+        met(&counters, &[Counter::LeasesCopied, Counter::RulesAdded, Counter::RulesRefused, Counter::WritesRerouted]);
+        met(&counters, &[Counter::CrossPartitionWrites, Counter::Backups, Counter::BackupsInTransactions]);
+        met(&counters, &[Counter::Compactions, Counter::Sweeps, Counter::SnapshotsInstalled, Counter::MembersJoined]);
     }
 }
 

@@ -155,12 +155,6 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn the_engine_opens_after_the_failure_of_any_file_operation() {
-        fail_each_call(|_| (), use_engine, check_engine);
-    }
-
-    #[test]
-    #[ignore = "slow"]
     fn no_failure_of_a_file_operation_of_a_reclamation_loses_or_revives_a_row() {
         let template = tempfile::tempdir().expect("a directory");
         let expected = Garbage::write(template.path());
@@ -173,5 +167,15 @@ mod slow {
         };
         let prepare = |root: &Path| copy_engine(template.path(), &root.join("engine")).expect("a copy");
         fail_each_call(prepare, work, |root, ()| expected.check(&root.join("engine")));
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn the_engine_opens_after_the_failure_of_any_file_operation() {
+        fail_each_call(|_| (), use_engine, check_engine);
     }
 }

@@ -34,9 +34,12 @@ macro_rules! limits {
                 super::check(6, super::Workload::$workload, &$rows);
             }
 
-            #[test]
-            fn on_nine_nodes() {
-                super::check(9, super::Workload::$workload, &$rows);
+            mod soak {
+                #[test]
+                #[ignore = "soak"]
+                fn on_nine_nodes() {
+                    super::super::check(9, super::super::Workload::$workload, &$rows);
+                }
             }
         }
     };
