@@ -146,6 +146,47 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn data_spreads_over_nodes_that_join_and_merges_after_they_leave_without_a_client_error() {
+        if has_partitions() {
+            return skip("it chooses its own partitions");
+        }
+        run(async {
+            let mut cluster = Cluster::start(3).await;
+            let client = cluster.client(0);
+            fill(&client, 40_000).await;
+            let start = put(&client, "first", "").await;
+            let watches = vec![watch_everything(&client, start).await];
+            let judge = Judge::of_planned_changes(&cluster.endpoints(), seed(311).below(1 << 32)).await;
+            let enabled = partition(&cluster, 0, &["auto", "--merge-after=2s"]).await;
+            assert!(enabled.err.contains("revisions still rise, but have gaps"), "{enabled:?}");
+            let refused = cluster.command(0, &["partition", "grow", "--to=4"]).await;
+            assert!(refused.code == Some(1) && refused.err.contains("auto --off"), "{refused:?}");
+            for _ in 0..3 {
+                cluster.join(&[]).await;
+            }
+            let is_spread = |listed: &ListNodesResponse| {
+                listed.settled && listed.partitions.len() >= 6 && listed.nodes.iter().all(|node| node.replicas >= 2)
+            };
+            cluster.wait_placement("every node holds a share", is_spread).await;
+            assert_eq!(count(&cluster.client(5)).await, 100);
+
+            let delete = DeleteRangeRequest { key: "data/01".into(), range_end: "data0".into(), prev_kv: false };
+            client.kv().delete_range(delete).await.expect("a delete");
+            for name in ["n3", "n4", "n5"] {
+                cluster.succeeds(0, &["node", "remove", name]).await;
+            }
+            for at in 3..6 {
+                cluster.wait_exit(at).await;
+            }
+            cluster.wait_placement("the partitions merge", |listed| listed.partitions.len() == 2).await;
+            judge.verdict_without_errors().await;
+            assert_complete(watches, &client, start).await;
+            assert_eq!(count(&client).await, 1);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn each_key_is_copied_once_however_many_partitions_the_data_needs() {
         if has_partitions() {
             return skip("it chooses its own partitions");
@@ -293,51 +334,6 @@ mod slow {
             let pair = [partition_of(&again, 0, "data/65").await, partition_of(&again, 0, "data/66").await];
             partition(&again, 0, &["merge", &pair[0], &pair[1]]).await;
             assert_eq!(count(&again.client(0)).await, 100);
-        });
-    }
-}
-
-mod soak {
-    use super::*;
-
-    #[test]
-    #[ignore = "soak"]
-    fn data_spreads_over_nodes_that_join_and_merges_after_they_leave_without_a_client_error() {
-        if has_partitions() {
-            return skip("it chooses its own partitions");
-        }
-        run(async {
-            let mut cluster = Cluster::start(3).await;
-            let client = cluster.client(0);
-            fill(&client, 40_000).await;
-            let start = put(&client, "first", "").await;
-            let watches = vec![watch_everything(&client, start).await];
-            let judge = Judge::of_planned_changes(&cluster.endpoints(), seed(311).below(1 << 32)).await;
-            let enabled = partition(&cluster, 0, &["auto", "--merge-after=2s"]).await;
-            assert!(enabled.err.contains("revisions still rise, but have gaps"), "{enabled:?}");
-            let refused = cluster.command(0, &["partition", "grow", "--to=4"]).await;
-            assert!(refused.code == Some(1) && refused.err.contains("auto --off"), "{refused:?}");
-            for _ in 0..3 {
-                cluster.join(&[]).await;
-            }
-            let is_spread = |listed: &ListNodesResponse| {
-                listed.settled && listed.partitions.len() >= 6 && listed.nodes.iter().all(|node| node.replicas >= 2)
-            };
-            cluster.wait_placement("every node holds a share", is_spread).await;
-            assert_eq!(count(&cluster.client(5)).await, 100);
-
-            let delete = DeleteRangeRequest { key: "data/01".into(), range_end: "data0".into(), prev_kv: false };
-            client.kv().delete_range(delete).await.expect("a delete");
-            for name in ["n3", "n4", "n5"] {
-                cluster.succeeds(0, &["node", "remove", name]).await;
-            }
-            for at in 3..6 {
-                cluster.wait_exit(at).await;
-            }
-            cluster.wait_placement("the partitions merge", |listed| listed.partitions.len() == 2).await;
-            judge.verdict_without_errors().await;
-            assert_complete(watches, &client, start).await;
-            assert_eq!(count(&client).await, 1);
         });
     }
 }
