@@ -60,6 +60,9 @@ const FOUR_NODES: Setup =
 const FOUR_ORDERED: Setup = Setup { size: 4, ordered_keys: 10_000, ..Setup::plain("serve --replication-factor=3") };
 const ZIPF: Load = Bench("txn --keys=1000 --key-pattern=zipf");
 const SHORT_RANGE: Load = Bench("range --range-keys=50 --clients=16");
+const SATURATING_PUTS: Load = Bench("put --clients=2048 --connections=24");
+const SATURATING_GETS: Load = Bench("get --clients=2048 --connections=24");
+const SATURATING_TXNS: Load = Bench("txn --clients=2048 --connections=24");
 const BOUNDED: Load = WithMetadata("get", "sinew-consistency=bounded=1s");
 const SESSION: Load = WithMetadata("get", "sinew-consistency=session=1");
 const EVENTUAL: Load = WithMetadata("get", "sinew-consistency=eventual");
@@ -84,6 +87,16 @@ pub(super) const GROUPS: &[Group] = &[
         case("six-cas", "compare-and-swap, six nodes", Library("cas")),
         case("six-txn", "two-key transaction, six nodes", Library("txn")),
         case("six-lease", "lease grant and put, six nodes", Library("lease")),
+    ] },
+    Group { table: "saturation", setup: ONE_PARTITION, reference: Etcd, data: "--keys=40000", cases: &[
+        case("one-put-saturated", "put, one partition", SATURATING_PUTS),
+        case("one-get-saturated", "linearizable get, one partition", SATURATING_GETS),
+        case("one-txn-saturated", "two-key transaction, one partition", SATURATING_TXNS),
+    ] },
+    Group { table: "saturation", setup: SIX_NODES, reference: Etcd, data: "--keys=40000", cases: &[
+        case("six-put-saturated", "put, six nodes", SATURATING_PUTS),
+        case("six-get-saturated", "linearizable get, six nodes", SATURATING_GETS),
+        case("six-txn-saturated", "two-key transaction, six nodes", SATURATING_TXNS),
     ] },
     Group { table: "workloads", setup: ONE_PARTITION, reference: Etcd, data: "", cases: &[
         case("put", "put", Bench("put")),
