@@ -57,39 +57,48 @@ const DISTURBANCES: [(&str, Disturbance); 6] = [
 ];
 
 pub(super) fn rates(run: &Run) -> Result<(), String> {
+    DISTURBANCES.into_iter().try_for_each(|(name, disturbance)| measure(run, name, disturbance))
+}
+
+/// Starts a new cluster, so that the result does not depend on what an earlier disturbance has left behind.
+fn measure(run: &Run, name: &str, disturbance: Disturbance) -> Result<(), String> {
     let mut deployment = run.start_settled(3, CLUSTER)?;
     let endpoints = deployment.cluster.endpoints();
     let quotas = deployment.cluster.pids().map(|pid| CpuQuota::impose(pid, QUOTA_US));
     let mut quotas = quotas.collect::<Result<Vec<_>, _>>()?;
     let _load = spawn(run, "load", &format!("{LOAD} {SPREAD} --endpoints={endpoints}"))?;
+    let watch = |_| spawn(run, "watch", &format!("watch --prefix bench/00 --endpoints={endpoints}"));
+    let watchers = (0..WATCHERS).filter(|_| disturbance == Disturbance::Watches).map(watch);
+    let watchers = watchers.collect::<Result<Vec<_>, _>>()?;
     sleep(WARM_UP);
-    for (name, disturbance) in DISTURBANCES {
-        let watch = |_| spawn(run, "watch", &format!("watch --prefix bench/00 --endpoints={endpoints}"));
-        let watchers = (0..WATCHERS).filter(|_| disturbance == Disturbance::Watches).map(watch);
-        let watchers = watchers.collect::<Result<Vec<_>, _>>()?;
-        sleep(RECOVERY);
-        let before = rate(&deployment)?;
-        match disturbance {
-            Disturbance::None => {}
-            Disturbance::Retries => pause(&Vec::from_iter(deployment.cluster.pids()), Duration::from_secs(3))?,
-            Disturbance::Expiries => expire_leases(&deployment)?,
-            Disturbance::Watches => pause(&Vec::from_iter(watchers.iter().map(Process::id)), TIMEOUT / 2)?,
-            Disturbance::Reconnections => restart(&mut deployment, &mut quotas[RESTARTED], || Ok(()))?,
-            Disturbance::Snapshots => {
-                let (running, _) = endpoints.rsplit_once(',').ok_or("the cluster has one node")?;
-                let write = || run.load_with_failures(running, &format!("{MISSED} {SPREAD}")).map(drop);
-                restart(&mut deployment, &mut quotas[RESTARTED], write)?;
-            }
+    let before = rate(&deployment)?;
+    match disturbance {
+        Disturbance::None => {}
+        Disturbance::Retries => pause(&Vec::from_iter(deployment.cluster.pids()), Duration::from_secs(3))?,
+        Disturbance::Expiries => expire_leases(&deployment)?,
+        Disturbance::Watches => pause(&Vec::from_iter(watchers.iter().map(Process::id)), TIMEOUT / 2)?,
+        Disturbance::Reconnections => restart(&mut deployment, &mut quotas[RESTARTED], || Ok(()))?,
+        Disturbance::Snapshots => {
+            let (running, _) = endpoints.rsplit_once(',').ok_or("the cluster has one node")?;
+            let write = || run.load_with_failures(running, &format!("{MISSED} {SPREAD}")).map(drop);
+            restart(&mut deployment, &mut quotas[RESTARTED], write)?;
         }
-        sleep(RECOVERY);
-        let after = rate(&deployment)?;
-        report(&format!("{name}: {before:.0}/s, then {after:.0}/s: {:.2}x", after / before))?;
     }
-    let (port, measured) = (deployment.cluster.http_ports()[RESTARTED], Instant::now());
+    let ended = Instant::now();
+    sleep(RECOVERY);
+    let after = rate(&deployment)?;
+    report(&format!("{name}: {before:.0}/s, then {after:.0}/s: {:.2}x", after / before))?;
+    if disturbance == Disturbance::Snapshots {
+        report_catch_up(&deployment, ended)?;
+    }
+    Ok(())
+}
+
+fn report_catch_up(deployment: &Deployment, restarted: Instant) -> Result<(), String> {
+    let port = deployment.cluster.http_ports()[RESTARTED];
     wait("the node to catch up", 5 * TIMEOUT, || get(port, "/readyz").map(|_| true))?;
-    let took = RECOVERY + MEASURED + measured.elapsed();
     let snapshots = deployment.cluster.logs().matches("installing a snapshot").count();
-    report(&format!("the node has caught up after {took:.0?}; {snapshots} snapshots were installed in all"))
+    report(&format!("the node has caught up within {:.0?}, with {snapshots} snapshots", restarted.elapsed()))
 }
 
 fn spawn(run: &Run, name: &str, arguments: &str) -> Result<Process, String> {
