@@ -31,9 +31,12 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
         calls::costs(run)?;
     }
     let measure_nodes = |store| with_cleanup(run, |folder| nodes::measure(run, store, folder));
-    let ours = has_nodes.then(|| measure_nodes(nodes::Store::Sinew)).transpose()?;
-    let theirs = has_nodes_etcd.then(|| measure_nodes(nodes::Store::Etcd)).transpose()?;
-    if let (Some(ours), Some(theirs)) = (ours, theirs) {
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..run.rounds(super::ROUNDS) {
+        ours.extend(has_nodes.then(|| measure_nodes(nodes::Store::Sinew)).transpose()?);
+        theirs.extend(has_nodes_etcd.then(|| measure_nodes(nodes::Store::Etcd)).transpose()?);
+    }
+    if has_nodes && has_nodes_etcd {
         phase::compare(&ours, &theirs)?;
     }
     if has_configmaps {

@@ -1,7 +1,7 @@
 //! The parts `nodes` and `nodes-etcd`: three members under the Nodes and Pods of a large Kubernetes cluster.
 //!
-//! Invariant: both stores get the same objects and the same schedule of calls. They run one after the other, because
-//! each load takes most of a small machine.
+//! Invariant: both stores get the same objects and the same schedule of calls. They take turns, because each load
+//! takes most of a small machine.
 
 use std::cell::Cell;
 use std::path::Path;

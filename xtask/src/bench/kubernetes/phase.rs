@@ -15,6 +15,7 @@ use procfs::process::Process;
 use super::api_server::ApiServer;
 use super::connection::Connection;
 use super::objects::{Failure, Objects};
+use crate::bench::figures::median;
 use crate::bench::format_number;
 use crate::bench::scenario::report;
 use crate::bench::size::{list_files, sleep};
@@ -71,13 +72,23 @@ struct Usage {
     anonymous_kib: u64,
 }
 
-pub(super) fn compare(ours: &[Summary], theirs: &[Summary]) -> Result<(), String> {
+pub(super) fn compare(ours: &[Vec<Summary>], theirs: &[Vec<Summary>]) -> Result<(), String> {
+    let (ours, theirs) = (medians(ours), medians(theirs));
     report("\nSinew relative to etcd\n\n| phase | p50 | p99 | store ms | us/call | peak MB | anonymous MB |")?;
     report("|---|---|---|---|---|---|---|")?;
     ours.iter().zip(theirs).try_for_each(|(ours, theirs)| {
         let ratios: Vec<_> = ours.figures.iter().zip(theirs.figures).map(|(a, b)| format!("{:.2}x", a / b)).collect();
         report(&format!("| {} | {} |", ours.phase, ratios.join(" | ")))
     })
+}
+
+/// The median of each figure over the rounds, which all have the same phases.
+fn medians(rounds: &[Vec<Summary>]) -> Vec<Summary> {
+    let of_phase = |(phase, first): (usize, &Summary)| {
+        let of_figure = |figure: usize| median(&mut Vec::from_iter(rounds.iter().map(|it| it[phase].figures[figure])));
+        Summary { phase: first.phase, figures: std::array::from_fn(of_figure) }
+    };
+    rounds.iter().take(1).flatten().enumerate().map(of_phase).collect()
 }
 
 impl<'a> Meter<'a> {
