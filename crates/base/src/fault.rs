@@ -17,23 +17,15 @@ pub enum Fault {
         /// The operating system's message.
         cause: String,
     },
-    /// Stored data is corrupt. Test for that with [`Fault::is_corruption`], which includes [`Fault::CorruptFile`].
-    #[error("damaged data in {place}: {detail}")]
+    /// Stored data is corrupt. A member that can repair it reports only the [`Fault::finding`].
+    #[error("damaged data in {place}: {detail}{}", .remedy.as_ref().map(|it| format!("; {it}")).unwrap_or_default())]
     Corrupt {
         /// File and offset, or the row.
         place: String,
         /// The check that failed.
         detail: String,
-    },
-    /// A file of the engine or the log is corrupt. A member that can repair it reports only the [`Fault::finding`].
-    #[error("damaged data in {place}: {detail}; {remedy}")]
-    CorruptFile {
-        /// The file, and the offset if it is known.
-        place: String,
-        /// The check that failed.
-        detail: String,
         /// What the operator must do if the member stops.
-        remedy: String,
+        remedy: Option<String>,
     },
     /// The node's own configuration or identity does not allow it to run.
     #[error("{0}")]
@@ -41,17 +33,27 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Corrupt data, for code that does not know the remedy.
+    pub fn corrupt(place: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self::Corrupt { place: place.into(), detail: detail.into(), remedy: None }
+    }
+
+    /// Corrupt data, with what the operator must do about it.
+    pub fn corrupt_with_remedy(place: impl Into<String>, detail: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self::Corrupt { place: place.into(), detail: detail.into(), remedy: Some(remedy.into()) }
+    }
+
     /// Whether stored data is corrupt or unreadable, as opposed to a failure of the machine.
     #[must_use]
     pub const fn is_corruption(&self) -> bool {
-        matches!(self, Self::Corrupt { .. } | Self::CorruptFile { .. })
+        matches!(self, Self::Corrupt { .. })
     }
 
     /// What is wrong, without the remedy.
     #[must_use]
     pub fn finding(&self) -> String {
         match self {
-            Self::Corrupt { place, detail } | Self::CorruptFile { place, detail, .. } => format!("{place}: {detail}"),
+            Self::Corrupt { place, detail, .. } => format!("{place}: {detail}"),
             Self::Io { .. } | Self::Refused(_) => self.to_string(),
         }
     }
@@ -63,9 +65,9 @@ mod tests {
 
     #[test]
     fn a_finding_omits_only_the_remedy() {
-        let fault =
-            Fault::CorruptFile { place: "wal/1".into(), detail: "one; two".into(), remedy: "replace it".into() };
+        let fault = Fault::corrupt_with_remedy("wal/1", "one; two", "replace it");
         assert_eq!(fault.to_string(), "damaged data in wal/1: one; two; replace it");
         assert_eq!(fault.finding(), "wal/1: one; two");
+        assert_eq!(Fault::corrupt("wal/1", "one").to_string(), "damaged data in wal/1: one");
     }
 }

@@ -67,7 +67,7 @@ impl Store {
 
     /// Opens a complete store, and replays its journal.
     pub(crate) fn open(path: PathBuf, cache_bytes: u64) -> Result<Self, Fault> {
-        let corrupt = |detail: String| Fault::Corrupt { place: path.display().to_string(), detail };
+        let corrupt = |detail: String| Fault::corrupt(path.display().to_string(), detail);
         let store = Self::new(Files { path: path.clone(), is_kept: true.into() }, cache_bytes)?;
         if store.writer.lock().machine.import().is_none() {
             return Err(corrupt("the copy is missing".to_owned()));

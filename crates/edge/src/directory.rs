@@ -160,7 +160,7 @@ fn read(disk: &OsDisk) -> Result<Record, Fault> {
             "{place} has format {format}, this program reads {FORMAT}; use the version that wrote it, or an empty \
              directory"
         ))),
-        Err(error) => Err(Fault::Corrupt { place, detail: error.to_string() }),
+        Err(error) => Err(Fault::corrupt(place, error.to_string())),
     }
 }
 

@@ -175,8 +175,10 @@ fn with_advice(fault: Fault, config: &EdgeConfig) -> Fault {
     let directory = config.data_dir.display();
     let advise = |text| format!("{text}. An edge holds only a copy: delete {directory} and restart it");
     match fault {
-        Fault::Corrupt { place, detail } => Fault::Corrupt { place, detail: advise(detail) },
-        Fault::CorruptFile { place, detail, remedy } => Fault::CorruptFile { place, detail, remedy: advise(remedy) },
+        Fault::Corrupt { place, detail, remedy: None } => Fault::corrupt(place, advise(detail)),
+        Fault::Corrupt { place, detail, remedy: Some(remedy) } => {
+            Fault::corrupt_with_remedy(place, detail, advise(remedy))
+        }
         Fault::Io { .. } | Fault::Refused(_) => fault,
     }
 }

@@ -68,7 +68,7 @@ impl Log {
         entries: Vec<Entry>,
         last: Index,
     ) -> Result<Self, Fault> {
-        let corrupt = |detail: String| Fault::Corrupt { place: "log".into(), detail };
+        let corrupt = |detail: String| Fault::corrupt("log", detail);
         let mut log = Self::new(base);
         let cached_from = entries.first().map_or(last.next(), |entry| entry.index);
         if cached_from <= base.index || last < base.index {

@@ -108,17 +108,17 @@ impl Replica {
         }
         let mark = recovered.mark;
         if !mark.membership.nodes.is_empty() && !mark.membership.is_sound() {
-            return Err(Fault::Corrupt { place: "mark".into(), detail: format!("{:?}", mark.membership) });
+            return Err(Fault::corrupt("mark", format!("{:?}", mark.membership)));
         }
         let mut out = Outbox::default();
         let mut log = Log::recover(recovered.base, &recovered.runs, recovered.entries, recovered.last)?;
         if log.last_position().stamp > recovered.promised && log.last() > log.base().index {
             let detail = format!("entry of {} above promise {}", log.last_position().stamp, recovered.promised);
-            return Err(Fault::Corrupt { place: "log".into(), detail });
+            return Err(Fault::corrupt("log", detail));
         }
         if mark.position.index < log.base().index {
             let detail = format!("applied {} before the log's base {}", mark.position.index, log.base().index);
-            return Err(Fault::Corrupt { place: "mark".into(), detail });
+            return Err(Fault::corrupt("mark", detail));
         }
         // The state machine may have been flushed before the log. Its contents are committed, so a log that does not
         // reach it, or that conflicts with it, is discarded.
@@ -136,7 +136,7 @@ impl Replica {
         }
         if log.cached_from() > log.applied().next() {
             let detail = format!("entries {}..{} are missing", log.applied().next(), log.cached_from());
-            return Err(Fault::Corrupt { place: "log".into(), detail });
+            return Err(Fault::corrupt("log", detail));
         }
         let seen = mark.position.stamp.max(mark.max_origin);
         let promised = if planted(Defect::ForgottenVote) { log.last_position().stamp } else { recovered.promised };

@@ -94,10 +94,10 @@ impl MemberState {
             Error::Fault(_) if self.member_list.members().len() > 1 => Error::unavailable(
                 "sinew: the data of this member is damaged; use another member, or see `sinew status`",
             ),
-            Error::Fault(_) => Error::from(Fault::Corrupt {
-                place: "the only member".to_owned(),
-                detail: "`sinew status` names the file, and `sinew recover` salvages the other keys".to_owned(),
-            }),
+            Error::Fault(_) => Error::from(Fault::corrupt(
+                "the only member",
+                "`sinew status` names the file, and `sinew recover` salvages the other keys",
+            )),
             error => error,
         }
     }

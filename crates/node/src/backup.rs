@@ -309,7 +309,7 @@ fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
 }
 
 fn damaged(row: &str, error: &dyn std::error::Error) -> Fault {
-    Fault::Corrupt { place: format!("row {row}"), detail: error.to_string() }
+    Fault::corrupt(format!("row {row}"), error.to_string())
 }
 
 #[cfg(test)]

@@ -89,10 +89,11 @@ impl<F: Fn(&[u8]) -> GroupId> Replay<'_, F> {
     fn execute(&mut self, step: Import, what: &str) -> Result<(), Fault> {
         self.import.execute(step).map_err(|error| match error {
             ReadError::Fault(fault) => fault,
-            ReadError::Reject(Reject::ImportDiverged | Reject::ImportMalformed) => Fault::Corrupt {
-                place: self.path.display().to_string(),
-                detail: format!("{what} are inconsistent; use a snapshot of another member of etcd"),
-            },
+            ReadError::Reject(Reject::ImportDiverged | Reject::ImportMalformed) => Fault::corrupt_with_remedy(
+                self.path.display().to_string(),
+                format!("{what} are inconsistent"),
+                "use a snapshot of another member of etcd",
+            ),
             ReadError::Reject(reject) => {
                 Fault::Refused(format!("{}: cannot restore {what}: {reject}", self.path.display()))
             }

@@ -249,7 +249,7 @@ pub(crate) fn unusable(file: &Path, fault: Fault) -> Fault {
         return fault;
     }
     let detail = format!("no member can start from this snapshot, use another one ({})", fault.finding());
-    Fault::Corrupt { place: file.display().to_string(), detail }
+    Fault::corrupt(file.display().to_string(), detail)
 }
 
 pub(crate) fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {

@@ -37,7 +37,7 @@ impl Server {
         let MemberState { config, damage, stores, .. } = &*self.control.state;
         let (data_dir, engine, approval) = (config.data_dir.clone(), Arc::clone(stores.engine()), damage.approval());
         // Another fault, such as a removal from the cluster, may have come first.
-        let Err(fault @ (Fault::Corrupt { .. } | Fault::CorruptFile { .. })) = self.failure.wait() else {
+        let Err(fault @ Fault::Corrupt { .. }) = self.failure.wait() else {
             return Ok(false);
         };
         drop(self);

@@ -248,5 +248,5 @@ fn all_keys(view: &dyn View) -> Result<RangeResult, Fault> {
 }
 
 fn wrong(detail: &str) -> Fault {
-    Fault::Corrupt { place: "the restored cluster".to_owned(), detail: detail.to_owned() }
+    Fault::corrupt("the restored cluster", detail)
 }

@@ -37,7 +37,7 @@ impl Identity {
         if !disk.exists(FILE)? {
             return Ok(None);
         }
-        let invalid = || Fault::Corrupt { place: FILE.into(), detail: "the content is invalid".into() };
+        let invalid = || Fault::corrupt(FILE, "the content is invalid");
         Self::decode(&read_file(disk, FILE, FILE_BYTES_MAX)?).map(Some).ok_or_else(invalid)
     }
 

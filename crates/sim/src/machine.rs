@@ -697,7 +697,7 @@ impl Machine {
         let injected = self.injected;
         match fault {
             Fault::Io { .. } => injected.errors,
-            Fault::Corrupt { .. } | Fault::CorruptFile { .. } => injected.damage || injected.lies,
+            Fault::Corrupt { .. } => injected.damage || injected.lies,
             Fault::Refused(_) => injected.wiped || injected.removed,
         }
     }
@@ -730,8 +730,7 @@ fn founded_by(nodes: Vec<NodeId>) -> Arc<Membership> {
 
 /// The mark as stored by the state machine.
 pub(crate) fn decode_mark(bytes: Bytes) -> Result<Mark, Fault> {
-    kernel::wire::decode_mark(bytes)
-        .map_err(|error| Fault::Corrupt { place: "the log position in the state".into(), detail: error.to_string() })
+    kernel::wire::decode_mark(bytes).map_err(|error| Fault::corrupt("the log position in the state", error.to_string()))
 }
 
 /// The mark as bytes.

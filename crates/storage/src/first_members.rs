@@ -34,12 +34,13 @@ impl FirstMembers {
             return Ok(None);
         }
         let contents = read_file(disk, FILE, FILE_BYTES_MAX)?;
-        decode(&contents).map(Some).ok_or_else(|| Fault::Corrupt {
-            place: disk.describe(FILE),
-            detail: String::from(
-                "the list of initial members is damaged; remove only this file, and start the member once with the \
-                 --initial-cluster that it was first started with",
-            ),
+        decode(&contents).map(Some).ok_or_else(|| {
+            Fault::corrupt_with_remedy(
+                disk.describe(FILE),
+                "the list of initial members is damaged",
+                "remove only this file, and start the member once with the --initial-cluster that it was first \
+                 started with",
+            )
         })
     }
 

@@ -31,9 +31,12 @@ impl DataDir {
             return replace_file(&disk, "", JOIN, format!("{fresh:016x}\n").as_bytes()).map(|()| fresh);
         }
         let text = String::from_utf8(read_file(&disk, JOIN, JOIN_BYTES)?).unwrap_or_default();
-        u64::from_str_radix(text.trim_end(), 16).map_err(|_| Fault::Corrupt {
-            place: disk.describe(JOIN),
-            detail: "the file does not hold an incarnation; this node has no data yet, so delete the file".to_owned(),
+        u64::from_str_radix(text.trim_end(), 16).map_err(|_| {
+            Fault::corrupt_with_remedy(
+                disk.describe(JOIN),
+                "the file does not hold an incarnation",
+                "this node has no data yet, so delete the file",
+            )
         })
     }
 }

@@ -394,12 +394,15 @@ fn decode(disk: &OsDisk) -> Result<(Identity, bool, ClusterVersion), Fault> {
     let place = disk.describe(IDENTITY);
     let bytes = read_file(disk, IDENTITY, IDENTITY_BYTES_MAX)?;
     let text = String::from_utf8(bytes).unwrap_or_default();
-    let damaged = |detail: &str| Fault::Corrupt {
-        place: place.clone(),
-        detail: format!(
-            "{detail}; restore the file from a backup of this same directory, if no replica has moved since; or, {}",
-            crate::advice::REPLACE_NODE
-        ),
+    let damaged = |detail: &str| {
+        Fault::corrupt_with_remedy(
+            place.clone(),
+            detail,
+            format!(
+                "restore the file from a backup of this same directory, if no replica has moved since; or, {}",
+                crate::advice::REPLACE_NODE
+            ),
+        )
     };
     let format = text.lines().next().and_then(|line| line.strip_prefix("sinew-data ")).unwrap_or_default();
     let format = match format.parse().map(ClusterVersion) {

@@ -34,9 +34,12 @@ impl KnownPeers {
         let mut incarnations = BTreeMap::new();
         if disk.exists(FILE)? {
             let contents = read_file(&*disk, FILE, FILE_BYTES_MAX)?;
-            incarnations = decode(&contents).ok_or_else(|| Fault::Corrupt {
-                place: disk.describe(FILE),
-                detail: format!("the list of known nodes is damaged; {}", crate::advice::REPLACE_NODE),
+            incarnations = decode(&contents).ok_or_else(|| {
+                Fault::corrupt_with_remedy(
+                    disk.describe(FILE),
+                    "the list of known nodes is damaged",
+                    crate::advice::REPLACE_NODE,
+                )
             })?;
         }
         Ok(Self { disk, incarnations })

@@ -198,7 +198,7 @@ impl SnapshotWriter {
 }
 
 fn bad(detail: String) -> Fault {
-    Fault::Corrupt { place: "a snapshot that is being received".to_owned(), detail }
+    Fault::corrupt("a snapshot that is being received", detail)
 }
 
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;

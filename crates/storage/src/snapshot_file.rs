@@ -162,7 +162,7 @@ impl<R: Read> SnapshotFile<R> {
     }
 
     fn damaged(&self, detail: &str) -> Fault {
-        Fault::Corrupt { place: self.place.clone(), detail: format!("{detail}; use another copy of the snapshot") }
+        Fault::corrupt_with_remedy(self.place.clone(), detail, "use another copy of the snapshot")
     }
 }
 

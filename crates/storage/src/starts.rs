@@ -187,9 +187,8 @@ fn read(disk: &dyn Disk) -> Result<Contents, Fault> {
         return Ok(Contents::default());
     }
     let contents = read_file(disk, FILE, FILE_BYTES_MAX)?;
-    decode(&contents).ok_or_else(|| Fault::Corrupt {
-        place: disk.describe(FILE),
-        detail: format!("the list of starts is damaged; {}", crate::advice::REPLACE_NODE),
+    decode(&contents).ok_or_else(|| {
+        Fault::corrupt_with_remedy(disk.describe(FILE), "the list of starts is damaged", crate::advice::REPLACE_NODE)
     })
 }
 

@@ -88,7 +88,7 @@ fn finish(store: &mut dyn Store, txn: &Txn, outcome: &Outcome) -> Result<Option<
         (None, Outcome::Aborted) => keep_out(store, txn),
         (_, Outcome::Committed { .. }) => {
             let detail = format!("{} is to be committed, and has not prepared here", txn.id);
-            return Err(Fault::Corrupt { place: "the records of transactions".into(), detail });
+            return Err(Fault::corrupt("the records of transactions", detail));
         }
     }
     Ok(Some(Response::Closed(Some(Outcome::Aborted))))

@@ -145,7 +145,7 @@ impl Data for Keys {
             let versions = self.versions.entry(key).or_default();
             if let Some(last) = versions.last().filter(|last| last.revision >= revision.0) {
                 let detail = format!("O2: revision {revision} of key {key} follows {}", last.revision);
-                return Err(Fault::Corrupt { place: "the store".into(), detail });
+                return Err(Fault::corrupt("the store", detail));
             }
             versions.extend(block.clone().map(|revision| Version { revision, is_put: branch[0] == 1 }));
         }

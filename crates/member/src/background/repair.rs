@@ -105,7 +105,7 @@ impl Repair {
         };
         damage.approve(approval);
         let (place, detail) = ("the engine".to_owned(), "restarting to repair it".to_owned());
-        failure.request_stop(Fault::Corrupt { place, detail });
+        failure.request_stop(Fault::corrupt(place, detail));
     }
 
     /// Waits until the damage is gone, for example because a snapshot has replaced its files, or may be given up.

@@ -121,10 +121,8 @@ impl IoThread {
             self.notify(Event::SnapshotFailed { id });
             return Ok(());
         };
-        let mark = kernel::wire::decode_mark(mark).map_err(|error| Fault::Corrupt {
-            place: String::from("the log position in the state"),
-            detail: error.to_string(),
-        })?;
+        let mark = kernel::wire::decode_mark(mark)
+            .map_err(|error| Fault::corrupt("the log position in the state", error.to_string()))?;
         info!(%group, index = %mark.position.index, "sending a snapshot");
         self.outgoing.insert(id, (group, SnapshotReader::new(view)));
         self.notify(Event::SnapshotOpened { id, mark });

@@ -47,10 +47,10 @@ fn entries_after(log: &WalReader, group: GroupId, applied: Position) -> Result<V
         Loaded::Entries(_) => Ok(Vec::new()),
         Loaded::Compacted(_) => match load(applied.index.next())? {
             Loaded::Entries(entries) => Ok(entries),
-            Loaded::Compacted(base) => Err(Fault::Corrupt {
-                place: format!("the log of group {group}"),
-                detail: format!("it starts after {}, but only {} is applied", base.index, applied.index),
-            }),
+            Loaded::Compacted(base) => Err(Fault::corrupt(
+                format!("the log of group {group}"),
+                format!("it starts after {}, but only {} is applied", base.index, applied.index),
+            )),
         },
     }
 }

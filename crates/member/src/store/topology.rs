@@ -17,6 +17,5 @@ pub fn stored_topology(identity: &Identity) -> Result<Option<Topology>, Fault> {
 }
 
 fn decode(encoded: Bytes, place: &str) -> Result<Topology, Fault> {
-    Topology::decode(encoded)
-        .map_err(|error| Fault::Corrupt { place: format!("the topology in {place}"), detail: error.to_string() })
+    Topology::decode(encoded).map_err(|error| Fault::corrupt(format!("the topology in {place}"), error.to_string()))
 }

@@ -147,7 +147,7 @@ fn read(disk: &dyn Disk) -> Result<Option<Ages>, Fault> {
     if !disk.exists(FILE)? {
         return Ok(None);
     }
-    let damaged = || Fault::Corrupt { place: disk.describe(FILE), detail: "wrong format or checksum".to_owned() };
+    let damaged = || Fault::corrupt(disk.describe(FILE), "wrong format or checksum");
     decode(&read_file(disk, FILE, FILE_BYTES_MAX)?).map(Some).ok_or_else(damaged)
 }
 

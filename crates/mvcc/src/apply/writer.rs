@@ -297,7 +297,7 @@ impl<'a> Writer<'a> {
                 }
                 _ => {
                     let detail = format!("key {key:?} is attached to the lease, but its current row does not name it");
-                    return Err(Fault::Corrupt { place: format!("lease {}", id.0), detail });
+                    return Err(Fault::corrupt(format!("lease {}", id.0), detail));
                 }
             }
         }

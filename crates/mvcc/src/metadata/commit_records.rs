@@ -176,5 +176,5 @@ fn read<T: Code>(view: &dyn View, row_key: &[u8]) -> Result<Option<T>, Fault> {
 
 fn decode<T: Code>(row_key: &[u8], row: Bytes) -> Result<T, Fault> {
     codec::decode(row, "commit record")
-        .map_err(|error| Fault::Corrupt { place: format!("row {}", row_key.escape_ascii()), detail: error.to_string() })
+        .map_err(|error| Fault::corrupt(format!("row {}", row_key.escape_ascii()), error.to_string()))
 }

@@ -123,7 +123,7 @@ fn read_row<T: Code>(view: &dyn View, row_key: &[u8]) -> Result<Option<T>, Fault
 
 fn decoded<T: Code>(row_key: &[u8], row: Bytes) -> Result<T, Fault> {
     let place = || format!("row {}", row_key.escape_ascii());
-    codec::decode(row, "value").map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
+    codec::decode(row, "value").map_err(|error| Fault::corrupt(place(), error.to_string()))
 }
 
 #[cfg(test)]

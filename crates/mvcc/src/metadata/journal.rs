@@ -73,7 +73,7 @@ fn entry_key(sequence: u64) -> Bytes {
 }
 
 fn decode<T: Code>(row: Bytes) -> Result<T, Fault> {
-    let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mevents".into(), detail: error.to_string() };
+    let corrupt = |error: DecodeError| Fault::corrupt("row mevents", error.to_string());
     codec::decode(row, "events").map_err(corrupt)
 }
 

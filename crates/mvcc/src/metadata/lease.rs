@@ -186,8 +186,7 @@ impl Lease {
 }
 
 pub(crate) fn decoded(id: LeaseId, row: Bytes) -> Result<Lease, Fault> {
-    Lease::decode(id, row)
-        .map_err(|error| Fault::Corrupt { place: format!("row of lease {}", id.0), detail: error.to_string() })
+    Lease::decode(id, row).map_err(|error| Fault::corrupt(format!("row of lease {}", id.0), error.to_string()))
 }
 
 /// The lease, if it exists.
@@ -375,10 +374,7 @@ pub(crate) fn counter(view: &dyn View, row_key: &'static [u8]) -> Result<u64, Fa
         reader.finish("end of the counter")?;
         Ok(count)
     };
-    read().map_err(|error: DecodeError| Fault::Corrupt {
-        place: format!("row {}", row_key.escape_ascii()),
-        detail: error.to_string(),
-    })
+    read().map_err(|error: DecodeError| Fault::corrupt(format!("row {}", row_key.escape_ascii()), error.to_string()))
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ impl LimitSet {
     }
 
     fn decode(row: Bytes) -> Result<Self, Fault> {
-        let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mlimits".into(), detail: error.to_string() };
+        let corrupt = |error: DecodeError| Fault::corrupt("row mlimits", error.to_string());
         codec::decode(row, "limits").map(Self).map_err(corrupt)
     }
 }

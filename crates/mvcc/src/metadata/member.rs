@@ -18,7 +18,7 @@ pub fn members(view: &dyn View) -> Result<Vec<MemberRecord>, Fault> {
             let (row_key, row) = found?;
             let id = keys::read_member(&row_key)?;
             MemberRecord::decode(id, row)
-                .map_err(|error| Fault::Corrupt { place: format!("row of member {id}"), detail: error.to_string() })
+                .map_err(|error| Fault::corrupt(format!("row of member {id}"), error.to_string()))
         })
         .collect()
 }

@@ -59,7 +59,7 @@ impl AddedRules {
     /// The store is corrupt.
     pub fn load(view: &dyn View) -> Result<Self, Fault> {
         let Some(row) = view.get(keys::RULES)? else { return Ok(Self::default()) };
-        let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mrules".to_owned(), detail: error.to_string() };
+        let corrupt = |error: DecodeError| Fault::corrupt("row mrules", error.to_string());
         Self::decode(row).map_err(corrupt)
     }
 

@@ -26,8 +26,7 @@ impl Reserve {
     pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
         let Some(row) = view.get(keys::RESERVE)? else { return Ok(Self::default()) };
         let used = codec::decode(row, "used reserve");
-        used.map(Self)
-            .map_err(|error| Fault::Corrupt { place: String::from("row mreserve"), detail: error.to_string() })
+        used.map(Self).map_err(|error| Fault::corrupt("row mreserve", error.to_string()))
     }
 
     /// Checks whether a command that stores `bytes` may run, and returns how much of the reserve it uses.

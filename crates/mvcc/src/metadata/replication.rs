@@ -44,7 +44,7 @@ impl Replication {
     /// # Errors
     /// The row is malformed.
     pub fn load(view: &dyn View) -> Result<Self, Fault> {
-        let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mcopies".into(), detail: error.to_string() };
+        let corrupt = |error: DecodeError| Fault::corrupt("row mcopies", error.to_string());
         view.get(keys::REPLICATION)?.map_or(Ok(Self::default()), |row| Self::decode(row).map_err(corrupt))
     }
 

@@ -16,7 +16,7 @@ use crate::store::staged::Staged;
 /// # Errors
 /// The store is corrupt.
 pub fn reserved_revisions(view: &dyn View) -> Result<Option<Revision>, Fault> {
-    let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mclock".into(), detail: error.to_string() };
+    let corrupt = |error: DecodeError| Fault::corrupt("row mclock", error.to_string());
     view.get(keys::RESERVED_REVISIONS)?.map(|row| codec::decode(row, "reserved revision").map_err(corrupt)).transpose()
 }
 

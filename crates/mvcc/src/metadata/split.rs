@@ -44,7 +44,7 @@ impl RetiredGroups {
     pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
         let Some(row) = view.get(keys::RETIRED)? else { return Ok(Self::default()) };
         let groups = codec::decode(row, "retired groups");
-        groups.map_err(|error| Fault::Corrupt { place: "row mretired".into(), detail: error.to_string() })
+        groups.map_err(|error| Fault::corrupt("row mretired", error.to_string()))
     }
 
     pub(crate) fn store(&self, staged: &mut Staged) {

@@ -16,7 +16,7 @@ use crate::store::staged::Staged;
 /// # Errors
 /// The store is corrupt.
 pub fn topology(view: &dyn View) -> Result<Option<(u64, Bytes)>, Fault> {
-    let corrupt = |error: DecodeError| Fault::Corrupt { place: "row mtopology".into(), detail: error.to_string() };
+    let corrupt = |error: DecodeError| Fault::corrupt("row mtopology", error.to_string());
     let decode = |row: Bytes| {
         let mut reader = Reader::new(row.clone());
         Ok((reader.varint("topology version").map_err(corrupt)?, row.slice(reader.position()..)))

@@ -252,5 +252,5 @@ pub(crate) fn put_pair(view: &dyn View, revision: Revision, key: &Bytes) -> Resu
 }
 
 fn missing(key: &Bytes, revision: i64) -> Fault {
-    Fault::Corrupt { place: format!("history of {key:?}"), detail: format!("no version of revision {revision}") }
+    Fault::corrupt(format!("history of {key:?}"), format!("no version of revision {revision}"))
 }

@@ -51,7 +51,7 @@ impl Buckets {
                 "{keys} keys exist and {counted} are counted: the data is corrupt, or was written by a version before \
                  release 0.1; replace this member"
             );
-            return Err(Fault::Corrupt { place: "buckets of keys".into(), detail });
+            return Err(Fault::corrupt("buckets of keys", detail));
         }
         Ok(Self(Arc::new(rows)))
     }
@@ -116,8 +116,7 @@ fn read((row_key, row): (Bytes, Bytes)) -> Result<(Bytes, u64), Fault> {
         reader.finish("end of bucket")?;
         Ok(keys)
     };
-    let malformed =
-        |error: DecodeError| Fault::Corrupt { place: format!("row {row_key:?}"), detail: error.to_string() };
+    let malformed = |error: DecodeError| Fault::corrupt(format!("row {row_key:?}"), error.to_string());
     let keys = parse(row).map_err(malformed)?;
     Ok((row_key, keys))
 }
@@ -194,9 +193,8 @@ pub(crate) fn add(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
 fn nth_key(view: &dyn View, (from, to): (Bound<Bytes>, Bound<Bytes>), before: u64) -> Result<Bytes, Fault> {
     let place = usize::try_from(before).expect("a bucket is short");
     let found = view.scan(from, to).nth(place).transpose()?;
-    found.map(|(row_key, _)| keys::user_key(&row_key)).ok_or_else(|| Fault::Corrupt {
-        place: "buckets of keys".into(),
-        detail: format!("a bucket counts more than {before} keys, but fewer exist"),
+    found.map(|(row_key, _)| keys::user_key(&row_key)).ok_or_else(|| {
+        Fault::corrupt("buckets of keys", format!("a bucket counts more than {before} keys, but fewer exist"))
     })
 }
 
@@ -251,7 +249,7 @@ pub(crate) fn end_bucket(staged: &mut Staged, key: &[u8]) -> Result<(), Fault> {
 }
 
 fn not_counted(key: &[u8]) -> Fault {
-    Fault::Corrupt { place: "buckets of keys".into(), detail: format!("key {key:?} is not counted in its bucket") }
+    Fault::corrupt("buckets of keys", format!("key {key:?} is not counted in its bucket"))
 }
 
 /// Removes a deleted key from its bucket's count. Returns whether the bucket begins at that key, and has others.

@@ -112,7 +112,7 @@ impl Changes {
 }
 
 fn corrupt(detail: String) -> Fault {
-    Fault::Corrupt { place: "rows of a snapshot".into(), detail }
+    Fault::corrupt("rows of a snapshot", detail)
 }
 
 #[cfg(test)]

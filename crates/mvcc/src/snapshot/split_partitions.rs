@@ -81,7 +81,7 @@ impl<F: Fn(&[u8]) -> GroupId> Splitter<F> {
         Space::FIRST.check(&row_key)?;
         if self.last.as_ref().is_some_and(|last| *last >= row_key) {
             let detail = format!("row {row_key:?} does not follow {:?}", self.last);
-            return Err(Fault::Corrupt { place: "rows of a snapshot".into(), detail });
+            return Err(Fault::corrupt("rows of a snapshot", detail));
         }
         self.last = Some(row_key.clone());
         if is_dropped_on_restore(&row_key) {

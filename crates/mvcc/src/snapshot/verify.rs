@@ -76,5 +76,5 @@ impl Verifier {
 }
 
 fn corrupt(detail: String) -> Fault {
-    Fault::Corrupt { place: "rows of a snapshot".into(), detail }
+    Fault::corrupt("rows of a snapshot", detail)
 }

@@ -25,8 +25,7 @@ pub fn cluster_version(view: &dyn View) -> Result<ClusterVersion, Fault> {
 impl VersionHistory {
     pub(crate) fn load(view: &dyn View) -> Result<Self, Fault> {
         let Some(row) = view.get(keys::CLUSTER_VERSION)? else { return Ok(Self::default()) };
-        let versions = Self::decode(row)
-            .map_err(|error| Fault::Corrupt { place: String::from("row mlevel"), detail: error.to_string() })?;
+        let versions = Self::decode(row).map_err(|error| Fault::corrupt("row mlevel", error.to_string()))?;
         refuse_unknown(versions.current())?;
         Ok(versions)
     }

@@ -133,7 +133,7 @@ impl Space {
             return Ok(());
         }
         let place = format!("rows of group {}", self.0);
-        Err(Fault::Corrupt { place, detail: format!("row {} is not valid in this group", row_key.escape_ascii()) })
+        Err(Fault::corrupt(place, format!("row {} is not valid in this group", row_key.escape_ascii())))
     }
 
     /// What the shared engine has to write for `batch` of this group.

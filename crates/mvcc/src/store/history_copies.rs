@@ -76,5 +76,5 @@ pub(super) fn original(view: &dyn View, row_key: &Bytes) -> Result<Bytes, Fault>
         return Ok(row);
     }
     let detail = format!("its version of revision {} has vanished while it was being deleted", version.revision);
-    Err(Fault::Corrupt { place: format!("key {:?}", version.key), detail })
+    Err(Fault::corrupt(format!("key {:?}", version.key), detail))
 }

@@ -178,7 +178,7 @@ fn write_history_prefix(out: &mut Vec<u8>, key: &[u8]) {
 }
 
 pub(crate) fn read_history(row_key: &Bytes) -> Result<HistoryKey, Fault> {
-    let malformed = || Fault::Corrupt { place: format!("row {row_key:?}"), detail: "malformed history key".into() };
+    let malformed = || Fault::corrupt(format!("row {row_key:?}"), "malformed history key");
     if row_key.len() < 1 + HISTORY_TAIL {
         return Err(malformed());
     }
@@ -285,7 +285,7 @@ pub(crate) fn event(revision: i64, sub: u32) -> Vec<u8> {
 
 /// Revision and sub number of an event row.
 pub(crate) fn read_event(row_key: &Bytes) -> Result<(Revision, u32), Fault> {
-    let malformed = || Fault::Corrupt { place: format!("row {row_key:?}"), detail: "malformed event key".into() };
+    let malformed = || Fault::corrupt(format!("row {row_key:?}"), "malformed event key");
     let (&tag, rest) = row_key.split_first().ok_or_else(malformed)?;
     let (revision, sub) = rest.split_first_chunk::<8>().ok_or_else(malformed)?;
     let sub: [u8; 4] = sub.try_into().map_err(|_| malformed())?;
@@ -318,7 +318,7 @@ pub(crate) fn read_lease(row_key: &Bytes) -> Result<LeaseId, Fault> {
         Some((&LEASE, id)) if id.len() == 8 => {
             Ok(LeaseId((u64::from_be_bytes(id.try_into().expect("8 bytes")) ^ (1 << 63)) as i64))
         }
-        _ => Err(Fault::Corrupt { place: format!("row {row_key:?}"), detail: "malformed lease key".into() }),
+        _ => Err(Fault::corrupt(format!("row {row_key:?}"), "malformed lease key")),
     }
 }
 
@@ -342,7 +342,7 @@ pub(crate) fn attached_key(attachment: &Bytes) -> Bytes {
 
 /// The lease of an attachment.
 pub(crate) fn read_attached_lease(attachment: &Bytes) -> Result<LeaseId, Fault> {
-    let malformed = || Fault::Corrupt { place: format!("row {attachment:?}"), detail: "malformed attachment".into() };
+    let malformed = || Fault::corrupt(format!("row {attachment:?}"), "malformed attachment");
     let id = attachment.get(1..LEASE_BYTES).ok_or_else(malformed)?;
     Ok(LeaseId((u64::from_be_bytes(id.try_into().expect("8 bytes")) ^ (1 << 63)) as i64))
 }
@@ -409,7 +409,7 @@ pub(crate) fn read_alarm(row_key: &Bytes) -> Result<Alarm, Fault> {
         let member = NodeId(u64::from_be_bytes(member.try_into().ok()?));
         Some(Alarm { member, kind: AlarmKind::from_code(*kind)? })
     };
-    parse().ok_or_else(|| Fault::Corrupt { place: format!("row {row_key:?}"), detail: "malformed alarm key".into() })
+    parse().ok_or_else(|| Fault::corrupt(format!("row {row_key:?}"), "malformed alarm key"))
 }
 
 /// The bounds of all alarms.
@@ -426,7 +426,7 @@ pub(crate) fn member(id: NodeId) -> Vec<u8> {
 
 pub(crate) fn read_member(row_key: &Bytes) -> Result<NodeId, Fault> {
     let id = row_key.strip_prefix(&[MEMBER]).and_then(|id| id.try_into().ok());
-    let malformed = || Fault::Corrupt { place: format!("row {row_key:?}"), detail: "malformed member key".into() };
+    let malformed = || Fault::corrupt(format!("row {row_key:?}"), "malformed member key");
     id.map(|id| NodeId(u64::from_be_bytes(id))).ok_or_else(malformed)
 }
 

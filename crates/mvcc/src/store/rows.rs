@@ -142,7 +142,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 
 fn malformed(what: &str, row: &[u8]) -> Fault {
     let shown = &row[..row.len().min(32)];
-    Fault::Corrupt { place: format!("{what} row"), detail: format!("malformed, starts with {shown:02x?}") }
+    Fault::corrupt(format!("{what} row"), format!("malformed, starts with {shown:02x?}"))
 }
 
 #[cfg(test)]

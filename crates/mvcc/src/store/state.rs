@@ -123,7 +123,7 @@ impl State {
     }
 
     pub(crate) fn read(row: Bytes) -> Result<Self, Fault> {
-        Self::decode(row).map_err(|error| Fault::Corrupt { place: "row mstate".into(), detail: error.to_string() })
+        Self::decode(row).map_err(|error| Fault::corrupt("row mstate", error.to_string()))
     }
 
     fn decode(row: Bytes) -> Result<Self, DecodeError> {

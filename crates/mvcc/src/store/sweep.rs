@@ -58,8 +58,7 @@ pub fn sweep(view: &dyn View, events_max: usize) -> Result<Sweep, Fault> {
     let hold = state.split.source().map(|source| source.floor);
     let (last, Revision(floor)) = (state.revision, hold.unwrap_or(state.compacted));
     let mut cursor = match view.get(keys::SWEEP)? {
-        Some(row) => Cursor::decode(row)
-            .map_err(|error| Fault::Corrupt { place: "row msweep".into(), detail: error.to_string() })?,
+        Some(row) => Cursor::decode(row).map_err(|error| Fault::corrupt("row msweep", error.to_string()))?,
         None => Cursor { floor: -1, done: true, revision: 0, sub: 0 },
     };
     // The copy floor of an idle store is below the floor that it may have been swept to.

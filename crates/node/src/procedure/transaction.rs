@@ -105,10 +105,7 @@ impl<'a> Transaction<'a> {
             parts.insert(*group, TxnPart { footprint: part.footprint(), operations: authorized.mark(&part.encode()) });
         }
         let decision = host.transact(self.command, parts).await?;
-        let corrupt = |error: base::DecodeError| Fault::Corrupt {
-            place: "the result of a partition".to_owned(),
-            detail: error.to_string(),
-        };
+        let corrupt = |error: base::DecodeError| Fault::corrupt("the result of a partition", error.to_string());
         let evaluations: Result<Vec<_>, _> = decision.evaluations.into_iter().map(Evaluation::decode).collect();
         let revision = decision.committed_at.unwrap_or_default();
         let outcome =

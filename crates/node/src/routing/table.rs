@@ -146,5 +146,5 @@ impl Layout {
 }
 
 fn damaged(error: &dyn std::error::Error) -> Fault {
-    Fault::Corrupt { place: "the splits and added rules of partitions".to_owned(), detail: error.to_string() }
+    Fault::corrupt("the splits and added rules of partitions", error.to_string())
 }

@@ -28,7 +28,7 @@ pub type AppliedIndexes = BTreeMap<GroupId, Index>;
 /// [`Fault::Corrupt`] if the mark cannot be decoded.
 pub fn applied_index(mark: Option<Bytes>) -> Result<Index, Fault> {
     let mark = mark.map(kernel::wire::decode_mark).transpose();
-    let mark = mark.map_err(|error| Fault::Corrupt { place: "row mmark".into(), detail: error.to_string() })?;
+    let mark = mark.map_err(|error| Fault::corrupt("row mmark", error.to_string()))?;
     Ok(mark.unwrap_or_default().position.index)
 }
 

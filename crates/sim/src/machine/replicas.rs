@@ -222,7 +222,7 @@ impl Machine {
 
 /// The topology in a state of group 0.
 pub(crate) fn stored_topology(view: &dyn View) -> Result<Option<Arc<Topology>>, Fault> {
-    let corrupt = |detail| Fault::Corrupt { place: "the topology".into(), detail };
+    let corrupt = |detail| Fault::corrupt("the topology", detail);
     let decode = |(_, bytes)| Topology::decode(bytes).map(Arc::new).map_err(|error| corrupt(error.to_string()));
     mvcc::topology(view)?.map(decode).transpose()
 }

@@ -393,9 +393,7 @@ impl World<'_> {
                 let pause = between(&mut self.random.crash, 200_000, 2_000_000);
                 self.schedule.after(pause, SimEvent::Restart { machine, life });
             }
-            NodeFault::Corrupt { .. } | NodeFault::CorruptFile { .. } | NodeFault::Refused(_) => {
-                self.refuse(machine, fault.to_string())
-            }
+            NodeFault::Corrupt { .. } | NodeFault::Refused(_) => self.refuse(machine, fault.to_string()),
         }
     }
 

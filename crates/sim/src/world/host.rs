@@ -106,7 +106,7 @@ impl World<'_> {
             let (place, detail) = (format!("the log of {group}"), "it has lost acknowledged entries".to_owned());
             let is_reverted = state.injected.wiped;
             return self
-                .stop(machine, &if is_reverted { Fault::Refused(detail) } else { Fault::Corrupt { place, detail } });
+                .stop(machine, &if is_reverted { Fault::Refused(detail) } else { Fault::corrupt(place, detail) });
         }
         self.observe_members(machine);
         let mut is_paused = false;
@@ -353,7 +353,7 @@ impl World<'_> {
                 self.counters.count(Counter::RemovedNodesStopped);
                 self.machines[machine].status = MachineStatus::Removed;
             }
-            Fault::Corrupt { .. } | Fault::CorruptFile { .. } | Fault::Refused(_) => {
+            Fault::Corrupt { .. } | Fault::Refused(_) => {
                 self.crash(machine, false, None);
                 self.refuse(machine, fault.to_string());
             }

@@ -89,10 +89,8 @@ impl World<'_> {
             IoJob::SnapshotOpen(_, id) if is_damaged => self.notify(machine, Event::SnapshotFailed { id }),
             IoJob::SnapshotOpen(group, id) => {
                 let view = stores.view(group);
-                let mark = mvcc::mark(&*view)?.ok_or_else(|| Fault::Corrupt {
-                    place: "the state of a leader".into(),
-                    detail: "it has no log position".into(),
-                })?;
+                let mark = mvcc::mark(&*view)?
+                    .ok_or_else(|| Fault::corrupt("the state of a leader", "it has no log position"))?;
                 let mark = decode_mark(mark)?;
                 process.outgoing.insert(id, rows(&*view)?.into());
                 self.trace.note(at, 8, || format!("{node} opens a snapshot at {}", mark.position.index));

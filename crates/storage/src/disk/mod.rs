@@ -65,7 +65,7 @@ pub trait Disk: Send + Sync {
 
 /// An open file; positioned access only, so that threads can share it.
 pub trait File: Send + Sync {
-    /// Fills `into` from `offset`; a shorter file is an error. An unreadable sector is a [`Fault::CorruptFile`].
+    /// Fills `into` from `offset`; a shorter file is an error. An unreadable sector is a [`Fault::Corrupt`].
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), Fault>;
 
     /// Writes all of `bytes` at `offset`. Not durable before [`File::sync_data`].
@@ -130,9 +130,9 @@ pub fn read_file(disk: &dyn Disk, name: &str, bytes_max: usize) -> Result<Vec<u8
             file.read_at(0, &mut contents)?;
             Ok(contents)
         }
-        _ => Err(Fault::Corrupt {
-            place: disk.describe(name),
-            detail: format!("the file has {size} bytes, at most {bytes_max} are expected"),
-        }),
+        _ => Err(Fault::corrupt(
+            disk.describe(name),
+            format!("the file has {size} bytes, at most {bytes_max} are expected"),
+        )),
     }
 }

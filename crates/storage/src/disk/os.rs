@@ -152,11 +152,11 @@ struct OsFile {
 impl File for OsFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), Fault> {
         self.file.read_exact_at(into, offset).map_err(|error| match is_bad_sector(&error) {
-            true => Fault::CorruptFile {
-                place: self.path.display().to_string(),
-                detail: format!("the disk cannot read it ({error})"),
-                remedy: crate::advice::REPLACE_NODE.to_owned(),
-            },
+            true => Fault::corrupt_with_remedy(
+                self.path.display().to_string(),
+                format!("the disk cannot read it ({error})"),
+                crate::advice::REPLACE_NODE,
+            ),
             false => io_fault("read", &self.path, &error),
         })
     }

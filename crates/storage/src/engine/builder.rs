@@ -81,10 +81,10 @@ impl EngineBuilder {
     pub fn ingest(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<(), Fault> {
         for (key, value) in rows {
             if self.last.as_ref().is_some_and(|last| *last >= key) {
-                return Err(Fault::Corrupt {
-                    place: "a snapshot that is being received".to_owned(),
-                    detail: format!("row {key:?} does not follow {:?}", self.last),
-                });
+                return Err(Fault::corrupt(
+                    "a snapshot that is being received",
+                    format!("row {key:?} does not follow {:?}", self.last),
+                ));
             }
             self.space.check(&key)?;
             self.last = Some(key.clone());

@@ -201,9 +201,5 @@ pub(super) fn read_fault(path: &Path, error: &std::io::Error) -> Fault {
 
 /// The fault for damage in the tree at `path`.
 pub(super) fn damaged(path: &Path, detail: &str) -> Fault {
-    Fault::CorruptFile {
-        place: path.display().to_string(),
-        detail: detail.to_owned(),
-        remedy: crate::advice::REPLACE_NODE.to_owned(),
-    }
+    Fault::corrupt_with_remedy(path.display().to_string(), detail, crate::advice::REPLACE_NODE)
 }

@@ -577,5 +577,5 @@ fn holds_others(store: &Arc<Store>) -> Result<bool, Fault> {
 
 fn decode_mark(row: &Bytes, place: &str) -> Result<Mark, Fault> {
     kernel::wire::decode_mark(row.clone())
-        .map_err(|error| Fault::Corrupt { place: format!("{place}, mark row"), detail: error.to_string() })
+        .map_err(|error| Fault::corrupt(format!("{place}, mark row"), error.to_string()))
 }

@@ -83,10 +83,13 @@ mod tests {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(dir.path().join(FILE), &bad).expect("write");
-            assert!(matches!(read(&disk), Err(Fault::CorruptFile { .. })), "bit {bit}");
+            assert!(matches!(read(&disk), Err(Fault::Corrupt { remedy: Some(_), .. })), "bit {bit}");
         }
         std::fs::remove_file(dir.path().join(FILE)).expect("remove");
         std::fs::create_dir(dir.path().join("00000012")).expect("create");
-        assert!(matches!(read(&disk), Err(Fault::CorruptFile { .. })), "a lost pointer is no empty engine");
+        assert!(
+            matches!(read(&disk), Err(Fault::Corrupt { remedy: Some(_), .. })),
+            "a lost pointer is no empty engine"
+        );
     }
 }

@@ -178,14 +178,14 @@ fn parse(record: u8, body: Bytes, bytes: usize) -> Result<Decoded, base::DecodeE
 
 /// The fault for corruption at a position in the log.
 pub(crate) fn damaged(file: &str, offset: u64, detail: &str) -> Fault {
-    Fault::CorruptFile {
-        place: format!("{file} at byte {offset}"),
-        detail: detail.to_owned(),
-        remedy: format!(
+    Fault::corrupt_with_remedy(
+        format!("{file} at byte {offset}"),
+        detail,
+        format!(
             "this node must not start with a damaged log, it might forget a promise: {}",
             crate::advice::REPLACE_NODE
         ),
-    }
+    )
 }
 
 #[cfg(test)]

@@ -72,11 +72,11 @@ impl RecoveredLog {
 
 /// The fault for a group whose log cannot be used.
 pub(super) fn lost(group: GroupId, detail: &str) -> Fault {
-    Fault::CorruptFile {
-        place: format!("the log of group {group}"),
-        detail: detail.to_owned(),
-        remedy: format!("this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
-    }
+    Fault::corrupt_with_remedy(
+        format!("the log of group {group}"),
+        detail,
+        format!("this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
+    )
 }
 
 fn recover_group(wal: &mut Wal, group: GroupId, mark: Mark) -> Result<Recovered, Fault> {
@@ -209,11 +209,11 @@ pub(super) fn list(disk: &dyn Disk, may_be_empty: bool) -> Result<(Vec<u64>, Vec
     }
     numbers.sort_unstable();
     if numbers.is_empty() && !may_be_empty {
-        return Err(Fault::CorruptFile {
-            place: disk.describe(DIR),
-            detail: "the log is missing from a data directory that had one".to_owned(),
-            remedy: format!("this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
-        });
+        return Err(Fault::corrupt_with_remedy(
+            disk.describe(DIR),
+            "the log is missing from a data directory that had one",
+            format!("this node may have forgotten promises: {}", crate::advice::REPLACE_NODE),
+        ));
     }
     Ok((numbers, spares))
 }

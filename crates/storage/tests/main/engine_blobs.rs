@@ -152,15 +152,20 @@ fn a_damaged_file_is_neither_served_nor_shared() {
     for damaged in [Bytes::new(), large(2).expect("a value")] {
         fs::write(&file, damaged).expect("write");
         let view = engine.view();
-        assert!(matches!(view.get(b"ca"), Err(Fault::CorruptFile { .. })));
-        assert!(matches!(view.scan(Bound::Unbounded, Bound::Unbounded).next(), Some(Err(Fault::CorruptFile { .. }))));
+        assert!(matches!(view.get(b"ca"), Err(Fault::Corrupt { remedy: Some(_), .. })));
+        assert!(matches!(
+            view.scan(Bound::Unbounded, Bound::Unbounded).next(),
+            Some(Err(Fault::Corrupt { remedy: Some(_), .. }))
+        ));
     }
     // To the flush, this is a collision of checksums.
     flush(&engine, &[("cb", large(1))]);
     assert!(engine.view().get(b"cb") == Ok(large(1)));
     fs::remove_file(file).expect("remove");
     let engine = restart(engine).expect("the other rows can be read");
-    assert!(engine.damage().is_some() && matches!(engine.view().get(b"ca"), Err(Fault::CorruptFile { .. })));
+    assert!(
+        engine.damage().is_some() && matches!(engine.view().get(b"ca"), Err(Fault::Corrupt { remedy: Some(_), .. }))
+    );
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn read_all(directory: &Path) -> Result<Rows, Fault> {
 
 fn check_refusal(fault: &Fault, file: &Path) {
     let text = fault.to_string();
-    assert!(matches!(fault, Fault::CorruptFile { .. }), "{file:?}: {text}");
+    assert!(matches!(fault, Fault::Corrupt { remedy: Some(_), .. }), "{file:?}: {text}");
     assert!(text.contains("empty data directory"), "no advice: {text}");
 }
 

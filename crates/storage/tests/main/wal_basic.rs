@@ -59,7 +59,10 @@ fn synced_records_are_recovered() {
         let disk = Arc::new(OsDisk::new(dir.path(), SyncMode::Durable));
         Wal::open(disk, IDENTITY, WalOptions { may_create, ..SMALL })
     };
-    assert!(matches!(open(false), Err(Fault::CorruptFile { .. })), "a lost log must not look like a new one");
+    assert!(
+        matches!(open(false), Err(Fault::Corrupt { remedy: Some(_), .. })),
+        "a lost log must not look like a new one"
+    );
     let (mut wal, recovered) = open(true).expect("create");
     assert!(recovered.groups().is_empty());
     let entries: Vec<Entry> = (1..=20).map(|index| entry(index, 3, 1000)).collect();
@@ -385,7 +388,8 @@ fn a_mark_beyond_the_log_resets_the_log() {
     for (group, at) in [(GROUP, 499), (GroupId(9), 1)] {
         let fault = recovered.group(&mut wal, group, mark(at, 3)).expect_err("a gap");
         assert!(
-            matches!(fault, Fault::CorruptFile { .. }) && fault.to_string().contains("empty data directory"),
+            matches!(fault, Fault::Corrupt { remedy: Some(_), .. })
+                && fault.to_string().contains("empty data directory"),
             "{fault}"
         );
     }

@@ -98,7 +98,7 @@ pub(super) fn step(
 fn load(store: &StagedStore) -> Result<(Option<Half>, Option<Half>), Fault> {
     let Some(row) = store.rows.get(keys::IMPORT_MERGE)? else { return Ok((None, None)) };
     let halves = codec::decode(row, "sources of a merge");
-    halves.map_err(|error| Fault::Corrupt { place: "row mimport/merge".into(), detail: error.to_string() })
+    halves.map_err(|error| Fault::corrupt("row mimport/merge", error.to_string()))
 }
 
 /// Writes changes that begin at the cursor of their source.

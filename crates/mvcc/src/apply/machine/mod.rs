@@ -358,8 +358,8 @@ impl Apply<'_> {
     /// Applies one log entry. With `want_outcome` the response is returned; without it, reads inside transactions are
     /// skipped. A response above [`limits::RESPONSE_BYTES_MAX`] becomes [`OutcomeResult::ResponseTooLarge`].
     pub fn command(&mut self, payload: &Bytes, want_outcome: bool) -> Result<Option<Outcome>, Fault> {
-        let command = Command::decode(payload.clone())
-            .map_err(|error| Fault::Corrupt { place: "log entry".into(), detail: error.to_string() })?;
+        let command =
+            Command::decode(payload.clone()).map_err(|error| Fault::corrupt("log entry", error.to_string()))?;
         self.execute(&command, want_outcome)
     }
 
@@ -477,7 +477,7 @@ impl Apply<'_> {
             "the entry {what}, but the store of group {group} is at {last}: revisions must ascend, up to \
              {REVISION_MAX}; if the other members keep running, replace this one"
         );
-        Fault::Corrupt { place: "log entry".into(), detail }
+        Fault::corrupt("log entry", detail)
     }
 
     /// Whatever does not fit into the budget is left out of the result.

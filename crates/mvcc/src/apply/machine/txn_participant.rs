@@ -212,7 +212,7 @@ impl Participant<'_> {
 
     /// Reads a row that the table lists.
     fn read<T>(&self, row_key: &[u8], decode: fn(Bytes) -> Result<T, DecodeError>) -> Result<T, Fault> {
-        let missing = || Fault::Corrupt { place: format!("row {}", row_key.escape_ascii()), detail: "missing".into() };
+        let missing = || Fault::corrupt(format!("row {}", row_key.escape_ascii()), "missing");
         decoded(row_key, self.store.rows.get(row_key)?.ok_or_else(missing)?, decode)
     }
 }
@@ -288,8 +288,7 @@ impl Store for Participant<'_> {
             let part = decoded(PREPARED, operations.clone(), Part::decode)?;
             return self.commit(&part, &decoded(COMMITTED, branch.clone(), Chosen::decode)?, revision);
         }
-        let corrupt =
-            |error: DecodeError| Fault::Corrupt { place: "a committed batch".into(), detail: error.to_string() };
+        let corrupt = |error: DecodeError| Fault::corrupt("a committed batch", error.to_string());
         let branches = Branches::decode(branch.clone()).map_err(corrupt)?;
         for (slot, part) in decode_batch(operations.clone()).map_err(corrupt)?.1 {
             if let Some(chosen) = branches.of(slot).map_err(corrupt)? {
@@ -319,7 +318,7 @@ fn write_chosen(writer: &mut Writer<'_>, part: &Part, chosen: &Chosen) -> Result
             Err(ReadError::Fault(fault)) => return Err(fault),
             Err(ReadError::Reject(reject)) => {
                 let detail = format!("a write that passed its checks at prepare was rejected at commit: {reject}");
-                return Err(Fault::Corrupt { place: "a committed transaction".into(), detail });
+                return Err(Fault::corrupt("a committed transaction", detail));
             }
         }
     }

@@ -181,7 +181,7 @@ pub(super) fn decoded<T>(
     decode: fn(Bytes) -> Result<T, base::DecodeError>,
 ) -> Result<T, Fault> {
     let place = || format!("row {}", row_key.escape_ascii());
-    decode(row).map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
+    decode(row).map_err(|error| Fault::corrupt(place(), error.to_string()))
 }
 
 fn visit(

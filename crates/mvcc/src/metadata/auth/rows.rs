@@ -38,7 +38,7 @@ pub(super) fn load(view: &dyn View) -> Result<Auth, Fault> {
         for found in view.scan(from, to) {
             let (row_key, row) = found?;
             let name = String::from_utf8(row_key[1..].to_vec())
-                .map_err(|error| Fault::Corrupt { place: format!("row {row_key:?}"), detail: error.to_string() })?;
+                .map_err(|error| Fault::corrupt(format!("row {row_key:?}"), error.to_string()))?;
             if is_user {
                 auth.users.insert(name, decoded(&row_key, row)?);
             } else {
@@ -58,7 +58,7 @@ fn encoded(value: &impl Code) -> Bytes {
 fn decoded<T: Code>(row_key: &[u8], row: Bytes) -> Result<T, Fault> {
     let value = Reader::versioned(row, VERSION, "version").and_then(|reader| reader.read_last("value"));
     let place = || format!("row {}", row_key.escape_ascii());
-    value.map_err(|error| Fault::Corrupt { place: place(), detail: error.to_string() })
+    value.map_err(|error| Fault::corrupt(place(), error.to_string()))
 }
 
 impl Code for User {

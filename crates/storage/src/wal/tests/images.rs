@@ -65,7 +65,7 @@ fn open_image(contents: &[u8]) -> Result<(MemDisk, Wal, crate::wal::RecoveredLog
 fn outcome(image: &Image, contents: &[u8], allowed: &[usize]) -> Result<Option<usize>, String> {
     let (disk, mut wal, recovered) = match open_image(contents) {
         Ok(opened) => opened,
-        Err(Fault::CorruptFile { place, remedy, .. })
+        Err(Fault::Corrupt { place, remedy: Some(remedy), .. })
             if place.contains("wal/") && remedy.contains("empty data directory") =>
         {
             return Ok(None);
@@ -177,7 +177,7 @@ fn read_stale_copy() -> Result<Loaded, Fault> {
 
 #[test]
 fn a_stale_record_in_the_place_of_a_newer_one_is_refused() {
-    assert!(matches!(read_stale_copy(), Err(Fault::CorruptFile { .. })));
+    assert!(matches!(read_stale_copy(), Err(Fault::Corrupt { remedy: Some(_), .. })));
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn read_rotten_record() -> Result<Loaded, Fault> {
 
 #[test]
 fn a_rotten_record_is_refused_when_it_is_read() {
-    assert!(matches!(read_rotten_record(), Err(Fault::CorruptFile { .. })));
+    assert!(matches!(read_rotten_record(), Err(Fault::Corrupt { remedy: Some(_), .. })));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_lost_or_misdirected_write_is_found_once_something_follows() {
             drop(wal);
             disk.crash_hard();
             match Wal::open(std::sync::Arc::new(disk), IDENTITY, SMALL) {
-                Err(Fault::CorruptFile { .. }) => refused += 1,
+                Err(Fault::Corrupt { remedy: Some(_), .. }) => refused += 1,
                 Err(other) => panic!("{other}"),
                 Ok((mut wal, recovered)) if wal.reader().damage().is_some() => {
                     assert_eq!(model.compare_damaged(&mut wal, &recovered), Ok(()), "write {nth}, {fault:?}");
@@ -315,7 +315,10 @@ fn a_missing_or_short_segment_is_refused() {
         let image = disk.fork();
         let contents = image.contents(&segment_name(number)).expect("segment");
         image.put(&segment_name(number), &contents[..contents.len() - 100]);
-        assert!(matches!(Wal::open(std::sync::Arc::new(image), IDENTITY, SMALL), Err(Fault::CorruptFile { .. })));
+        assert!(matches!(
+            Wal::open(std::sync::Arc::new(image), IDENTITY, SMALL),
+            Err(Fault::Corrupt { remedy: Some(_), .. })
+        ));
     }
 }
 
