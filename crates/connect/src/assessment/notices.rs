@@ -12,6 +12,7 @@ use bytesize::ByteSize;
 use tls::certificate::date;
 
 use super::alarms::{self, Alarm};
+use super::server_text::ServerText;
 use super::{Diagnosis, Finding, fence_advice, lost_partition_remedy, numbers};
 use crate::output::{abridged, key_name};
 use crate::server_error::ServerError;
@@ -166,10 +167,8 @@ impl<'a> Diagnosis<'a> {
             }
             Finding::NumbersRunningOut(used) => numbers::describe(*used),
             Finding::PlacementWaiting(reason) => {
-                format!(
-                    "placement is waiting: {}",
-                    with_names(reason, self.names.keys().map(|id| (*id, self.name(*id))))
-                )
+                let reason = ServerText::parse(reason, |id| self.names.contains_key(&id));
+                format!("placement is waiting: {}", reason.render(|id| self.name(id)))
             }
             Finding::Learner(id, lag) => format!("{} is a learner, {lag} entries behind", self.name(*id)),
             Finding::CatchingUp(id, lag) => format!("{} is catching up, {lag} entries behind", self.name(*id)),
@@ -239,16 +238,6 @@ impl<'a> Diagnosis<'a> {
     }
 }
 
-/// A sentence of the server, with names in place of the IDs of nodes.
-pub fn with_names(text: &str, names: impl Iterator<Item = (u64, String)>) -> String {
-    names.fold(text.to_owned(), |text, (id, name)| {
-        // A name such as `node2` already says what it names.
-        let named = if name.starts_with("node") { name } else { format!("node {name}") };
-        let replace = |text: String, end| text.replace(&format!("node {id:x}{end}"), &format!("{named}{end}"));
-        [" ", ":"].into_iter().fold(text, replace)
-    })
-}
-
 /// Why the last attempt at a split or merge has failed, and what to do if it is not repeated.
 pub fn growth_failure(growth: &PartitionGrowth) -> String {
     let PartitionGrowth { goal, source, failures, merged_with, last_error: reason, .. } = growth;
@@ -269,16 +258,4 @@ pub fn growth_failure(growth: &PartitionGrowth) -> String {
 fn long_wait(LongWait { partition, key, wait_ms }: &LongWait) -> String {
     let key = if key.is_empty() { String::new() } else { format!(" on key {}", key_name(key)) };
     format!("a request has waited {:.1} s for transactions{key} in partition {partition}", *wait_ms as f64 / 1000.0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_does_not_double_the_word_node() {
-        let check = |name: &str| with_names("node a1 does not respond", [(0xa1, name.to_owned())].into_iter());
-        assert_eq!(check("node2"), "node2 does not respond");
-        assert_eq!(check("two"), "node two does not respond");
-    }
 }

@@ -10,7 +10,7 @@ use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{
     AvailabilityRequest, ListNodesRequest, ListNodesResponse, Node, PartitionPlacement, PlacementSettings, ReplicaMove,
 };
-use connect::assessment::{lost_partition_remedy, with_names};
+use connect::assessment::{ServerText, lost_partition_remedy};
 use connect::client::Kind;
 use connect::server_error::ServerError;
 use connect::{Client, Failure};
@@ -93,11 +93,11 @@ impl Listing {
     /// Why pending work does not proceed, with names in place of the IDs of nodes.
     pub fn obstacle(&self) -> Option<String> {
         let waiting = &self.response.waiting;
-        (!waiting.is_empty()).then(|| self.with_names(&printable(waiting)))
+        (!waiting.is_empty()).then(|| self.parse(&printable(waiting)).render(|id| self.name(id)))
     }
 
-    fn with_names(&self, text: &str) -> String {
-        with_names(text, self.response.nodes.iter().map(|node| (node.id, self.name(node.id))))
+    fn parse<'a>(&self, text: &'a str) -> ServerText<'a> {
+        ServerText::parse(text, |id| self.node(id).is_some())
     }
 
     /// Names the nodes in a refusal: in place on a terminal, and otherwise on further lines, which scripts ignore.
@@ -106,11 +106,11 @@ impl Listing {
             return failure;
         }
         failure.map_text(|text| {
+            let parsed = self.parse(&text);
             if std::io::stderr().is_terminal() {
-                return self.with_names(&text);
+                return parsed.render(|id| self.name(id));
             }
-            let named =
-                self.response.nodes.iter().filter(|it| !it.name.is_empty() && text.contains(&format!(" {:x}", it.id)));
+            let named = self.response.nodes.iter().filter(|it| !it.name.is_empty() && parsed.mentions(it.id));
             let lines: String = named.map(|node| format!("\nnode {:x} is {}", node.id, self.name(node.id))).collect();
             text + &lines
         })
