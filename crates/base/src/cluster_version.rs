@@ -111,6 +111,7 @@ impl ClusterVersion {
     /// Every node compresses the snapshots that it receives, and reports the size of its replicas on disk.
     pub const DISK_SIZES: Self = Self(6);
     /// Values count towards the limit of a delete only with `prev_kv`, and may be copied to history ahead of it.
+    /// Holders withhold them from a watch until it has reserved memory.
     pub const LARGE_DELETES: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.

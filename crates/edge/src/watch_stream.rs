@@ -348,7 +348,7 @@ impl WatchStream {
 }
 
 impl Stream for WatchStream {
-    type Item = Result<pb::WatchResponse, Status>;
+    type Item = Result<(pb::WatchResponse, Option<PagePermit>), Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.has_ended {
@@ -356,7 +356,11 @@ impl Stream for WatchStream {
         }
         let response = ready!(self.poll(task));
         self.has_ended = response.is_err();
-        Poll::Ready(Some(response))
+        Poll::Ready(Some(response.map(|response| {
+            let memory =
+                self.local.as_mut().and_then(|local| PagePermit::for_response(&mut local.page_permit, &response));
+            (response, memory)
+        })))
     }
 }
 
@@ -370,7 +374,7 @@ impl Local {
 
     fn start_read(&mut self, edge: &Arc<EdgeState>, read: PageRead) {
         let (edge, hub, watcher) = (Arc::clone(edge), Arc::clone(&self.hub), read.watcher);
-        let reading = async move { edge.permits.read_page(|| read_copy(&edge, Arc::clone(&hub), read.clone())).await };
+        let reading = async move { edge.permits.read_page(&read, read_copy(&edge, hub, read.clone())).await };
         // On its own task, because the stream of a slow client is not polled, and would keep its turn to read.
         let task = AbortOnDropHandle::new(tokio::spawn(self.requester.clone().scope(reading)));
         self.read = Some(Box::pin(async move { (watcher, task.await.unwrap_or_else(|_| Err(errors::stopped()))) }));

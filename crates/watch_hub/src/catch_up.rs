@@ -65,6 +65,7 @@ impl Hub {
         match page {
             Ok(page) => {
                 state.next = page.next;
+                state.withheld_bytes = page.withheld_bytes;
                 if planted(Defect::WatchHistoryTwice) {
                     state.next = page.next.min(Revision(self.feeds.of(&state.source).recent.current().0 + 1));
                 }
@@ -92,11 +93,12 @@ impl Hub {
     /// Sends what is pending for a watcher that keeps up, as much as fits.
     fn send_pending(&mut self, watcher: WatcherId, left: &mut usize) -> Option<Next> {
         let state = self.watchers.get_mut(&watcher)?;
-        let Mode::Current(pending) = &mut state.mode else { return None };
-        let first = *pending.front()?;
+        let first = state.next_pending()?;
+        let budget = self.config.budget;
         let recent = &self.feeds.of(&state.source).recent;
-        if first < recent.first() {
-            // The pending changes were evicted from memory.
+        let change_at = |revision| recent.get(revision).expect("a pending revision is among the recent ones");
+        let is_evicted = first < recent.first();
+        if is_evicted || state.needs_reservation(change_at(first), budget) {
             self.put_behind(watcher, first);
             return None;
         }
@@ -107,12 +109,13 @@ impl Hub {
             self.queue(watcher);
             return None;
         }
+        let Mode::Current(pending) = &mut state.mode else { return None };
         let mut pending = std::mem::take(pending);
-        let budget = self.config.budget;
         let (mut events, mut bytes, mut last) = (Vec::new(), 0, first);
         while events.len() < budget.events_max && bytes < budget.bytes_max {
-            let Some(revision) = pending.pop_front_if(|revision| *revision <= until) else { break };
-            let change = recent.get(revision).expect("a pending revision is among the recent ones");
+            let may_send = |revision| revision <= until && !state.needs_reservation(change_at(revision), budget);
+            let Some(revision) = pending.pop_front_if(|revision| may_send(*revision)) else { break };
+            let change = change_at(revision);
             self.counts.pending -= 1;
             last = revision;
             let before = events.len();
@@ -143,7 +146,11 @@ impl Hub {
         let (budget, current) = (self.config.budget, recent.current());
         let (mut events, mut bytes, mut reached) = (Vec::new(), 0, current);
         for change in recent.from(state.next) {
-            if *left == 0 || events.len() >= budget.events_max || bytes >= budget.bytes_max {
+            let needs_reservation = state.needs_reservation(change, budget);
+            if needs_reservation {
+                state.history_until = change.revision;
+            }
+            if needs_reservation || *left == 0 || events.len() >= budget.events_max || bytes >= budget.bytes_max {
                 reached = Revision(change.revision.0 - 1);
                 break;
             }
@@ -184,7 +191,8 @@ impl Hub {
         let query = EventQuery { span: state.span.clone(), from: state.next, prev_kv: state.prev_kv };
         let (source, until) =
             (state.source.clone(), self.feeds.of(&state.source).recent.current().max(state.history_until));
-        Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget }))
+        let reserved_bytes = state.withheld_bytes.take();
+        Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget, reserved_bytes }))
     }
 }
 

@@ -207,14 +207,29 @@ pub struct PageRead {
     pub query: EventQuery,
     /// The size of the page.
     pub budget: EventBudget,
+    /// What the previous page has [withheld](EventPage::withheld_bytes). The host must reserve this much memory before
+    /// it reads, or report the page as [too large](Self::too_large).
+    pub reserved_bytes: Option<usize>,
 }
 
 impl PageRead {
+    /// The values that one revision of the page may delete.
+    #[must_use]
+    pub fn deleted_bytes_max(&self) -> usize {
+        self.reserved_bytes.unwrap_or(unreserved_bytes_max(self.budget))
+    }
+
+    /// The floor to report if the deleted values fit no response. As after a compaction, the client must list again.
+    #[must_use]
+    pub const fn too_large(&self) -> Revision {
+        Revision(self.query.from.0 + 1)
+    }
+
     /// A page that covers no revision, for a source that is being split. The hub requests the page again, from the
     /// source that the watch has by then.
     #[must_use]
     pub const fn postponed(&self) -> EventPage {
-        EventPage { changes: Vec::new(), next: self.query.from, current: self.until }
+        EventPage::empty(self.query.from, self.until)
     }
 
     /// Reads the page from the stores of its source, or finds the floor below which the history is compacted. The page
@@ -246,12 +261,20 @@ impl PageRead {
 
     /// Reads the page, or finds the floor below which the history is compacted.
     fn read(&self, view: &dyn View, cache: &EventCache) -> Result<Result<EventPage, Revision>, ReadError> {
-        match cache.events(self.source.partitions().unwrap_or_default(), view, &self.query, self.budget) {
+        let partitions = self.source.partitions().unwrap_or_default();
+        match cache.events(partitions, view, &self.query, self.budget, self.deleted_bytes_max()) {
             Err(ReadError::Reject(Reject::Compacted)) => Ok(Err(mvcc::state(view)?.compacted)),
-            // The previous values of a delete fit no response. As after a compaction, the client must list again.
-            Err(ReadError::Reject(Reject::TooMuchToRead)) => Ok(Err(Revision(self.query.from.0 + 1))),
+            Err(ReadError::Reject(Reject::TooMuchToRead)) => {
+                let bytes = cache.deleted_bytes(partitions, view, &self.query)?;
+                Ok(Ok(EventPage { withheld_bytes: Some(bytes), ..self.postponed() }))
+            }
             Err(ReadError::Reject(Reject::Moved)) => Ok(Ok(self.postponed())),
             page => page.map(Ok),
         }
     }
+}
+
+/// The deleted values of one revision that a watch may receive without a reservation: 1 MiB in a server.
+const fn unreserved_bytes_max(page: EventBudget) -> usize {
+    page.bytes_max.saturating_mul(8)
 }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use base::Revision;
-use mvcc::{Change, Event, EventKind, Span};
+use mvcc::{Change, Event, EventBudget, EventKind, Span};
 
 use super::feed::Source;
 use super::{Create, StreamId};
@@ -28,8 +28,10 @@ pub(crate) struct Watcher {
     pub(crate) start: Revision,
     /// The first revision that may be sent.
     pub(crate) next: Revision,
-    /// Up to this revision, the hub's recent changes may lack its keys.
+    /// Up to this revision, the hub's recent changes may lack its keys, or be too large for it.
     pub(crate) history_until: Revision,
+    /// The memory that its next page of history needs for a large delete.
+    pub(crate) withheld_bytes: Option<usize>,
     pub(crate) mode: Mode,
     /// Whether it is in its stream's queue.
     pub(crate) queued: bool,
@@ -68,6 +70,7 @@ impl Watcher {
             start: if create.start.0 == 0 { Revision(next.0 - 1) } else { create.start },
             next,
             history_until: Revision(0),
+            withheld_bytes: None,
             mode: Mode::Current(VecDeque::new()),
             queued: false,
         }
@@ -101,6 +104,17 @@ impl Watcher {
             kv: event.kv.clone(),
             prev_kv: if self.prev_kv { event.prev_kv.clone() } else { None },
         })
+    }
+
+    /// Whether it must read this change from history, to reserve memory for its deleted values. The recent changes are
+    /// shared, but each stream encodes a copy. A single value may have any size.
+    pub(crate) fn needs_reservation(&self, change: &Change, page: EventBudget) -> bool {
+        if !self.prev_kv || self.skip_deletes {
+            return false;
+        }
+        let deletes =
+            change.events.iter().filter(|event| event.kind == EventKind::Delete && self.span.contains(&event.kv.key));
+        deletes.filter_map(Event::deleted_value_bytes).skip(1).sum::<usize>() > crate::unreserved_bytes_max(page)
     }
 
     /// The first revision that waits for it, if it keeps up.

@@ -11,8 +11,10 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::TryStreamExt as _;
 use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame};
+use member::request::PagePermit;
 use member::shared::deliveries::{Deliveries, STALL_TIMEOUT};
 use member::shared::requester::Requester;
 use prost::Message;
@@ -31,10 +33,20 @@ const TURN_BYTES: usize = 256 * 1024;
 pub fn response<S, M>(messages: S) -> http::Response<tonic::body::Body>
 where
     S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
+    M: Message + 'static,
+{
+    response_with_memory(messages.map_ok(|message| (message, None)))
+}
+
+/// Like [`response`], for messages that may hold reserved memory until the connection has written them.
+pub(super) fn response_with_memory<S, M>(messages: S) -> http::Response<tonic::body::Body>
+where
+    S: Stream<Item = Result<(M, Option<PagePermit>), Status>> + Send + Unpin + 'static,
     M: Message,
 {
     let deliveries = Requester::current().deliveries().cloned().map(Waiter::new);
-    let body = StreamedBody { messages, deliveries, permit: Weak::new(), turn_bytes: 0, has_ended: false };
+    let body =
+        StreamedBody { messages, deliveries, permit: Weak::new(), turn_bytes: 0, memory: None, has_ended: false };
     let mut response = http::Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
@@ -44,7 +56,7 @@ where
 pub fn respond<S, M>(handled: tonic::Response<S>) -> http::Response<tonic::body::Body>
 where
     S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
-    M: Message,
+    M: Message + 'static,
 {
     let (metadata, messages, extensions) = handled.into_parts();
     let mut response = response(messages);
@@ -60,6 +72,8 @@ struct StreamedBody<S> {
     permit: Weak<OwnedSemaphorePermit>,
     /// Sent with that permit.
     turn_bytes: usize,
+    /// That of the last message. HTTP/1.1 and WebSockets copy a message, but poll again only when it has been sent.
+    memory: Option<PagePermit>,
     has_ended: bool,
 }
 
@@ -94,6 +108,7 @@ impl Waiter {
 struct UnsentMessage {
     bytes: Bytes,
     _permit: Option<Arc<OwnedSemaphorePermit>>,
+    _memory: Option<PagePermit>,
 }
 
 impl AsRef<[u8]> for UnsentMessage {
@@ -104,7 +119,7 @@ impl AsRef<[u8]> for UnsentMessage {
 
 impl<S, M> Body for StreamedBody<S>
 where
-    S: Stream<Item = Result<M, Status>> + Unpin,
+    S: Stream<Item = Result<(M, Option<PagePermit>), Status>> + Unpin,
     M: Message,
 {
     type Data = Bytes;
@@ -114,6 +129,7 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        self.memory = None;
         if self.has_ended {
             return Poll::Ready(None);
         }
@@ -127,10 +143,13 @@ where
         };
         let message = ready!(Pin::new(&mut self.messages).poll_next(context));
         self.permit = permit.as_ref().map(Arc::downgrade).unwrap_or_default();
-        let status = match message.unwrap_or_else(|| Err(Status::ok(""))).and_then(|message| framed(&message)) {
-            Ok(bytes) => {
+        let message = message.unwrap_or_else(|| Err(Status::ok("")));
+        let status = match message.and_then(|(message, memory)| Ok((framed(&message)?, memory))) {
+            Ok((bytes, memory)) => {
                 self.turn_bytes += bytes.len();
-                return Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(UnsentMessage { bytes, _permit: permit })))));
+                self.memory.clone_from(&memory);
+                let unsent = UnsentMessage { bytes, _permit: permit, _memory: memory };
+                return Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(unsent)))));
             }
             Err(status) => status,
         };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchRequest, WatchResponse};
 use futures_util::stream::{self, Stream, StreamExt as _};
+use member::request::PagePermit;
 use tonic::codec::{BufferSettings, CompressionEncoding};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -29,7 +30,7 @@ pub async fn respond<S>(
     open: impl FnOnce(WatchRequests) -> Result<S, Status>,
 ) -> Result<http::Response<tonic::body::Body>, Status>
 where
-    S: Stream<Item = Result<WatchResponse, Status>> + Send + Unpin + 'static,
+    S: Stream<Item = Result<(WatchResponse, Option<PagePermit>), Status>> + Send + Unpin + 'static,
 {
     // Requests are small and few, and each stream keeps a buffer.
     let decoder = ProstCodec::<WatchResponse, _>::raw_decoder(BufferSettings::new(512, 0));
@@ -39,5 +40,5 @@ where
     let creates = matches!(request, Ok(Some(Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(_)) }))));
     let mut responses = open(requests)?;
     let first = if creates { responses.next().await } else { None };
-    Ok(streaming::response(stream::iter(first).chain(responses)))
+    Ok(streaming::response_with_memory(stream::iter(first).chain(responses)))
 }

@@ -25,6 +25,8 @@ use super::{PREFIX_BYTES, encode, metadata, status};
 
 /// A large body is passed to the connection in slices of this size, because the connection copies what it is given.
 const SLICE_BYTES: usize = 64 * 1024;
+/// A message of a stream above this size may own a [`PagePermit`](member::request::PagePermit).
+const LARGE_MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// The response to a call, for HTTP or a WebSocket.
 pub(super) struct Reply {
@@ -98,6 +100,18 @@ impl Reply {
     }
 }
 
+/// Keeps a message, and thus its reserved memory, for as long as the connection has its JSON.
+struct LargeLine {
+    json: Vec<u8>,
+    _message: Bytes,
+}
+
+impl AsRef<[u8]> for LargeLine {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
+    }
+}
+
 /// The messages of a gRPC response.
 struct Responses {
     body: Body,
@@ -145,6 +159,9 @@ impl Responses {
             encode::message(&route.response, &message, &mut json)
                 .map_err(|error| Status::internal(format!("sinew: cannot convert the response to JSON: {error}")))?;
             json.extend_from_slice(after.as_bytes());
+            if route.sends_many && bytes > LARGE_MESSAGE_BYTES {
+                return Ok(Some(Bytes::from_owner(LargeLine { json, _message: message })));
+            }
             Ok(Some(json.into()))
         };
         self.workers.run(bytes, convert).await

@@ -97,7 +97,7 @@ pub(crate) struct WatchStream {
     /// The client has closed its sending side, but still receives.
     is_input_closed: bool,
     read: Option<PendingPage>,
-    /// The memory of the last page, until it has been sent.
+    /// The memory of the last page, until its response takes it.
     page_permit: Option<PagePermit>,
     verdict: Option<PendingVerdict>,
     /// The generation of users and roles that the watches were last authorized against.
@@ -237,7 +237,7 @@ impl WatchStream {
         let service = Arc::clone(&self.service);
         self.service.state.metrics.watch_history_reads.add(1);
         let reading = self.context.requester.clone().scope(async move {
-            let page = service.blocking.read_page(|| service.page(&read)).await;
+            let page = service.blocking.read_page(&read, service.page(&read)).await;
             if matches!(&page, Ok((Ok(page), _)) if *page == read.postponed()) {
                 tokio::time::sleep(POSTPONED_BACKOFF).await;
             }
@@ -287,7 +287,7 @@ impl WatchStream {
 }
 
 impl Stream for WatchStream {
-    type Item = Result<pb::WatchResponse, Status>;
+    type Item = Result<(pb::WatchResponse, Option<PagePermit>), Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.has_ended {
@@ -305,6 +305,10 @@ impl Stream for WatchStream {
                     self.pause = charges.pay(|| response.encoded_len());
                 }
             }
+            let response = response.map(|response| {
+                let memory = PagePermit::for_response(&mut self.page_permit, &response);
+                (response, memory)
+            });
             Some(response.map_err(|error| self.service.state.read_error(error).into()))
         })
     }

@@ -215,4 +215,8 @@ impl Host for ServerHost<'_> {
     fn checks_permissions(&self) -> bool {
         self.member.checks_permissions()
     }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.member.cluster_version()
+    }
 }

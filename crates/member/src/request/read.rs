@@ -340,7 +340,7 @@ impl Reader {
     async fn remote_history(&self, query: &EventQuery, budget: EventBudget) -> Result<EventPage, Error> {
         let current = self.host(None).read_barrier(Vec::new()).await?;
         if query.from > current {
-            return Ok(EventPage { changes: Vec::new(), next: query.from, current });
+            return Ok(EventPage::empty(query.from, current));
         }
         let partitions =
             self.state.stores.routing.groups(&self.state.stores.routing.get().reach_of(&query.span, query.from));

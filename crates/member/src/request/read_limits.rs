@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use base::limits::{DELETE_HELD_BYTES_MAX, WATCH_HISTORY_READS_MAX, WATCH_RESPONSE_BYTES};
-use mvcc::{Chunk, Event, ListCounts, ResponseLimit, ScanLimit, View};
+use base::limits::{WATCH_HISTORY_READS_MAX, WATCH_RESPONSE_BYTES};
+use mvcc::{Chunk, ListCounts, ResponseLimit, ScanLimit, View};
 use node::read::ReadView;
 use node::remote::feed::Page;
-use tokio_util::task::AbortOnDropHandle;
+use watch_hub::PageRead;
 
+use super::page_permit::{OverduePages, PagePermit};
 use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
 use crate::memory::{large_pages_bytes_max, read_ahead_bytes_max, response_bytes_max, responses_bytes_max};
@@ -37,25 +38,6 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 const UNRESERVED_BYTES: usize = 1024 * 1024;
 /// The waiting requests of a client are refused if none of them has got a permit for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a [`PagePermit`] lasts. A watch stream is not reset if its client stops reading, and must not make other
-/// reads reach their [`STALL_TIMEOUT`].
-const PAGE_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The share of the budget for responses that a page of history holds for the previous values of a large delete. A
-/// watch stream drops it once it has sent the page.
-pub struct PagePermit {
-    _holder: AbortOnDropHandle<()>,
-}
-
-impl PagePermit {
-    fn new(permit: Permit) -> Self {
-        let holder = tokio::spawn(async move {
-            tokio::time::sleep(PAGE_PERMIT_TIMEOUT).await;
-            drop(permit);
-        });
-        Self { _holder: AbortOnDropHandle::new(holder) }
-    }
-}
 
 /// The memory of a response that is being read.
 pub(crate) struct Reservation {
@@ -138,6 +120,7 @@ pub struct ReadPermits {
     waiting_responses: FairQueue,
     /// Likewise, for the large pages of remote lists and snapshots.
     large_pages: FairQueue,
+    overdue_pages: OverduePages,
     /// The bytes of all rows that these reads have scanned.
     scanned_bytes: Arc<AtomicU64>,
 }
@@ -202,6 +185,7 @@ impl ReadPermits {
             streams: FairQueue::following(streams),
             waiting_responses: FairQueue::following(responses),
             large_pages: FairQueue::following(large_pages),
+            overdue_pages: OverduePages::default(),
             scanned_bytes: Arc::default(),
         }
     }
@@ -267,26 +251,31 @@ impl ReadPermits {
         run(permit, Arc::default(), read).await
     }
 
-    /// Reads a page of history for a watch. If it has the previous values of a large delete and there is no memory for
-    /// them, the watch drops it, waits without a timeout, and reads it again.
-    pub async fn read_page<F: Future<Output = Result<Page, Error>>>(
+    /// Runs `reading`, which reads this page of history for a watch. If the page has the values of a large delete, the
+    /// watch first waits for their memory, without a timeout. It is cancelled if they exceed a response, or what slow
+    /// clients have left.
+    pub async fn read_page(
         &self,
-        read: impl Fn() -> F,
+        read: &PageRead,
+        reading: impl Future<Output = Result<Page, Error>>,
     ) -> Result<(Page, Option<PagePermit>), Error> {
-        let page = read().await?;
-        let bytes = deleted_value_bytes(&page);
-        if bytes <= DELETE_HELD_BYTES_MAX {
-            return Ok((page, None));
+        let bytes = read.reserved_bytes.unwrap_or(0);
+        if bytes <= UNRESERVED_BYTES {
+            return Ok((reading.await?, None));
+        }
+        if bytes > response_bytes_max() {
+            return Ok((Err(read.too_large()), None));
         }
         let requester = Requester::current();
-        if let Some(permit) = self.large_responses.try_acquire(&requester, units(bytes)) {
-            return Ok((page, Some(PagePermit::new(permit))));
-        }
-        drop(page);
         let permit = self.large_responses.acquire(&requester, units(bytes), None).await.ok_or_else(errors::stopped)?;
+        if self.overdue_pages.bytes() + bytes > responses_bytes_max() {
+            return Ok((Err(read.too_large()), None));
+        }
         // Its time runs during the read, which may wait for an unavailable partition.
-        let permit = PagePermit::new(permit);
-        Ok((read().await?, Some(permit)))
+        let permit = PagePermit::new(permit, &self.overdue_pages);
+        let page = reading.await?;
+        let has_changes = page.as_ref().is_ok_and(|page| !page.changes.is_empty());
+        Ok((page, has_changes.then_some(permit)))
     }
 
     /// A permit to fetch a page of history from holders. It is awaited without a timeout.
@@ -352,11 +341,6 @@ async fn run<T: Send + 'static>(
     };
     let found = tokio::task::spawn_blocking(read).await.map_err(|_| errors::stopped())?;
     Ok(found.expect("a read is not cancelled while it is awaited"))
-}
-
-fn deleted_value_bytes(page: &Page) -> usize {
-    let Ok(page) = page else { return 0 };
-    page.changes.iter().flat_map(|change| &change.events).filter_map(Event::deleted_value_bytes).sum()
 }
 
 struct CancelOnDrop(Arc<AtomicBool>);

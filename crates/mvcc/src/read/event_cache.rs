@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Fault, GroupId, Revision, limits};
@@ -32,7 +33,7 @@ const BLOCK_OVERHEAD_BYTES: usize = 512;
 #[derive(Debug)]
 pub struct EventCache {
     blocks: Mutex<Blocks>,
-    deleted_bytes_max: fn() -> usize,
+    response_bytes_max: fn() -> usize,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +61,8 @@ struct Entry {
     kind: EventKind,
     replaced: i64,
     key: Range<usize>,
+    /// The size of the value that it deletes, or 0 until that has been measured.
+    deleted_bytes: AtomicU32,
 }
 
 impl Default for EventCache {
@@ -69,27 +72,33 @@ impl Default for EventCache {
 }
 
 impl EventCache {
-    /// An empty cache. `deleted_bytes_max` returns the present limit for the previous values that the deletes of one
-    /// revision have in a page; see [`events_where`](crate::read::history::events_where).
+    /// An empty cache. `response_bytes_max` returns the member's present limit for a response.
     #[must_use]
-    pub fn new(deleted_bytes_max: fn() -> usize) -> Self {
-        Self { blocks: Mutex::default(), deleted_bytes_max }
+    pub fn new(response_bytes_max: fn() -> usize) -> Self {
+        Self { blocks: Mutex::default(), response_bytes_max }
+    }
+
+    /// No watch can receive more deleted values of one revision than this.
+    pub fn response_bytes_max(&self) -> usize {
+        (self.response_bytes_max)()
     }
 
     /// Like [`events`](crate::events), but a page also continues through cached events, of which only those that it
     /// returns count against the budget. `partitions` identifies what `view` shows; an empty list is the whole cluster.
+    /// For `deleted_bytes_max`, see [`events_where`](crate::read::history::events_where).
     pub fn events(
         &self,
         partitions: &[GroupId],
         view: &dyn View,
         query: &EventQuery,
         budget: EventBudget,
+        deleted_bytes_max: usize,
     ) -> Result<EventPage, ReadError> {
         let (state, partitions) = (readable_state(view, query)?, Arc::from(partitions));
-        let mut page = EventPage { changes: Vec::new(), next: query.from, current: state.revision };
+        let mut page = EventPage::empty(query.from, state.revision);
         let is_full = |events, bytes| events >= budget.events_max.max(1) || bytes >= budget.bytes_max.max(1);
         let (mut events, mut bytes, mut has_read) = (0, 0, false);
-        let mut deleted = DeletedValues::new((self.deleted_bytes_max)());
+        let mut deleted = DeletedValues::new(deleted_bytes_max);
         while page.next <= state.revision && !is_full(events, bytes) {
             let start = (Arc::clone(&partitions), page.next);
             let block = match self.find(&start) {
@@ -108,8 +117,7 @@ impl EventCache {
                 if is_full(events, bytes) && page.changes.last().is_some_and(|last| last.revision < entry.revision) {
                     return Ok(EventPage { next: entry.revision, ..page });
                 }
-                let row = EventRow { kind: entry.kind, replaced: entry.replaced, key: Bytes::copy_from_slice(key) };
-                let event = complete(view, entry.revision, row, query.prev_kv, state.compacted)?;
+                let event = complete(view, entry.revision, entry.row(key), query.prev_kv, state.compacted)?;
                 if !deleted.admit(&event) {
                     return end_before(page, query, entry.revision);
                 }
@@ -119,6 +127,41 @@ impl EventCache {
             page.next = block.next.min(state.revision_after());
         }
         Ok(page)
+    }
+
+    /// The size of the values that revision `query.from` deletes, which `view` must have reached. This holds one value
+    /// at a time, stops above [`Self::response_bytes_max`], and remembers the sizes for other watches.
+    pub fn deleted_bytes(
+        &self,
+        partitions: &[GroupId],
+        view: &dyn View,
+        query: &EventQuery,
+    ) -> Result<usize, ReadError> {
+        let state = readable_state(view, query)?;
+        let start = (Arc::from(partitions), query.from);
+        let block = match self.find(&start) {
+            Some(block) => block,
+            None => self.insert(start, Block::read(view, query.from, state.revision, 1)?),
+        };
+        let bytes_max = self.response_bytes_max();
+        let mut total = 0;
+        for entry in block.between(query.from, query.from) {
+            let key = &block.keys[entry.key.clone()];
+            if entry.kind != EventKind::Delete || !query.span.contains(key) {
+                continue;
+            }
+            let mut bytes = entry.deleted_bytes.load(Ordering::Relaxed) as usize;
+            if bytes == 0 {
+                let event = complete(view, entry.revision, entry.row(key), true, state.compacted)?;
+                bytes = event.deleted_value_bytes().unwrap_or(0);
+                entry.deleted_bytes.store(bytes as u32, Ordering::Relaxed);
+            }
+            total += bytes;
+            if total > bytes_max {
+                break;
+            }
+        }
+        Ok(total)
     }
 
     /// A block that covers this revision of these partitions.
@@ -151,6 +194,12 @@ impl EventCache {
     }
 }
 
+impl Entry {
+    fn row(&self, key: &[u8]) -> EventRow {
+        EventRow { kind: self.kind, replaced: self.replaced, key: Bytes::copy_from_slice(key) }
+    }
+}
+
 impl Block {
     /// Reads whole revisions from `first` through `last`, until it has `events_max` events.
     fn read(view: &dyn View, first: Revision, last: Revision, events_max: usize) -> Result<Self, Fault> {
@@ -165,7 +214,13 @@ impl Block {
             }
             let (EventRow { kind, replaced, key }, start) = (rows::read_event(&row)?, block.keys.len());
             block.keys.extend_from_slice(&key);
-            block.events.push(Entry { revision, kind, replaced, key: start..block.keys.len() });
+            block.events.push(Entry {
+                revision,
+                kind,
+                replaced,
+                key: start..block.keys.len(),
+                deleted_bytes: AtomicU32::new(0),
+            });
         }
         block.events.shrink_to_fit();
         block.keys.shrink_to_fit();

@@ -88,6 +88,16 @@ pub struct EventPage {
     pub next: Revision,
     /// The current revision; the page is the last one when `next` is above it.
     pub current: Revision,
+    /// The size of the values that revision `next` deletes, if the reader must first reserve memory for them.
+    pub withheld_bytes: Option<usize>,
+}
+
+impl EventPage {
+    /// A page without changes.
+    #[must_use]
+    pub const fn empty(next: Revision, current: Revision) -> Self {
+        Self { changes: Vec::new(), next, current, withheld_bytes: None }
+    }
 }
 
 /// The events from `query.from` on. Starting at the floor is allowed, below it is [`Reject::Compacted`].
@@ -107,8 +117,7 @@ pub fn events_where(
     is_wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<EventPage, ReadError> {
     let state = readable_state(view, query)?;
-    let mut page =
-        EventPage { changes: Vec::new(), next: query.from.max(state.revision_after()), current: state.revision };
+    let mut page = EventPage::empty(query.from.max(state.revision_after()), state.revision);
     if query.from > state.revision {
         return Ok(page);
     }

@@ -201,7 +201,7 @@ fn catch_up(cluster: &Cluster, watches: usize) -> (usize, usize) {
         (0..watches).map(|watch| (watch, query(watch), Vec::new())).collect();
     while let Some((watch, rest, mut changes)) = behind.pop_front() {
         let budget = EventBudget { events_max: 100, bytes_max: 1000 };
-        let page = cache.events(&[], &cluster.view(&cost), &rest, budget).unwrap();
+        let page = cache.events(&[], &cluster.view(&cost), &rest, budget, usize::MAX).unwrap();
         changes.extend(page.changes);
         pages += 1;
         if page.next <= page.current {
@@ -237,7 +237,7 @@ fn cached_events_never_change_what_a_page_covers() {
         let view = || Joined::new(vec![cluster.groups[0].engine.view()], until).unwrap();
         let query = EventQuery { span: Span::Range(name(key).into(), name(key + 5).into()), from, prev_kv: true };
         let budget = EventBudget { events_max: random.below(5) as usize, bytes_max: random.below(60) as usize };
-        let page = cache.events(&[], &view(), &query, budget).unwrap();
+        let page = cache.events(&[], &view(), &query, budget, usize::MAX).unwrap();
         let all = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
         let mut expected = mvcc::events(&view(), &query, all).unwrap();
         assert!(page.next <= expected.next && (page.next > from || from > until), "{page:?} for {query:?}");

@@ -31,6 +31,7 @@ pub fn large_page(call: &Call) -> Option<LargePage> {
     match call.service {
         Service::Read => read::large_page(&call.body),
         Service::Snapshot => snapshot::large_page(&call.body),
-        Service::Write | Service::Feed | Service::Inspect | Service::Procedure | Service::Split => None,
+        Service::Feed => feed::large_page(&call.body),
+        Service::Write | Service::Inspect | Service::Procedure | Service::Split => None,
     }
 }

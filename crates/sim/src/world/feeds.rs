@@ -51,6 +51,10 @@ impl feed::Host for SimHost {
     fn checks_permissions(&self) -> bool {
         false
     }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.reads.cluster_version.get()
+    }
 }
 
 /// A running machine as a holder.

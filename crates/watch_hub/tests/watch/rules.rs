@@ -140,7 +140,7 @@ fn events_read_for_a_watch_that_ends_are_not_sent() {
     assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. })));
     let Next::Read(PageRead { watcher, .. }) = hub.next(STREAM) else { panic!("history is to be read") };
     let change = Change { revision: Revision(7), events: vec![put("a", 7)] };
-    hub.page(STREAM, watcher, Ok(EventPage { changes: vec![change], next: Revision(10), current: Revision(9) }));
+    hub.page(STREAM, watcher, Ok(EventPage { changes: vec![change], ..EventPage::empty(Revision(10), Revision(9)) }));
     hub.forbid(STREAM, &|_| false, Revision(9));
     assert_eq!(drain(&mut hub), [(0, 9, ResponseKind::Forbidden)]);
 }
@@ -161,7 +161,27 @@ fn read(hub: &mut Hub) -> PageRead {
 }
 
 fn page(changes: Vec<Change>, next: i64, current: i64) -> EventPage {
-    EventPage { changes, next: Revision(next), current: Revision(current) }
+    EventPage { changes, ..EventPage::empty(Revision(next), Revision(current)) }
+}
+
+#[test]
+fn many_deleted_values_are_read_from_history_with_a_reservation() {
+    let mut hub = hub();
+    hub.create(STREAM, &Create { prev_kv: true, ..watch("a", "b", 0) }, &at(9));
+    drain(&mut hub);
+    apply(&mut hub, 10, &["a"]);
+    let prev_kv = Some(KeyValue { value: vec![0; 4500].into(), ..KeyValue::default() });
+    let delete = Event { kind: EventKind::Delete, prev_kv, ..put("a", 11) };
+    let change = Change { revision: Revision(11), events: vec![delete; 20] };
+    hub.applied(Revision(10), Revision(11), Some(&[Arc::new(change.clone())]));
+    assert!(matches!(hub.next(STREAM), Next::Response(response) if response.kind == events(&[put("a", 10)])));
+
+    let first = read(&mut hub);
+    assert_eq!((first.query.from, first.reserved_bytes), (Revision(11), None));
+    hub.page(STREAM, first.watcher, Ok(EventPage { withheld_bytes: Some(90_000), ..first.postponed() }));
+    assert_eq!(read(&mut hub), PageRead { reserved_bytes: Some(90_000), ..first.clone() });
+    hub.page(STREAM, first.watcher, Ok(page(vec![change.clone()], 12, 11)));
+    assert_eq!(drain(&mut hub), [(0, 11, events(&change.events))]);
 }
 
 #[test]

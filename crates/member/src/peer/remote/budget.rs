@@ -9,7 +9,7 @@ use base::limits::ENTRY_BYTES_MAX;
 use bytes::Bytes;
 use node::remote::{Call, large_page};
 
-use crate::memory::responses_bytes_max;
+use crate::memory::{response_bytes_max, responses_bytes_max};
 
 /// The bytes in use. Its clones share them.
 #[derive(Clone, Default)]
@@ -24,11 +24,13 @@ impl Budget {
     }
 
     /// Takes the share for a large page that a call requests, or else reduces the call to a usual page. Large pages
-    /// leave half of the budget free, so that they cause no refusal of other calls.
+    /// leave half of the budget free, so that they cause no refusal of other calls. The values of a delete cannot be
+    /// divided, so a page of any size also fits while little else is in use.
     pub(super) fn fit_page(&self, call: &mut Call) -> Option<Charge> {
         let page = large_page(call)?;
-        let charge = self.charge(page.bytes);
-        if self.0.load(Ordering::Relaxed) <= responses_bytes_max() / 2 {
+        let charge = self.charge(page.bytes.min(response_bytes_max()));
+        let used = self.0.load(Ordering::Relaxed);
+        if used <= responses_bytes_max() / 2 || used - charge.bytes <= responses_bytes_max() / 8 {
             return Some(charge);
         }
         call.body = page.usual_body;
@@ -94,5 +96,21 @@ mod tests {
             [b"\x01\x0a\x02\x01\x01", size, b"\0\x01a\x01b\x04\0\0\0\0\0\0\0"].concat()
         });
         check(Service::Snapshot, b"\x80\x80\x20", |size| [b"\x07\0\0\0\0\0\0\0\xd8\x04\x02ca", size].concat());
+        check(Service::Feed, b"\x80\x80\x80\x01", history);
+    }
+
+    fn history(deleted_size: &[u8]) -> Vec<u8> {
+        [b"\x02\x02\x01a\x01b\x04\x08\x03\x07\x09", deleted_size].concat()
+    }
+
+    #[test]
+    fn a_holder_serves_one_of_the_largest_deletes_at_a_time() {
+        let budget = Budget::default();
+        let _other_calls = budget.charge(1 << 20);
+        let body = history(b"\x80\x80\x80\x80\x01").into();
+        let mut call = Call { service: Service::Feed, partitions: Vec::new(), body };
+        let _first = budget.fit_page(&mut call).expect("256 MiB are free");
+        assert!(budget.fit_page(&mut call).is_none());
+        assert!(budget.reserve(ENTRY_BYTES_MAX).is_some());
     }
 }

@@ -213,7 +213,7 @@ fn a_page_of_events_ends_before_more_deleted_values_than_its_limit() {
             Err(ReadError::Reject(reject)) => Err(reject),
             Err(ReadError::Fault(fault)) => panic!("{fault}"),
         };
-        let cached = summary(cache.events(&[], &*view, &query, budget));
+        let cached = summary(cache.events(&[], &*view, &query, budget, 400));
         assert_eq!(cached, summary(mvcc::read::history::events_where(&*view, &query, budget, 400, |_| true)));
         cached
     };
@@ -222,4 +222,9 @@ fn a_page_of_events_ends_before_more_deleted_values_than_its_limit() {
     assert_eq!(page(Span::all(), large, true), Err(Reject::TooMuchToRead));
     assert_eq!(page(Span::all(), small, false), Ok((vec![3, 6], end)));
     assert_eq!(page(Span::Range("k".into(), "k006".into()), small, true), Ok((vec![3, 3], end)));
+
+    let size = |span, from| cache.deleted_bytes(&[], &*view, &EventQuery { span, from, prev_kv: true }).unwrap();
+    assert_eq!(size(Span::all(), small), 3 * 101);
+    assert_eq!(size(Span::all(), large), 4 * 101, "the count stops above the limit");
+    assert_eq!(size(Span::Range("k".into(), "k005".into()), large), 2 * 101);
 }

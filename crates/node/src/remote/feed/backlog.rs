@@ -10,7 +10,7 @@ use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Change, Event, EventBudget, EventPage, EventQuery};
 
-use super::message::{History, Part, size_of_change};
+use super::message::{History, Part, deleted_sizes, size_of_change};
 
 /// The memory of a change beyond its pairs, roughly.
 const CHANGE_OVERHEAD_BYTES: usize = size_of::<Event>();
@@ -44,6 +44,11 @@ impl Backlog {
         (self.query == *query || planted(Defect::BacklogOfOtherPage)) && self.cursors.keys().eq(partitions)
     }
 
+    /// The first revision of the next page.
+    pub(super) const fn next(&self) -> Revision {
+        self.query.from
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
         self.cursors.values().map(|cursor| cursor.bytes).sum::<usize>() + self.changes.len() * CHANGE_OVERHEAD_BYTES
     }
@@ -66,7 +71,7 @@ impl Backlog {
             let bytes: usize = partitions.iter().map(|partition| self.cursors[partition].bytes).sum();
             if bytes / partitions.len() <= budget.bytes_max / 2 {
                 let query = EventQuery { from, ..self.query.clone() };
-                requests.push((partitions, History { query, until, budget }));
+                requests.push((partitions, History { query, until, budget, deleted_bytes_max: None }));
             }
         }
         requests
@@ -91,10 +96,21 @@ impl Backlog {
         }
     }
 
+    /// The size of the values that the next revision deletes, if one of these responses withholds it. They have all
+    /// partitions that lack the revision, because those share one request.
+    pub(super) fn withheld_bytes(&self, responses: &[Vec<(GroupId, Part)>]) -> Option<usize> {
+        let revision = self.query.from;
+        let parts = || responses.iter().flatten().map(|(_, part)| part).filter(|part| part.after < revision);
+        let withheld = parts().filter_map(|part| part.withheld_bytes).reduce(usize::saturating_add)?;
+        let received = parts().flat_map(|part| part.changes.iter().flatten()).chain(self.changes.values());
+        let sizes = received.filter(|change| change.revision == revision).flat_map(deleted_sizes);
+        Some(sizes.fold(withheld, usize::saturating_add))
+    }
+
     /// Takes the whole revisions that all partitions have reached, as far as the budget allows.
     pub(super) fn take_page(&mut self, until: Revision, budget: EventBudget) -> EventPage {
         let next = self.query.from.max(Revision(self.complete_to(until).0 + 1));
-        let mut page = EventPage { changes: Vec::new(), next, current: until };
+        let mut page = EventPage::empty(next, until);
         let mut count = 0;
         let mut bytes = 0;
         while let Some(first) = self.changes.first_entry().filter(|first| first.key().0 < next) {

@@ -8,7 +8,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use base::{GroupId, NodeId, Revision};
+use base::{ClusterVersion, GroupId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mvcc::{EventBudget, EventPage, EventQuery, Reject};
@@ -35,6 +35,20 @@ pub trait Host: Member {
 
     /// Whether authentication is enabled.
     fn checks_permissions(&self) -> bool;
+
+    /// The version that the local replica of group 0 has reached.
+    fn cluster_version(&self) -> ClusterVersion;
+}
+
+/// The bytes of values that one revision of a page may delete.
+#[derive(Clone, Copy)]
+enum DeletedLimit {
+    /// Only the holders' limits for a response apply.
+    None,
+    /// The reader has reserved no memory, and each partition of a call adds this much.
+    PerPartition(usize),
+    /// The reader has reserved the size of the page's only revision, all of which may be on one holder.
+    Reserved(usize),
 }
 
 /// A page of history, or the compaction floor if the page is below it.
@@ -67,7 +81,8 @@ pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
 }
 
 /// Reads a page of history for the hub with this number, and keeps what was fetched beyond it for the next one. It is
-/// [postponed](PageRead::postponed) if one of its partitions has been split.
+/// [postponed](PageRead::postponed) if one of its partitions has been split, or if it has reserved memory and a
+/// holder does not serve it in time.
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
@@ -82,7 +97,12 @@ pub async fn page(host: &impl Host, hub: usize, read: &PageRead) -> Result<Page,
     if backlog.needs_calls(read.until) {
         window = host.feed(|feed| feed.read_ahead.next_window(watch, read.budget));
     }
-    let page = next_page(host, &mut backlog, read.until, read.budget, window).await;
+    let limit = match read.reserved_bytes {
+        _ if !read.query.prev_kv || host.cluster_version() < ClusterVersion::LARGE_DELETES => DeletedLimit::None,
+        Some(bytes) => DeletedLimit::Reserved(bytes),
+        None => DeletedLimit::PerPartition(read.deleted_bytes_max() / partitions.len().max(1)),
+    };
+    let page = next_page(host, &mut backlog, read.until, read.budget, window, limit).await;
     let now = host.now();
     host.feed(|feed| match &page {
         Ok(Ok(page)) if page.next <= read.until => feed.read_ahead.keep(watch, backlog, now),
@@ -107,7 +127,7 @@ pub async fn history(
     until: Revision,
     budget: EventBudget,
 ) -> Result<Page, CallError> {
-    next_page(host, &mut Backlog::new(partitions, query), until, budget, budget).await
+    next_page(host, &mut Backlog::new(partitions, query), until, budget, budget, DeletedLimit::None).await
 }
 
 /// Takes a page from a backlog, after refilling that up to `window` if necessary.
@@ -117,11 +137,19 @@ async fn next_page(
     until: Revision,
     budget: EventBudget,
     window: EventBudget,
+    limit: DeletedLimit,
 ) -> Result<Page, CallError> {
+    let reserved_bytes = match limit {
+        DeletedLimit::Reserved(bytes) => Some(bytes),
+        DeletedLimit::None | DeletedLimit::PerPartition(_) => None,
+    };
+    // A reservation covers one revision, and other reads may be waiting for its memory.
+    let last = if reserved_bytes.is_some() { until.min(backlog.next()) } else { until };
+    let deadline = host.now() + host.retry_timeout();
     while backlog.needs_calls(until) {
         let mut calls = Vec::new();
-        for (partitions, request) in backlog.requests(until, window) {
-            calls.push(scatter(host, partitions, request));
+        for (partitions, request) in backlog.requests(last, window) {
+            calls.push(scatter(host, partitions, request, limit));
         }
         let mut responses = Vec::new();
         for result in join_all(calls).await {
@@ -135,8 +163,16 @@ async fn next_page(
         if let Some(lost) = gaps.map(|(_, part)| part.through).max() {
             return Ok(Err(Revision(lost.0 + 1)));
         }
+        let withheld_bytes = backlog.withheld_bytes(&responses);
         for parts in responses {
             backlog.receive(parts);
+        }
+        // A holder that withholds what the reservation covers is short of memory itself, and is called again.
+        if withheld_bytes > reserved_bytes {
+            return Ok(Ok(EventPage { withheld_bytes, ..EventPage::empty(backlog.next(), until) }));
+        }
+        if reserved_bytes.is_some() && host.now() >= deadline {
+            break;
         }
         if backlog.needs_calls(until) {
             host.pause(HISTORY_BACKOFF).await;
@@ -154,12 +190,18 @@ async fn scatter(
     host: &impl Host,
     partitions: Vec<GroupId>,
     request: History,
+    limit: DeletedLimit,
 ) -> Result<Vec<Vec<(GroupId, Part)>>, CallError> {
     let after = Revision(request.query.from.0 - 1);
     let attempt = |target: Target, partitions: Vec<GroupId>| {
         let bytes_max = request.budget.bytes_max.saturating_mul(partitions.len());
         let budget = EventBudget { bytes_max, ..request.budget };
-        let body = Request::History(History { budget, ..request.clone() }).encode();
+        let deleted_bytes_max = match limit {
+            DeletedLimit::None => None,
+            DeletedLimit::PerPartition(bytes) => Some(bytes * partitions.len()),
+            DeletedLimit::Reserved(bytes) => Some(bytes),
+        };
+        let body = Request::History(History { budget, deleted_bytes_max, ..request.clone() }).encode();
         let grants = host.feed(|feed| feed.grants.for_call(&partitions, request.until));
         let call = Call { service: Service::Feed, partitions, body: CallGrants::prepend(grants, body) };
         async move { Ok::<_, CallError>(attempt(host, target.member(host), call, after).await) }

@@ -7,14 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision, limits};
+use bytes::Bytes;
 use mvcc::{Change, EventBudget, EventQuery, Joined, ReadError, Reject};
 
 use super::holder::{BUDGET, Replicas, open, read_error, unavailable};
-use super::message::{History, Part, size_of_change};
-use crate::remote::HolderError;
+use super::message::{History, Part, Request, deleted_sizes, size_of_change};
+use crate::protocol::CallGrants;
+use crate::remote::{HolderError, LargePage};
 
 /// The reads of a page, for each of its partitions. One read has that partition's share of the budget.
 const READS_PER_PARTITION: usize = 2;
+
+/// The deleted values that a call has reserved memory for, if they exceed a usual page.
+pub(crate) fn large_page(body: &Bytes) -> Option<LargePage> {
+    let (_, encoded) = CallGrants::split(body.clone()).ok()?;
+    let grants = &body[..body.len() - encoded.len()];
+    let Ok(Request::History(history)) = Request::decode(encoded) else { return None };
+    let bytes = history.deleted_bytes_max.filter(|bytes| *bytes > BUDGET.bytes_max)?;
+    let usual = Request::History(History { deleted_bytes_max: Some(BUDGET.bytes_max), ..history });
+    Some(LargePage { bytes, usual_body: [grants, &usual.encode()].concat().into() })
+}
 
 /// Returns a part for each partition. All of them must be complete up to `complete_to`, from before this call.
 pub(super) fn read(
@@ -23,6 +35,8 @@ pub(super) fn read(
     history: &History,
     complete_to: Revision,
 ) -> Result<Vec<Part>, HolderError> {
+    let cache = replicas.event_cache();
+    let deleted_bytes_max = history.deleted_bytes_max.unwrap_or(usize::MAX).min(cache.response_bytes_max());
     let bytes_max = history.budget.bytes_max.clamp(1, BUDGET.bytes_max);
     let share = EventBudget {
         events_max: history.budget.events_max.min(BUDGET.events_max) / partitions.len().max(1),
@@ -44,20 +58,20 @@ pub(super) fn read(
         }
         let view = Joined::new(vec![view], page.until).map_err(read_error)?;
         let query = EventQuery { from, ..history.query.clone() };
-        let read = replicas.event_cache().events(&[partitions[at]], &view, &query, share);
+        let read = cache.events(&[partitions[at]], &view, &query, share, deleted_bytes_max);
         if matches!(read, Err(ReadError::Reject(Reject::TooMuchToRead))) {
-            // The previous values of a delete fit no response. The page ends before it, and the next reports a gap.
-            if from > history.query.from {
-                unread.insert((from, at));
-                break;
+            if from == history.query.from {
+                return withhold(replicas, partitions, history);
             }
-            parts[at].through = from;
-            parts[at].changes = None;
-            continue;
+            unread.insert((from, at));
+            break;
         }
         let read = read.map_err(read_error)?;
         unread.insert((read.next, at));
-        page.add(at, read.changes, bytes_max);
+        page.add(at, read.changes, bytes_max, deleted_bytes_max);
+        if page.until < history.query.from {
+            return withhold(replicas, partitions, history);
+        }
         if page.bytes > limits::RESPONSE_BYTES_MAX {
             return Err(HolderError::Exhausted("sinew: the events of a revision exceed the response limit".to_owned()));
         }
@@ -75,6 +89,34 @@ pub(super) fn read(
     Ok(parts)
 }
 
+/// The parts of a page whose first revision deletes too many values. They have its size, so that the caller can reserve
+/// memory. If no reservation would help, they are a gap, which cancels the watch.
+fn withhold(replicas: &impl Replicas, partitions: &[GroupId], history: &History) -> Result<Vec<Part>, HolderError> {
+    let cache = replicas.event_cache();
+    let revision = history.query.from;
+    let empty = Part::empty(Revision(revision.0 - 1));
+    let mut parts = Vec::new();
+    let mut total = 0;
+    for partition in partitions {
+        let (view, state) = open(replicas, *partition)?;
+        if state.is_sealed() {
+            return Err(unavailable());
+        }
+        if revision < state.compacted {
+            parts.push(Part { through: Revision(state.compacted.0 - 1), changes: None, ..empty });
+            continue;
+        }
+        let view = Joined::new(vec![view], revision).map_err(read_error)?;
+        let bytes = cache.deleted_bytes(&[*partition], &view, &history.query).map_err(read_error)?;
+        total += bytes;
+        if history.deleted_bytes_max.is_none() || total > cache.response_bytes_max() {
+            return Ok(vec![Part { through: revision, changes: None, ..empty }; partitions.len()]);
+        }
+        parts.push(Part { withheld_bytes: Some(bytes), ..empty.clone() });
+    }
+    Ok(parts)
+}
+
 /// The changes that have been read, each with the position of its partition.
 struct Collected {
     revisions: BTreeMap<Revision, Vec<(usize, Change)>>,
@@ -84,11 +126,19 @@ struct Collected {
 }
 
 impl Collected {
-    /// Adds changes, and drops the revisions after the one that fills the page.
-    fn add(&mut self, at: usize, changes: Vec<Change>, bytes_max: usize) {
+    /// Adds changes, and drops the revisions after the one that fills the page. The page also ends before a
+    /// revision whose partitions together delete too many values, of which one may have any size.
+    fn add(&mut self, at: usize, changes: Vec<Change>, bytes_max: usize, deleted_bytes_max: usize) {
         for change in changes {
             self.bytes += size_of_change(&change);
-            self.revisions.entry(change.revision).or_default().push((at, change));
+            let revision = change.revision;
+            let joined = self.revisions.entry(revision).or_default();
+            joined.push((at, change));
+            let sizes = joined.iter().flat_map(|(_, change)| deleted_sizes(change));
+            if sizes.skip(1).sum::<usize>() > deleted_bytes_max {
+                self.end_before(revision);
+                break;
+            }
         }
         while self.bytes >= bytes_max
             && let Some(last) = self.revisions.last_entry()
@@ -102,11 +152,18 @@ impl Collected {
             self.bytes = earlier_bytes;
         }
     }
+
+    fn end_before(&mut self, revision: Revision) {
+        for (_, change) in self.revisions.split_off(&revision).into_values().flatten() {
+            self.bytes -= size_of_change(&change);
+        }
+        self.until = Revision(revision.0 - 1);
+    }
 }
 
 /// Each page of history has exactly the changes of its revisions, however unevenly the holders have been read ahead.
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::time::Duration;
 
     use base::planted::plant;
@@ -122,7 +179,7 @@ mod tests {
     const SEEDS: u64 = 100;
 
     /// The first read of a watch of all keys and revisions.
-    fn first_read(until: Revision, budget: EventBudget) -> PageRead {
+    pub(in super::super) fn first_read(until: Revision, budget: EventBudget) -> PageRead {
         let mut hub = Hub::with_interests(Config {
             progress_interval: Duration::from_secs(3600),
             watchers_per_stream_max: 1,
@@ -137,7 +194,8 @@ mod tests {
         let Some(Interest::Added { watcher, source, span, .. }) = hub.take_interests().into_iter().next() else {
             panic!("the watch was not created");
         };
-        PageRead { watcher, source, until, query: EventQuery { span, from: create.start, prev_kv: false }, budget }
+        let query = EventQuery { span, from: create.start, prev_kv: false };
+        PageRead { watcher, source, until, query, budget, reserved_bytes: None }
     }
 
     fn check(seed: u64) -> Result<(), String> {

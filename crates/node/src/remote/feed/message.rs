@@ -38,6 +38,8 @@ pub(super) struct History {
     /// The last revision of interest.
     pub(super) until: Revision,
     pub(super) budget: EventBudget,
+    /// The holder withholds a revision that deletes more values than this. `None` below cluster version 6.
+    pub(super) deleted_bytes_max: Option<usize>,
 }
 
 /// A holder's response, with one part for each partition of the call. In a page of history, a gap means that the page
@@ -62,11 +64,20 @@ pub(super) struct Part {
     pub(super) is_stalled: bool,
     /// The replica has applied nothing above `through`, so only a command with a higher revision can change it.
     pub(super) is_drained: bool,
+    /// The size of the values that the first revision of a page deletes in this partition, if that is withheld.
+    pub(super) withheld_bytes: Option<usize>,
 }
 
 impl Part {
     pub(super) const fn empty(after: Revision) -> Self {
-        Self { after, through: after, changes: Some(Vec::new()), is_stalled: false, is_drained: false }
+        Self {
+            after,
+            through: after,
+            changes: Some(Vec::new()),
+            is_stalled: false,
+            is_drained: false,
+            withheld_bytes: None,
+        }
     }
 
     /// Whether it has changes, or is a gap.
@@ -79,6 +90,11 @@ impl Part {
 pub(super) fn size_of_change(change: &Change) -> usize {
     let pairs = change.events.iter().flat_map(|event| std::iter::once(&event.kv).chain(&event.prev_kv));
     pairs.map(|pair| size_of::<KeyValue>() + pair.key.len() + pair.value.len()).sum()
+}
+
+/// The size of each previous value of the deletes in a change.
+pub(super) fn deleted_sizes(change: &Change) -> impl Iterator<Item = usize> {
+    change.events.iter().filter_map(Event::deleted_value_bytes)
 }
 
 impl Request {
@@ -115,8 +131,12 @@ codec!(struct Response { rules, checks_permissions, parts });
 
 impl Code for History {
     fn put(&self, out: &mut Vec<u8>) {
-        let Self { query, until, budget } = self;
-        put!(out, query.span, query.from, until, query.prev_kv, budget.events_max, budget.bytes_max);
+        let Self { query, until, budget, deleted_bytes_max } = self;
+        let flags = [query.prev_kv, deleted_bytes_max.is_some()];
+        put!(out, query.span, query.from, until, flags, budget.events_max, budget.bytes_max);
+        if let Some(bytes) = deleted_bytes_max {
+            bytes.put(out);
+        }
     }
 
     fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
@@ -125,15 +145,21 @@ impl Code for History {
         if from.0 == 0 || from > until {
             return Err(reader.error("revisions of a page"));
         }
-        let prev_kv = reader.read("flags of a page")?;
+        let [prev_kv, has_limit]: [bool; 2] = reader.read("flags of a page")?;
         let (events_max, bytes_max) = reader.read("size of a page")?;
-        Ok(Self { query: EventQuery { span, from, prev_kv }, until, budget: EventBudget { events_max, bytes_max } })
+        let budget = EventBudget { events_max, bytes_max };
+        let deleted_bytes_max = has_limit.then(|| reader.read("limit of deleted values")).transpose()?;
+        Ok(Self { query: EventQuery { span, from, prev_kv }, until, budget, deleted_bytes_max })
     }
 }
 
 impl Code for Part {
     fn put(&self, out: &mut Vec<u8>) {
-        put!(out, self.after, self.through, [self.changes.is_none(), self.is_stalled, self.is_drained]);
+        let flags = [self.changes.is_none(), self.is_stalled, self.is_drained, self.withheld_bytes.is_some()];
+        put!(out, self.after, self.through, flags);
+        if let Some(bytes) = self.withheld_bytes {
+            bytes.put(out);
+        }
         if let Some(changes) = &self.changes {
             put_list(out, changes, write_change);
         }
@@ -141,14 +167,15 @@ impl Code for Part {
 
     fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
         let (after, through) = (read_revision(reader, "start of a part")?, read_revision(reader, "end of a part")?);
-        let [is_gap, is_stalled, is_drained]: [bool; 3] = reader.read("flags of a part")?;
+        let [is_gap, is_stalled, is_drained, withholds]: [bool; 4] = reader.read("flags of a part")?;
+        let withheld_bytes = withholds.then(|| reader.read("size of deleted values")).transpose()?;
         let changes = if is_gap { None } else { Some(reader.list(read_change)?) };
         let mut last = after;
         let mut revisions = changes.iter().flatten().map(|change| change.revision);
         if !revisions.all(|revision| std::mem::replace(&mut last, revision) < revision) || last > through {
             return Err(reader.error("order of revisions"));
         }
-        Ok(Self { after, through, changes, is_stalled, is_drained })
+        Ok(Self { after, through, changes, is_stalled, is_drained, withheld_bytes })
     }
 }
 
@@ -186,16 +213,19 @@ mod tests {
 
     use super::*;
 
-    fn requests() -> [(Request, &'static [u8]); 2] {
+    fn requests() -> [(Request, &'static [u8]); 3] {
         let mut filter = Filter::default();
         filter.insert(&Span::Key("a".into()));
         filter.insert(&Span::From("c".into()));
         let fetch = Request::Fetch(filter, vec![Cursor { after: Revision(3), settle_at: Revision(5) }]);
         let query = EventQuery { span: Span::Range("a".into(), "b".into()), from: Revision(2), prev_kv: true };
-        let history = History { query, until: Revision(4), budget: EventBudget { events_max: 7, bytes_max: 9 } };
+        let budget = EventBudget { events_max: 7, bytes_max: 9 };
+        let history = History { query, until: Revision(4), budget, deleted_bytes_max: None };
+        let limited = History { deleted_bytes_max: Some(5), ..history.clone() };
         [
             (fetch, b"\x01\x02\x01a\x02a\0\x01c\x01\0\x01\x06\x0a"),
             (Request::History(history), b"\x02\x02\x01a\x01b\x04\x08\x01\x07\x09"),
+            (Request::History(limited), b"\x02\x02\x01a\x01b\x04\x08\x03\x07\x09\x05"),
         ]
     }
 
@@ -222,6 +252,8 @@ mod tests {
         assert_eq!(Response::decode(bytes.into()), Ok(response));
         let drained = Part { is_drained: true, ..Part::empty(Revision(3)) };
         assert_eq!(codec::encode(&drained), &b"\x06\x06\x04\0"[..]);
+        let withheld = Part { withheld_bytes: Some(7), ..Part::empty(Revision(3)) };
+        assert_eq!(codec::encode(&withheld), &b"\x06\x06\x08\x07\0"[..]);
     }
 
     #[test]

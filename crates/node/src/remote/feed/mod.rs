@@ -36,6 +36,8 @@ mod subscriptions;
 mod switch;
 
 #[cfg(test)]
+mod large_delete_tests;
+#[cfg(test)]
 mod random_walk;
 #[cfg(test)]
 mod test_cluster;
@@ -43,6 +45,7 @@ mod test_cluster;
 mod tests;
 
 pub use calls::{Fetched, Host, Page, fetch, history, page};
+pub(super) use history_page::large_page;
 pub use holder::{Holder, Replicas};
 pub use member::{Feed, Fetch, Settlement};
 pub use poll::{Barrier, Next, POLL_TIMEOUT, Poll};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use base::{ClusterVersion, GroupId, Index, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
-    Command, Compact, Engine as _, EventBudget, EventCache, GroupEngine, Machine, MemEngine, Put, SourceReader, Space,
-    Span, SplitState, SplitStep, View,
+    Command, Compact, DeleteRange, Engine as _, EventBudget, EventCache, GroupEngine, Machine, MemEngine, Put,
+    SourceReader, Space, Span, SplitState, SplitStep, View,
 };
 use watch_hub::{Hub, KeyMap, Source};
 
@@ -116,7 +116,7 @@ impl Replica {
 pub(super) struct Member {
     replicas: RefCell<BTreeMap<GroupId, Replica>>,
     holder: RefCell<Holder>,
-    event_cache: EventCache,
+    pub(super) event_cache: EventCache,
     pub(super) leaderless: RefCell<BTreeSet<GroupId>>,
     pub(super) newest_rule: Cell<u32>,
     pub(super) has_users: Cell<bool>,
@@ -210,6 +210,18 @@ impl Cluster {
             self.grant(partition);
         }
         self.oracle.get()
+    }
+
+    /// Deletes the keys of all partitions, at the next revision.
+    pub(super) fn delete_all(&self) -> Revision {
+        let revision = self.write(&[]);
+        let delete = DeleteRange { key: "a".into(), range_end: "e".into(), prev_kv: false };
+        let delete = mvcc::stamp(&Command::DeleteRange(delete).encode(), revision);
+        for (partition, log) in &mut *self.logs.borrow_mut() {
+            log.push(delete.clone());
+            self.grant(*partition);
+        }
+        revision
     }
 
     fn grant(&self, partition: GroupId) {
@@ -448,5 +460,9 @@ impl Host for test_cluster::Member<'_, Cluster> {
 
     fn checks_permissions(&self) -> bool {
         self.cluster.has_users.get()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.cluster.members[&HOLDERS[0]].version.get()
     }
 }
