@@ -246,9 +246,17 @@ mod soak {
             let acknowledged = fill_until_reported(&cluster, "one").await;
             assert_serves_reads(&mut cluster, "one", acknowledged).await;
 
-            // Another program uses the remaining space, and all members restart.
-            let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
+            // Another program uses the remaining space, and what the members then release. All members restart.
+            for (disk, node) in disks.iter().zip(&cluster.nodes) {
+                disk.fill();
+                eventually("the reserve is released", || async {
+                    let bytes = fs::metadata(node.data_dir.join("RESERVE")).expect("the reserve").len();
+                    if bytes <= 16 << 20 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+                })
+                .await;
+            }
             (0..3).for_each(|at| cluster.kill(at));
+            let ballast: Vec<_> = disks.iter().map(SmallDisk::fill).collect();
             (0..3).for_each(|at| cluster.restart(at));
             cluster.wait_ready().await;
             assert_serves_reads(&mut cluster, "one", acknowledged).await;

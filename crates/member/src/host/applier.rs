@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::limits::DELETE_HELD_BYTES_MAX;
+use base::limits::{DELETE_BYTES_MAX, DELETE_HELD_BYTES_MAX};
 use base::{ClusterVersion, Fault, GroupId, Index, Revision};
 use kernel::Mark;
 use mvcc::{AddedRules, Auth, Machine, ScanLimit, Space, View};
@@ -196,6 +196,15 @@ impl Applier {
             std::thread::sleep(STALL_PAUSE);
         }
         ControlFlow::Continue(())
+    }
+
+    /// The deleted values that a batch keeps, instead of copying them to history in steps. On a full disk, that is all
+    /// that a delete may have: the steps would use up the engine's buffers, and block the compaction that frees space.
+    fn held_bytes_max(&self) -> usize {
+        if self.dependencies.quota.is_disk_full() || self.dependencies.stores.engine().waits_for_space() {
+            return crate::memory::delete_bytes_max().unwrap_or(DELETE_BYTES_MAX);
+        }
+        DELETE_HELD_BYTES_MAX
     }
 
     /// Lets the engine catch up between the history copies of a large delete. Breaks if the node stops.
@@ -439,7 +448,7 @@ impl Applier {
         // The target of a split learns its version only when it opens.
         let reached = version_before.max(self.dependencies.member_list.cluster_version());
         if matches!(thread, Thread::Apply(_)) && reached >= ClusterVersion::LARGE_DELETES {
-            apply.defer_history(DELETE_HELD_BYTES_MAX);
+            apply.defer_history(self.held_bytes_max());
         }
         // What a target imports is not news.
         let has_waits = || self.dependencies.key_waits.any() && (group == GroupId::META || stores.is_live(group));
