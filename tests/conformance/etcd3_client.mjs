@@ -72,6 +72,20 @@ async function refused(name, text, call) {
   same(name, `an error with ${text}`, answer);
 }
 
+/**
+ * Waits until each member has applied all acknowledged writes. The client sends each request to a random member, which
+ * serves some of them from its own state.
+ */
+async function catchUp() {
+  paused = true;
+  for (const endpoint of endpoints) {
+    const member = new Etcd3({ hosts: endpoint, ...secured });
+    await member.getAll().prefix("node/").count();
+    member.close();
+  }
+  paused = false;
+}
+
 async function keyValue(client) {
   await client.put("node/a").value("1");
   same("get", "1", await client.get("node/a").string());
@@ -79,6 +93,7 @@ async function keyValue(client) {
   same("missing", null, await client.get("node/missing").string());
   same("previous pair", "1", (await client.put("node/a").value("2").getPrevious()).value.toString());
   same("number", 2, await client.get("node/a").number());
+  await catchUp();
   same("serializable", "2", await client.get("node/a").serializable(true).string());
   const before = (await client.get("node/a").exec()).header.revision;
   await client.put("node/a").value("3");
@@ -143,6 +158,8 @@ async function leases(client) {
   const lease = client.lease(60);
   await lease.put("node/leased").value("1");
   same("attached", await lease.grant(), (await client.get("node/leased").exec()).kvs[0].lease);
+  // The leader of etcd 3.5.1 looks up a lease without first applying the committed entries. Sinew must not need this.
+  if (!process.env.SINEW) await catchUp();
   await lease.keepaliveOnce();
   await lease.revoke();
   same("its key is gone", null, await client.get("node/leased").string());

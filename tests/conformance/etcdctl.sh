@@ -80,6 +80,15 @@ refused() {
 
 revision() { raw get nothing -w json | sed -n 's/.*"revision":\([0-9]*\).*/\1/p'; }
 
+# Waits until each member has applied all acknowledged writes, because the health check is a linearizable read. Each
+# command may reach another member, which serves some requests from its own state.
+catch_up() {
+    raw endpoint health >"$work/health" 2>&1 || fail "catch up" "healthy members" "$(cat "$work/health")"
+}
+
+# The leader of etcd 3.5.1 looks up a lease without first applying the committed entries. Sinew must not need this.
+catch_up_if_etcd() { [ -n "${SINEW:-}" ] || catch_up; }
+
 lines() { printf '%s\n' "$@"; }
 
 same "put" "OK" "$(ctl put ctl/a 1)"
@@ -132,6 +141,7 @@ shown compaction abc
 shown txn < <(printf 'size("ctl/a") = "1"\n\n\n\n')
 shown txn < <(printf 'mod("ctl/a") = "one"\n\n\n\n')
 shown txn < <(printf '\nfly ctl/a\n\n\n')
+catch_up
 same "serializable" "$(lines ctl/a 2)" "$(raw --endpoints="$first" get ctl/a --consistency=s)"
 before=$(revision)
 # With several partitions, revisions may have gaps. With one, the comparison with etcd checks their exact values.
@@ -185,6 +195,7 @@ ctl put ctl/k 2 >/dev/null
 floor=$(revision)
 same "compaction" "compacted revision $floor" "$(ctl compaction "$floor")"
 refused "read below the floor" "etcdserver: mvcc: required revision has been compacted" ctl get ctl/k --rev="$old"
+catch_up
 refused "watch below the floor" "etcdserver: mvcc: required revision has been compacted" ctl watch ctl/k --rev="$old"
 same "read at the floor" "$(lines ctl/k 2)" "$(ctl get ctl/k --rev="$floor")"
 refused "compacting twice" "etcdserver: mvcc: required revision has been compacted" ctl compaction "$floor"
@@ -210,12 +221,15 @@ granted=$(ctl lease grant 60)
 has "lease grant" "granted with TTL(60s)" "$granted"
 lease=$(echo "$granted" | cut -d' ' -f2)
 same "put with a lease" "OK" "$(ctl put ctl/leased 1 --lease="$lease")"
+catch_up_if_etcd
 has "time to live" "granted with TTL(60s), remaining(" "$(ctl lease timetolive "$lease" --keys)"
 has "attached keys" "attached keys([ctl/leased])" "$(ctl lease timetolive "$lease" --keys)"
 same "keep alive" "lease $lease keepalived with TTL(60)" "$(ctl lease keep-alive --once "$lease")"
+catch_up
 has "list of leases" "$lease" "$(raw lease list)"
 same "lease revoke" "lease $lease revoked" "$(ctl lease revoke "$lease")"
 same "its keys are gone" "" "$(ctl get ctl/leased)"
+catch_up_if_etcd
 same "an ended lease" "lease $lease already expired" "$(ctl lease timetolive "$lease")"
 refused "revoking twice" "requested lease not found" ctl lease revoke "$lease"
 shown lock ctl/lock false
@@ -325,6 +339,7 @@ added=$(raw member add ctl-new --peer-urls="$unused_url" --learner)
 has "member add" "to cluster" "$added"
 has "how the new one starts" 'ETCD_INITIAL_CLUSTER_STATE="existing"' "$added"
 new=$(echo "$added" | head -n 1 | tr -s ' ' | cut -d' ' -f2)
+catch_up
 has "it has not started" "$new, unstarted, , $unused_url, , true" "$(raw member list)"
 refused "promoting one that has not started" "which is in sync with leader" ctl member promote "$new"
 has "member update" "updated in cluster" "$(ctl member update "$new" --peer-urls="$other_unused_url")"

@@ -159,6 +159,20 @@ func connect(endpoints ...string) *clientv3.Client {
 	return client
 }
 
+// Waits until each member has applied all acknowledged writes. The client sends each request to another member, which
+// serves some of them from its own state.
+func catchUp(ctx context.Context) {
+	wasPaused := paused
+	paused = true
+	defer func() { paused = wasPaused }()
+	for _, endpoint := range strings.Split(os.Args[1], ",") {
+		member := connect(endpoint)
+		_, err := member.Get(ctx, "go/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+		must("catch up", err)
+		must("close", member.Close())
+	}
+}
+
 func keys(ctx context.Context, client *clientv3.Client) {
 	put, err := client.Put(ctx, "go/a", "1")
 	must("put", err)
@@ -181,6 +195,7 @@ func keys(ctx context.Context, client *clientv3.Client) {
 	past, err := client.Get(ctx, "go/a", clientv3.WithRev(put.Header.Revision))
 	must("get past", err)
 	same("past", []string{"go/a=1"}, values(past.Kvs))
+	catchUp(ctx)
 	stale, err := client.Get(ctx, "go/a", clientv3.WithSerializable())
 	must("get serializable", err)
 	same("serializable", 1, len(stale.Kvs))
@@ -258,6 +273,7 @@ func watches(ctx context.Context, client *clientv3.Client) {
 	must("request progress", client.RequestProgress(watching))
 	_, err = client.Compact(ctx, start.Header.Revision)
 	must("compact under watch", err)
+	catchUp(ctx)
 	late := <-client.Watch(ctx, "go/watch/a", clientv3.WithRev(1))
 	same("watch of what is compacted", rpctypes.ErrCompacted, late.Err())
 	same("compact revision", start.Header.Revision, late.CompactRevision)
@@ -277,13 +293,18 @@ func leases(ctx context.Context, client *clientv3.Client) {
 	must("grant", err)
 	_, err = client.Put(ctx, "go/lease/a", "x", clientv3.WithLease(granted.ID))
 	must("put with lease", err)
+	// The leader of etcd 3.5.1 looks up a lease without first applying the committed entries. Sinew must not need this.
+	if os.Getenv("SINEW") == "" {
+		catchUp(ctx)
+	}
 	times, err := client.TimeToLive(ctx, granted.ID, clientv3.WithAttachedKeys())
 	must("time to live", err)
 	same("granted", int64(60), times.GrantedTTL)
-	same("attached", "go/lease/a", string(times.Keys[0]))
+	same("attached", [][]byte{[]byte("go/lease/a")}, times.Keys)
 	alive, err := client.KeepAliveOnce(ctx, granted.ID)
 	must("keep alive", err)
 	same("kept alive", int64(60), alive.TTL)
+	catchUp(ctx)
 	listed, err := client.Leases(ctx)
 	must("leases", err)
 	same("listed", true, len(listed.Leases) > 0)
@@ -484,6 +505,7 @@ func upkeep(ctx context.Context, client *clientv3.Client) {
 	alarms, err := client.AlarmList(ctx)
 	must("alarm list", err)
 	same("alarms", 0, len(alarms.Alarms))
+	catchUp(ctx)
 	hashes := map[uint32]bool{}
 	for _, endpoint := range client.Endpoints() {
 		hash, err := client.HashKV(ctx, endpoint, status.Header.Revision)

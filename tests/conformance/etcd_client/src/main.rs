@@ -73,6 +73,16 @@ fn security() -> (ConnectOptions, &'static str) {
     (options.with_tls(tls), "https")
 }
 
+/// Waits until each member has applied all acknowledged writes. The client sends each request to a random member, which
+/// serves some of them from its own state.
+async fn catch_up(endpoints: &[String]) -> Result<(), Error> {
+    for endpoint in endpoints {
+        let mut member = Client::connect([endpoint], Some(security().0)).await?;
+        member.get("rs/", Some(GetOptions::new().with_prefix().with_count_only())).await?;
+    }
+    Ok(())
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let endpoints = std::env::args().nth(1).expect("usage: etcd-client-conformance ENDPOINTS");
@@ -85,7 +95,7 @@ async fn main() -> Result<(), Error> {
         keys(&mut client, &mut checks).await?;
         transactions(&mut client, &mut checks).await?;
         watches(&mut client, &mut checks).await?;
-        leases(&mut client, &mut checks).await?;
+        leases(&mut client, &endpoints, &mut checks).await?;
         locks(&mut client, &mut checks).await?;
         elections(&mut client, &mut checks).await?;
         upkeep(&mut client, &mut checks).await
@@ -170,16 +180,21 @@ async fn watches(client: &mut Client, checks: &mut Checks) -> Result<(), Error> 
     Ok(())
 }
 
-async fn leases(client: &mut Client, checks: &mut Checks) -> Result<(), Error> {
+async fn leases(client: &mut Client, endpoints: &[String], checks: &mut Checks) -> Result<(), Error> {
     let lease = checks.show("grant", client.lease_grant(60, None).await?);
     checks.same("granted", 60, lease.ttl());
     client.put("rs/lease", "x", Some(PutOptions::new().with_lease(lease.id()))).await?;
+    // The leader of etcd 3.5.1 looks up a lease without first applying the committed entries. Sinew must not need this.
+    if std::env::var_os("SINEW").is_none() {
+        catch_up(endpoints).await?;
+    }
     let (mut keeper, mut kept) = client.lease_keep_alive(lease.id()).await?;
     keeper.keep_alive().await?;
     let kept = checks.show("keep alive", kept.message().await?);
     checks.same("kept alive", Some(60), kept.map(|response| response.ttl()));
     let left = client.lease_time_to_live(lease.id(), None).await?;
     checks.same("time to live", 60, left.granted_ttl());
+    catch_up(endpoints).await?;
     checks.same("listed", true, client.leases().await?.leases().iter().any(|found| found.id() == lease.id()));
     checks.show("revoke", client.lease_revoke(lease.id()).await?);
     checks.same("gone with its lease", 0, client.get("rs/lease", None).await?.kvs().len());
