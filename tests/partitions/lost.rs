@@ -115,18 +115,18 @@ async fn compacted(watch: &mut Stream) -> i64 {
     }
 }
 
-fn has_learners(listed: &ListNodesResponse) -> bool {
-    listed.nodes.iter().any(|node| node.role() == Role::NonVoter)
-}
-
 /// A partition, its survivor, and two other voters without which group 0 keeps its majority.
-fn choose_loss(cluster: &Cluster, listed: &ListNodesResponse) -> (u32, usize, [usize; 2]) {
+async fn choose_loss(cluster: &Cluster) -> (u32, usize, [usize; 2]) {
+    // All initial members vote until the planner demotes some, which may be after the partitions have settled.
+    let has_learners = |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
+    cluster.wait_placement("group 0 has learners", has_learners).await;
+    let listed = cluster.settled().await;
     let votes = |id: &u64| listed.nodes.iter().any(|node| node.id == *id && node.role() != Role::NonVoter);
     let partition = listed.partitions.iter().find(|partition| !partition.voters.iter().all(votes));
     let partition = partition.expect("a partition on a node that does not vote in group 0");
     let mut voters = partition.voters.clone();
     voters.sort_by_key(votes);
-    let [first, second, survivor] = [0, 1, 2].map(|nth| position(cluster, listed, voters[nth]));
+    let [first, second, survivor] = [0, 1, 2].map(|nth| position(cluster, &listed, voters[nth]));
     (partition.number, survivor, [first, second])
 }
 
@@ -193,8 +193,7 @@ async fn check_both_recoveries(mut cluster: Cluster, commits: fn(&Cluster) -> u6
     }
 
     (0..4).for_each(|at| cluster.restart(at));
-    let listed = cluster.settled().await;
-    let (_, survivor, dead) = choose_loss(&cluster, &listed);
+    let (_, survivor, dead) = choose_loss(&cluster).await;
     kill_during_commits(&mut cluster, commits, &pairs, &dead).await;
     recover(&cluster, &dead).await;
     // No key stays blocked, in the recovered partitions or in the others.
@@ -214,9 +213,8 @@ mod slow {
         run(async {
             let mut cluster = Cluster::start_with(5, &THREE_REPLICAS).await;
             wait_for_format(&cluster, ClusterVersion::LATEST).await;
-            cluster.wait_placement("group 0 has learners", has_learners).await;
+            let (number, survivor, dead) = choose_loss(&cluster).await;
             let listed = cluster.settled().await;
-            let (number, survivor, dead) = choose_loss(&cluster, &listed);
             let bystander = (0..5).find(|at| *at != survivor && !dead.contains(at)).expect("five nodes");
             let client = cluster.client(bystander);
             let directories = directories(&client).await;
@@ -365,9 +363,8 @@ mod soak {
     fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
         run(async {
             let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 4, &THREE_REPLICAS).await;
-            cluster.wait_placement("group 0 has learners", has_learners).await;
             // The member of the previous release is among the lost ones, so this release does the recovery.
-            let (_, _, dead) = choose_loss(&cluster, &cluster.settled().await);
+            let (_, _, dead) = choose_loss(&cluster).await;
             upgrade_all_but(&mut cluster, dead[1]).await;
             check_both_recoveries(cluster, batched).await;
         });
