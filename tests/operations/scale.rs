@@ -14,7 +14,7 @@ use crate::support::client::{Client, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::environment::is_reference;
 use crate::support::metrics::resident_bytes;
-use crate::support::scenario::{eventually, run_also_on_etcd, say};
+use crate::support::scenario::{SCENARIO_TIMEOUT, eventually, run_also_on_etcd, run_also_on_etcd_with_timeout, say};
 use crate::support::watch::{Stream, key, prefix, revisions};
 
 /// Watches that share a stream, as those of one program do.
@@ -212,7 +212,8 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn half_a_million_leases_of_which_ten_thousand_end_at_once() {
-        run_also_on_etcd(leases(500_000, 10_000));
+        // The grants alone take three minutes on a slow machine.
+        run_also_on_etcd_with_timeout(4 * SCENARIO_TIMEOUT, leases(500_000, 10_000));
     }
 
     #[test]

@@ -29,7 +29,12 @@ pub(crate) fn run_with_timeout(timeout: Duration, scenario: impl Future<Output =
 
 /// Runs a scenario that etcd must pass too.
 pub(crate) fn run_also_on_etcd(scenario: impl Future<Output = ()>) {
-    block_on(SCENARIO_TIMEOUT, Box::pin(scenario));
+    run_also_on_etcd_with_timeout(SCENARIO_TIMEOUT, scenario);
+}
+
+/// Like [`run_also_on_etcd`], for a scenario that is meant to take longer.
+pub(crate) fn run_also_on_etcd_with_timeout(timeout: Duration, scenario: impl Future<Output = ()>) {
+    block_on(timeout, Box::pin(scenario));
 }
 
 /// Gives the scenario its own runtime, on which it may spawn local tasks. Not generic, so that it is compiled once.
