@@ -1,11 +1,12 @@
 //! The scenario `distance`: requests to clusters whose nodes are 50 ms apart. Clients connect without a delay.
 //!
 //! `requests` has the single requests, whose latency is reported in round trips. `operations` and `contention` have
-//! the tables of those names.
+//! the tables of those names. Each round of a table starts a new cluster, because its loads change the data.
 
 mod contention;
 mod operations;
 mod requests;
+mod table;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -13,8 +14,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use self::table::{Cell, Column};
 use super::figures::number;
-use super::scenario::{Run, report};
+use super::scenario::Run;
 use crate::deployment::{Deployment, Setup, bench_key};
 use crate::output_of;
 use crate::relay::Relays;
@@ -23,7 +25,8 @@ const DEFAULT_ROUND_TRIP: Duration = Duration::from_millis(50);
 const KEYS: u64 = 20_000;
 const VALUE_BYTES: usize = 2500;
 const RANGES: u64 = 12;
-/// The default number of requests of each kind. Every cluster's size divides it.
+const ROUNDS: u32 = 3;
+/// The number of requests of each kind in a round. Every cluster's size divides it.
 const SAMPLES: u32 = 18;
 const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 /// The value of the last write in the history.
@@ -37,9 +40,6 @@ const STORES: [(&str, Setup); 4] = [
     ("nine-nodes", Setup { size: 9, ..Setup::plain("serve --replication-factor=3") }),
 ];
 const TABLES: [&str; 4] = ["round-trips", "bulk", "operations", "contention"];
-
-/// The results of one cluster, each with the label of its row.
-type Column = Vec<(&'static str, String)>;
 
 pub(super) fn measure(run: &Run) -> Result<(), String> {
     let only = &run.options.only;
@@ -61,28 +61,30 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
         return Err("--only operations: this table needs six-nodes or nine-nodes".to_owned());
     }
     let keys = KEYS * run.options.data_percent / 100;
+    let rounds = run.rounds(ROUNDS);
     if has_round_trips {
-        print_table("round trips: idle, busy", &stores, |setup| {
+        // These figures hardly depend on the machine's speed, and a round takes long.
+        table::print("round trips: idle, busy", &stores, run.rounds(1), |setup| {
             let (deployment, _) = start(run, setup, keys, VALUE_BYTES)?;
-            requests::measure(&deployment.cluster.http_ports(), keys, run.rounds(SAMPLES), round_trip(run))
+            requests::measure(&deployment.cluster.http_ports(), keys, round_trip(run))
         })?;
     }
     if has_bulk {
-        print_table(&format!("{keys} keys of {VALUE_BYTES} bytes"), &stores, |setup| {
+        table::print(&format!("{keys} keys of {VALUE_BYTES} bytes"), &stores, rounds, |setup| {
             let (deployment, relays) = start(run, setup, keys, VALUE_BYTES)?;
             let reads = bulk_reads(run, &deployment, &relays)?;
             // The leases of the last load would expire during any later measurement.
-            Ok([rates(run, &deployment, keys)?, reads].concat())
+            Ok(rates(run, &deployment, keys)?.into_iter().chain(reads).collect())
         })?;
     }
     if has_operations && !scaled_out.is_empty() {
-        print_table("with TLS", &scaled_out, |setup| {
+        table::print("with TLS", &scaled_out, rounds, |setup| {
             let (deployment, relays) = start(run, Setup { is_secured: true, ..setup }, keys, VALUE_BYTES)?;
             operations::measure(run, deployment, &relays, keys)
         })?;
     }
     if has_contention {
-        print_table(contention::title(run), &stores, |setup| contention::measure(run, setup))?;
+        table::print(contention::title(run), &stores, rounds, |setup| contention::measure(run, setup))?;
     }
     Ok(())
 }
@@ -115,7 +117,7 @@ fn rates(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, String
     for (label, workload) in [("puts per second", "put"), ("grants with a put per second", "lease")] {
         let flags = format!("--workload={workload} --keys={keys} --clients=64 {}", run.duration(10.0));
         let rate = number(&run.load(&deployment.cluster.endpoints(), &flags)?, "/ops_per_second")?;
-        column.push((label, format!("{rate:.0}")));
+        column.push((label.into(), Cell::new(rate, format!("{rate:.0}"))));
     }
     Ok(column)
 }
@@ -128,19 +130,20 @@ fn bulk_reads(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<Col
     let command = |arguments: &str| deployment.command(endpoint, &format!("{arguments} {timeout}"));
     let file = run.data.join(format!("{endpoint}.snap"));
     Ok(vec![
-        ("list of all keys", timed(relays, || output_of(command("get --prefix bench/").stdout(Stdio::null())))?),
-        ("snapshot", timed(relays, || output_of(command("snapshot save").arg(&file)))?),
-        ("a watch reads their history", timed(relays, || read_history(deployment, endpoint))?),
+        ("list of all keys".into(), timed(relays, || output_of(command("get --prefix bench/").stdout(Stdio::null())))?),
+        ("snapshot".into(), timed(relays, || output_of(command("snapshot save").arg(&file)))?),
+        ("a watch reads their history".into(), timed(relays, || read_history(deployment, endpoint))?),
     ])
 }
 
 /// The time that `work` takes, and the traffic between all nodes meanwhile.
-fn timed<T>(relays: &Relays, work: impl FnOnce() -> Result<T, String>) -> Result<String, String> {
+fn timed<T>(relays: &Relays, work: impl FnOnce() -> Result<T, String>) -> Result<Cell, String> {
     let start = Instant::now();
     let before = relays.bytes();
     work()?;
     let megabytes = (relays.bytes() - before) as f64 / 1e6;
-    Ok(format!("{:.1} s, {megabytes:.0} MB", start.elapsed().as_secs_f64()))
+    let seconds = start.elapsed().as_secs_f64();
+    Ok(Cell::new(seconds, format!("{seconds:.1} s, {megabytes:.0} MB")))
 }
 
 fn read_history(deployment: &Deployment, endpoint: &str) -> Result<(), String> {
@@ -158,25 +161,4 @@ fn read_history(deployment: &Deployment, endpoint: &str) -> Result<(), String> {
         Ok(false) => Err("the watch has ended before the last event".to_owned()),
         Err(_) => Err(format!("the watch has not caught up after {BULK_TIMEOUT:?}")),
     }
-}
-
-/// Measures a column for each store, and prints them.
-fn print_table(
-    title: &str,
-    stores: &[(&str, Setup)],
-    measure: impl Fn(Setup) -> Result<Column, String>,
-) -> Result<(), String> {
-    let mut names = Vec::new();
-    let mut columns = Vec::new();
-    for &(name, setup) in stores {
-        crate::say(&format!("==> {name}"));
-        names.push(name);
-        columns.push(measure(setup)?);
-    }
-    report(&format!("| {title} | {} |\n|{}", names.join(" | "), "---|".repeat(names.len() + 1)))?;
-    for (row, (label, _)) in columns[0].iter().enumerate() {
-        let cells: Vec<&str> = columns.iter().map(|column| column[row].1.as_str()).collect();
-        report(&format!("| {label} | {} |", cells.join(" | ")))?;
-    }
-    report("")
 }

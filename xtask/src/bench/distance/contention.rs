@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::{Column, RANGES, round_trip, start};
+use super::{Cell, Column, RANGES, round_trip, start};
 use crate::bench::cpu_quota::CpuQuota;
 use crate::bench::scenario::{Run, TIMEOUT};
 use crate::deployment::{Setup, bench_key};
@@ -63,9 +63,9 @@ const ROWS: [(&str, u64, Workload); 12] = [
 
 pub(super) fn title(run: &Run) -> &'static str {
     if round_trip(run).is_zero() {
-        "commits per second (ms per request), errors"
+        "commits per second (ms per request)"
     } else {
-        "commits per second (round trips per request), errors"
+        "commits per second (round trips per request)"
     }
 }
 
@@ -83,12 +83,11 @@ pub(super) fn measure(run: &Run, setup: Setup) -> Result<Column, String> {
         let tally = load(&deployment.cluster.http_ports(), clients, workload, duration);
         let rate = f64::from(tally.commits) / duration.as_secs_f64();
         let latency = tally.waited.div_duration_f64(tally.requests * unit);
-        let cell = format!("{rate:.1} ({latency:.1}), {}", tally.errors);
-        say(&format!("{label}: {cell}"));
+        let cell = Cell::new(rate, format!("{rate:.1} ({latency:.1})")).with_errors(tally.errors);
         if let Some(error) = tally.last_error {
-            say(&format!("  {error}"));
+            say(&format!("{label}: {} failed, the last with {error}", tally.errors));
         }
-        column.push((label, cell));
+        column.push((label.into(), cell));
     }
     Ok(column)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{BULK_TIMEOUT, Column, RANGES, SAMPLES, VALUE_BYTES, round_trip, timed};
+use super::{BULK_TIMEOUT, Cell, Column, RANGES, SAMPLES, VALUE_BYTES, round_trip, timed};
 use crate::bench::figures::number;
 use crate::bench::scenario::Run;
 use crate::cluster::{Process, clear};
@@ -37,9 +37,9 @@ pub(super) fn measure(run: &Run, mut deployment: Deployment, relays: &Relays, ke
     deployment.run(&format!("role grant-permission {USER} readwrite bench/ --prefix"))?;
     deployment.run(&format!("user add {USER} --no-password"))?;
     deployment.run(&format!("user grant-role {USER} {USER}"))?;
-    let mut column = vec![("a new backup, until it has a snapshot", backup(run, &deployment, relays)?)];
+    let mut column = vec![("a new backup, until it has a snapshot".into(), backup(run, &deployment, relays)?)];
     column.extend(job(run, &deployment)?);
-    column.push(("moving all replicas off a node", drain(run, &deployment, relays)?));
+    column.push(("moving all replicas off a node".into(), drain(run, &deployment, relays)?));
     column.extend(splits(run, &deployment, relays, keys)?);
 
     deployment.switch_user(USER)?;
@@ -47,13 +47,14 @@ pub(super) fn measure(run: &Run, mut deployment: Deployment, relays: &Relays, ke
     deployment.switch_user("root")?;
     deployment.run("auth disable")?;
     let anonymous = requests(run, &deployment, keys)?;
-    for ((label, anonymous), (_, restricted)) in anonymous.into_iter().zip(restricted) {
-        column.push((label, format!("{anonymous}; restricted: {restricted}")));
+    for (anonymous, (_, restricted)) in anonymous.into_iter().zip(restricted) {
+        column.push(anonymous);
+        column.push(("the same for a restricted user".into(), restricted));
     }
     Ok(column)
 }
 
-fn backup(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<String, String> {
+fn backup(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<Cell, String> {
     let archive = run.data.join("archive");
     clear(&archive)?;
     let mut command = deployment.command(&deployment.cluster.endpoints(), "backup run --flush-every=1s");
@@ -88,13 +89,14 @@ fn job(run: &Run, deployment: &Deployment) -> Result<Column, String> {
     let rate = tasks as f64 / submitted.elapsed().as_secs_f64();
     // This fails if a task has failed.
     deployment.run("job status distance")?;
+    let seconds = (submitted - start).as_secs_f64();
     Ok(vec![
-        ("submitting a job", format!("{:.1} s", (submitted - start).as_secs_f64())),
-        ("its tasks per second", format!("{rate:.0}")),
+        ("submitting a job".into(), Cell::new(seconds, format!("{seconds:.1} s"))),
+        ("its tasks per second".into(), Cell::new(rate, format!("{rate:.0}"))),
     ])
 }
 
-fn drain(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<String, String> {
+fn drain(run: &Run, deployment: &Deployment, relays: &Relays) -> Result<Cell, String> {
     let drain = format!("node drain node{}", deployment.cluster.pids().count() - 1);
     let result = timed(relays, || deployment.run(&drain))?;
     prepare(run, deployment, relays, || deployment.run(&format!("{drain} --cancel")))?;
@@ -109,7 +111,10 @@ fn splits(run: &Run, deployment: &Deployment, relays: &Relays, keys: u64) -> Res
     prepare(run, deployment, relays, || deployment.prefill(&flags))?;
     let large = split(&bench_key(keys / 2).replace("bench/", "large/"))?;
     run.wait_settled(deployment)?;
-    Ok(vec![("splitting one of the ranges", small), ("splitting a range with as many keys as all twelve", large)])
+    Ok(vec![
+        ("splitting one of the ranges".into(), small),
+        ("splitting a range with as many keys as all twelve".into(), large),
+    ])
 }
 
 /// Runs `work` without the delay, and waits for the moves that it causes.
@@ -128,15 +133,15 @@ fn prepare<T>(
 
 fn requests(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, String> {
     let endpoints = deployment.cluster.endpoints();
-    let samples = run.rounds(SAMPLES);
     let mut column = Column::new();
     for (label, flags) in REQUESTS {
         let mut total_ms = 0.0;
-        for (seed, endpoint) in (1..=samples).zip(endpoints.split(',').cycle()) {
+        for (seed, endpoint) in (1..=SAMPLES).zip(endpoints.split(',').cycle()) {
             let flags = format!("{flags} --keys={keys} --clients=1 --total=1 --seed={seed}");
             total_ms += number(&load(deployment, endpoint, &flags)?, "/latency_us/p50")? / 1e3;
         }
-        column.push((label, format!("{:.1}", total_ms / (samples * round_trip(run)).as_millis() as f64)));
+        let round_trips = total_ms / (SAMPLES * round_trip(run)).as_millis() as f64;
+        column.push((label.into(), Cell::new(round_trips, format!("{round_trips:.1}"))));
     }
     let writes = format!("--keys={keys} {HEAVY_WRITES} --value-size={HEAVY_VALUE_BYTES}");
     let flags = format!("--workload=watch --watchers=1 {writes} {}", run.duration(10.0));
@@ -145,8 +150,8 @@ fn requests(run: &Run, deployment: &Deployment, keys: u64) -> Result<Column, Str
     let p99 = number(&heavy, "/latency_us/p99")? / 1e3;
     let megabytes = number(&heavy, "/ops_per_second")? * HEAVY_VALUE_BYTES / 1e6;
     column.push((
-        "the same under 5 MB/s of writes: median, p99",
-        format!("{median:.0}, {p99:.0} ms at {megabytes:.1} MB/s"),
+        "the same under 5 MB/s of writes: median, p99".into(),
+        Cell::new(median, format!("{median:.0}, {p99:.0} ms at {megabytes:.1} MB/s")),
     ));
     Ok(column)
 }

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
-use super::Column;
+use super::{Cell, Column, SAMPLES};
 use crate::bench::scenario::{TIMEOUT, items};
 use crate::deployment::bench_key;
 use crate::http::{Connection, send};
@@ -39,16 +39,16 @@ const ROWS: [(&str, Measurement); 10] = [
 ];
 
 /// The mean round trips of each row, over all nodes and keys of all ranges.
-pub(super) fn measure(ports: &[u16], keys: u64, samples: u32, round_trip: Duration) -> Result<Column, String> {
+pub(super) fn measure(ports: &[u16], keys: u64, round_trip: Duration) -> Result<Column, String> {
     let all_rows = |phase: &str| -> Result<Vec<f64>, String> {
         let mut means = Vec::new();
         for (row, (label, measurement)) in ROWS.iter().enumerate() {
             let mut total = Duration::ZERO;
-            for number in 0..samples {
+            for number in 0..SAMPLES {
                 let sample = Sample::new(ports, keys, number.into(), &format!("{phase}-{row}"));
                 total += measurement(&sample).map_err(|cause| format!("{label}: {cause}"))?;
             }
-            means.push(total.div_duration_f64(samples * round_trip));
+            means.push(total.div_duration_f64(SAMPLES * round_trip));
         }
         Ok(means)
     };
@@ -75,11 +75,8 @@ pub(super) fn measure(ports: &[u16], keys: u64, samples: u32, round_trip: Durati
         }
         busy
     })?;
-    Ok(ROWS
-        .iter()
-        .enumerate()
-        .map(|(row, (label, _))| (*label, format!("{:.1}, {:.1}", idle[row], busy[row])))
-        .collect())
+    let cell = |row: usize| Cell::new(idle[row], format!("{:.1}, {:.1}", idle[row], busy[row]));
+    Ok(ROWS.iter().enumerate().map(|(row, &(label, _))| (label.into(), cell(row))).collect())
 }
 
 /// A client of one node, with a key that no other uses.
