@@ -76,19 +76,24 @@ impl Judge {
         judge
     }
 
-    fn operations(&self) -> Vec<Operation> {
-        let history = fs::read_to_string(self.files.path().join("history")).unwrap_or_default();
-        // The first line is the header, and the last one may be incomplete.
-        history.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+    /// Parses the history on another thread. The proxies run on this one, so all links would stall meanwhile.
+    async fn operations(&self) -> Vec<Operation> {
+        let file = self.files.path().join("history");
+        let parse = move || {
+            let history = fs::read_to_string(file).unwrap_or_default();
+            // The first line is the header, and the last one may be incomplete.
+            history.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+        };
+        tokio::task::spawn_blocking(parse).await.expect("parsing does not panic")
     }
 
     /// Waits until transfers succeed that have not begun yet.
     pub(crate) async fn wait_for_transfers(&self, step: &str) {
-        let wanted = self.transfers() + TRANSFERS_PER_STEP;
+        let wanted = self.transfers().await + TRANSFERS_PER_STEP;
         eventually(&format!("transfers {step}"), || async {
-            // Reading the history holds up the proxies, which run on this thread.
+            // Parsing the history takes CPU time from the nodes.
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let transfers = self.transfers();
+            let transfers = self.transfers().await;
             if transfers >= wanted { Ok(()) } else { Err(format!("{transfers} of {wanted}")) }
         })
         .await;
@@ -96,20 +101,20 @@ impl Judge {
     }
 
     /// The number of transfers between accounts that have been acknowledged.
-    fn transfers(&self) -> usize {
+    async fn transfers(&self) -> usize {
         let is_transfer = |operation: &&Operation| match (&operation.request, operation.response()) {
             (Request::Txn(txn), Some(Response::Txn { succeeded: true, .. })) => {
                 matches!(&txn.compares[..], [from, _] if String::from_utf8_lossy(&from.key).contains("bank"))
             }
             _ => false,
         };
-        self.operations().iter().filter(is_transfer).count()
+        self.operations().await.iter().filter(is_transfer).count()
     }
 
     /// Whether the history so far has enough writes, and something to judge for every property.
-    fn has_enough(&self) -> Result<(), String> {
+    async fn has_enough(&self) -> Result<(), String> {
         let (mut writes, mut locks, mut events) = (0, 0, 0);
-        for operation in self.operations() {
+        for operation in self.operations().await {
             let Some(response) = operation.response() else { continue };
             writes += usize::from(operation.request.may_write());
             match (&operation.request, response) {
@@ -133,7 +138,7 @@ impl Judge {
     /// Like [`Judge::verdict`], and also fails the test if a request had an unknown outcome or an unprovoked error.
     pub(crate) async fn verdict_without_errors(mut self) {
         self.finish().await;
-        let mut errors = self.operations();
+        let mut errors = self.operations().await;
         errors.retain(|operation| match &operation.outcome {
             Outcome::Done { .. } => false,
             Outcome::Failed { reason } => !PROVOKED_ERRORS.iter().any(|provoked| reason.contains(provoked)),
@@ -147,7 +152,7 @@ impl Judge {
 
     async fn finish(&mut self) -> Value {
         // Faults that follow each other quickly leave the clients little time between two elections.
-        eventually("the load does enough to be judged", || async { self.has_enough() }).await;
+        eventually("the load does enough to be judged", || self.has_enough()).await;
         let status = self.process.stop(Signal::INT).await;
         let text = self.process.stdout();
         let json: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}{}", self.process.output()));
