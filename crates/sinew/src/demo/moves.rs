@@ -20,16 +20,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Polls the cluster and prints what has changed.
 pub(super) struct Follower {
     members: Arc<Mutex<Members>>,
-    last: Option<Listing>,
-    /// Whether replicas have moved since the last map.
-    has_moved: bool,
+    changes: Changes,
     is_failing: bool,
 }
 
 impl Follower {
     /// Records the current placement, and follows it on a background thread until the demo stops.
     pub(super) fn start(members: Arc<Mutex<Members>>) -> io::Result<()> {
-        let mut follower = Self { members, last: None, has_moved: false, is_failing: false };
+        let mut follower = Self { members, changes: Changes::default(), is_failing: false };
         follower.poll();
         let work = move || {
             while !follower.members.lock().is_stopping() {
@@ -47,27 +45,42 @@ impl Follower {
         }
         let was_failing = std::mem::replace(&mut self.is_failing, fetched.is_err());
         match fetched {
-            Ok(listing) => self.on_listing(listing),
+            Ok(listing) => self.changes.on_listing(listing).iter().for_each(|line| report(line)),
             Err(_) if was_failing => {}
             Err(failure) => report(&format!("cannot list the nodes: {}", failure.reason())),
         }
     }
+}
 
-    fn on_listing(&mut self, listing: Listing) {
+/// Compares each listing with the previous one.
+#[derive(Default)]
+struct Changes {
+    last: Option<Listing>,
+    /// Whether replicas have moved since the last map.
+    has_moved: bool,
+}
+
+impl Changes {
+    /// Returns the lines to print.
+    fn on_listing(&mut self, mut listing: Listing) -> Vec<String> {
+        let mut lines = Vec::new();
         if let Some(last) = &self.last {
             // Another member has responded, which lags.
             if listing.response.version < last.response.version {
-                return;
+                return lines;
             }
+            keep_names(last, &mut listing);
             let mut moves = finished_moves(last, &listing);
             moves.extend(replacement(last, &listing));
             self.has_moved |= !moves.is_empty();
-            state_changes(last, &listing).iter().chain(&moves).for_each(|line| report(line));
+            lines.extend(state_changes(last, &listing));
+            lines.extend(moves);
         }
         if listing.response.settled && std::mem::take(&mut self.has_moved) {
-            report(&format!("all moves have finished\n{}", map(&listing)));
+            lines.push(format!("all moves have finished\n{}", map(&listing)));
         }
         self.last = Some(listing);
+        lines
     }
 }
 
@@ -90,6 +103,15 @@ pub(super) fn map(listing: &Listing) -> String {
     lines.extend(listing.response.nodes.iter().map(row));
     lines.push("(L: leader, o: other voting replica)".to_owned());
     lines.join("\n")
+}
+
+/// A node that is being removed leaves the member list, which has its name, before it leaves the listing.
+fn keep_names(before: &Listing, after: &mut Listing) {
+    for node in after.response.nodes.iter_mut().filter(|node| node.name.is_empty()) {
+        if let Some(was) = before.node(node.id) {
+            node.name.clone_from(&was.name);
+        }
+    }
 }
 
 fn state_changes(before: &Listing, after: &Listing) -> Vec<String> {
@@ -140,4 +162,29 @@ fn finished_moves(before: &Listing, after: &Listing) -> Vec<String> {
         Some(format!("partition {} {change}", now.number))
     };
     after.response.partitions.iter().filter_map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::sinew::v1::ListNodesResponse;
+
+    use super::*;
+
+    /// A listing with these nodes, and one partition on the first of them.
+    fn listing(nodes: &[(u64, &str)]) -> Listing {
+        let partitions = vec![PartitionPlacement { number: 1, voters: vec![nodes[0].0], ..Default::default() }];
+        let nodes = nodes.iter().map(|&(id, name)| Node { id, name: name.to_owned(), ..Default::default() }).collect();
+        Listing { response: ListNodesResponse { nodes, partitions, ..Default::default() } }
+    }
+
+    #[test]
+    fn a_node_keeps_its_name_after_it_has_left_the_member_list() {
+        let mut changes = Changes::default();
+        changes.on_listing(listing(&[(2, "node2"), (1, "node1")]));
+        for _ in 0..2 {
+            assert_eq!(changes.on_listing(listing(&[(2, ""), (1, "node1")])), [""; 0]);
+        }
+        let lines = changes.on_listing(listing(&[(1, "node1")]));
+        assert_eq!(lines, ["node2 is removed", "partition 1 moved from node2 to node1"]);
+    }
 }
