@@ -18,11 +18,13 @@ use tonic::Code;
 
 use crate::support::client::{Client, get_request, prefix_request, put, put_op, put_request};
 use crate::support::cluster::Cluster;
+use crate::support::commands::prints;
 use crate::support::edge::{Edge, metric};
 use crate::support::json_client::{Http, WebSocket, base64};
 use crate::support::metrics::batched;
 use crate::support::raw_grpc::{body_bytes, connect, framed, open, read, request, status};
 use crate::support::releases::{start_with_release, upgrade_all_but};
+use crate::support::resources::memory_bytes;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::versions::wait_for_ordered_transactions;
 use crate::support::watch::{Stream, from, prefix, revisions};
@@ -368,6 +370,44 @@ async fn read_and_replace_large_values(cluster: &Cluster) -> u64 {
     let changed: BTreeSet<_> = watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
     assert_eq!(changed.len(), 320);
     batched(cluster) - before
+}
+
+#[test]
+fn an_idle_member_returns_the_memory_of_its_responses() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        let client = cluster.client(0);
+        fill(&client, 3).await;
+        let before = memory_bytes(cluster.pid(0));
+        for response in join_all((0..32).map(|_| client.range(first(3)))).await {
+            assert_eq!(response.expect("a response").kvs.len(), 3);
+        }
+        eventually("the return of the memory", || async {
+            let kept = memory_bytes(cluster.pid(0)).saturating_sub(before);
+            if kept < 32 * MB as u64 { Ok(()) } else { Err(format!("{kept} bytes are kept")) }
+        })
+        .await;
+    });
+}
+
+/// The line of a process's status that says whether it may use transparent huge pages.
+fn huge_page_setting(process: &str) -> String {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the status of a process");
+    status.lines().find(|line| line.starts_with("THP_enabled")).expect("a line about huge pages").to_owned()
+}
+
+#[test]
+fn sinew_uses_no_huge_pages_but_leaves_them_available_to_the_programs_that_it_runs() {
+    run(async {
+        let cluster = Cluster::start(1).await;
+        assert_eq!(huge_page_setting(&cluster.pid(0).to_string()), "THP_enabled:\t0");
+
+        let script = "grep THP_enabled /proc/self/status && grep VmFlags /proc/$PPID/smaps";
+        let output = prints(&cluster.nodes[0].endpoint(), &["lock", "job", "--", "sh", "-c", script], "");
+        let (inherited, mappings) = output.split_once('\n').expect("several lines");
+        assert_eq!(inherited, huge_page_setting("self"));
+        assert!(!mappings.split_whitespace().any(|flag| flag == "hg"), "`lock` requests huge pages: {mappings}");
+    });
 }
 
 mod slow {

@@ -34,9 +34,7 @@ impl System for Portable {
         needs_linux("setting the niceness of a thread")
     }
 
-    fn disable_huge_pages(&self) -> io::Result<()> {
-        needs_linux("disabling huge pages")
-    }
+    fn allow_huge_pages(&self) {}
 
     fn descriptor_limit_max(&self, hard_limit: Option<u64>) -> Option<u64> {
         Some(hard_limit.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX))

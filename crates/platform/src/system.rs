@@ -45,8 +45,9 @@ pub trait System {
     /// Sets the niceness of the calling thread only.
     fn set_thread_niceness(&self, niceness: i32) -> io::Result<()>;
 
-    /// Disables transparent huge pages for this process.
-    fn disable_huge_pages(&self) -> io::Result<()>;
+    /// Lets this process and its future children use transparent huge pages as the machine is configured. The fallback
+    /// does nothing.
+    fn allow_huge_pages(&self);
 
     /// The highest soft limit on descriptors that can be set below this hard limit. `None` is unlimited. The fallback
     /// is a number that macOS accepts, where the hard limit is usually unlimited but the soft limit cannot be.

@@ -3,6 +3,7 @@
 //! This crate turns arguments, environment variables and files into validated values such as a member's `Config`, and
 //! dispatches to the subcommands. It makes no decisions about the data.
 
+mod allocator;
 mod cert;
 mod cli;
 mod demo;
@@ -24,17 +25,22 @@ use cli::Invocation;
 use connect::Failure;
 use snapshot::LocalSnapshots;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Exit code for a rejected request or a server failure.
 const EXIT_FAILURE: u8 = 1;
 /// Exit code for an invalid command line.
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
+    if let Err(error) = allocator::start_purging() {
+        return exit(Err(Failure::Request(format!("cannot start a thread: {error}"))));
+    }
     let args = std::env::args_os().collect();
-    match cli::parse(args, &|name| std::env::var_os(name)) {
+    let invocation = cli::parse(args, &|name| std::env::var_os(name));
+    if matches!(invocation, Ok(Invocation::Client(..) | Invocation::Check(..))) {
+        // These commands run programs of the user, which would inherit the allocator's setting.
+        platform::system().allow_huge_pages();
+    }
+    match invocation {
         Ok(Invocation::Serve(flags, sources)) => exit(serve::run(&flags, &sources)),
         Ok(Invocation::Edge(flags, sources)) => exit(serve::run_edge(&flags, &sources)),
         Ok(Invocation::Demo(arguments)) => exit(demo::run(&arguments)),

@@ -48,8 +48,9 @@ impl System for Linux {
         Ok(setpriority_process(Some(gettid()), niceness)?)
     }
 
-    fn disable_huge_pages(&self) -> io::Result<()> {
-        Ok(disable_transparent_huge_pages(true)?)
+    fn allow_huge_pages(&self) {
+        // A sandbox that forbids this call also forbids disabling them.
+        let _ = disable_transparent_huge_pages(false);
     }
 
     fn descriptor_limit_max(&self, hard_limit: Option<u64>) -> Option<u64> {

@@ -23,7 +23,6 @@ use super::systemd::ServiceManager;
 use super::tls_flags::{self, TlsFlags, Urls};
 use super::{Sources, ready, urls};
 use crate::logging;
-use crate::running_server::tune_allocator;
 use crate::signals::{Signals, StopReason};
 
 const EXAMPLES: &str = "\
@@ -149,7 +148,6 @@ pub(crate) fn run_edge(flags: &EdgeFlags, sources: &Sources) -> Result<(), Failu
     rlimit::raise_for_members()?;
     let config = config(flags, socket_mode).map_err(|failure| sources.substitute_in_failure(failure))?;
     let signals = Signals::install(Some(move || outputs.reopen()))?;
-    tune_allocator();
     super::limit_memory(flags.memory_limit)?;
     let edge = Edge::start(config).map_err(|error| Failure::Request(error.to_string()))?;
     let manager = Arc::new(ServiceManager::from_environment());
