@@ -16,6 +16,8 @@ pub enum Fault {
         path: String,
         /// The operating system's message.
         cause: String,
+        /// Whether the disk has no space left, so that the operation may succeed later.
+        is_disk_full: bool,
     },
     /// Stored data is corrupt. A member that can repair it reports only the [`Fault::finding`].
     #[error("damaged data in {place}: {detail}{}", .remedy.as_ref().map(|it| format!("; {it}")).unwrap_or_default())]
@@ -33,6 +35,11 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// An operation that has failed for a reason other than a full disk.
+    pub fn io(operation: &'static str, path: impl Into<String>, cause: impl Into<String>) -> Self {
+        Self::Io { operation, path: path.into(), cause: cause.into(), is_disk_full: false }
+    }
+
     /// Corrupt data, for code that does not know the remedy.
     pub fn corrupt(place: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::Corrupt { place: place.into(), detail: detail.into(), remedy: None }

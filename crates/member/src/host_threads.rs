@@ -254,11 +254,9 @@ impl HostThreads<'_> {
         // DNS lookups and disk writes about peers block; one that hangs must not keep the others waiting.
         let mut runtime = runtime("node", 8);
         threads.push(self.spawn("node", move || {
-            let runtime = runtime.build_local(tokio::runtime::LocalOptions::default()).map_err(|error| Fault::Io {
-                operation: "start the node's runtime",
-                path: String::from("epoll"),
-                cause: error.to_string(),
-            })?;
+            let runtime = runtime
+                .build_local(tokio::runtime::LocalOptions::default())
+                .map_err(|error| Fault::io("start the node's runtime", "epoll", error.to_string()))?;
             let ended = runtime.block_on(async move {
                 let listeners = to_async(peer_listeners)?;
                 let inbox = Rc::<Inbox>::default();

@@ -253,5 +253,5 @@ pub(crate) fn unusable(file: &Path, fault: Fault) -> Fault {
 }
 
 pub(crate) fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
-    Fault::Io { operation, path: path.display().to_string(), cause: error.to_string() }
+    Fault::io(operation, path.display().to_string(), error.to_string())
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use base::Fault;
 
-use crate::disk::{DISK_FULL, FreeSpace, io_fault};
+use crate::disk::{FreeSpace, disk_full_with_detail, io_fault};
 
 /// The name of the reserve in a data directory.
 const RESERVE: &str = "RESERVE";
@@ -20,14 +20,10 @@ const STAT_BLOCK_BYTES: u64 = 512;
 /// The fault for a write that is not attempted because it would fill the disk that holds `path`.
 pub(crate) fn no_space(operation: &'static str, path: &Path, free_bytes: u64, needed_bytes: u64) -> Fault {
     let place = path.display();
-    Fault::Io {
-        operation,
-        path: place.to_string(),
-        cause: format!(
-            "{DISK_FULL} ({free_bytes} bytes are free, {needed_bytes} are needed); free space on the file system that \
-             holds {place}"
-        ),
-    }
+    let detail = format!(
+        "({free_bytes} bytes are free, {needed_bytes} are needed); free space on the file system that holds {place}"
+    );
+    disk_full_with_detail(operation, place.to_string(), &detail)
 }
 
 /// The space needed at startup, which replaces small files.

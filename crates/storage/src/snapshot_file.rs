@@ -150,10 +150,7 @@ impl<R: Read> SnapshotFile<R> {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) => {
-                    let (path, cause) = (self.place.clone(), error.to_string());
-                    return Err(Fault::Io { operation: "read", path, cause });
-                }
+                Err(error) => return Err(Fault::io("read", &self.place, error.to_string())),
             }
         }
         self.digest.update(&buffer[..filled]);

@@ -35,7 +35,7 @@ impl Timer {
 }
 
 fn fault(error: &std::io::Error) -> Fault {
-    Fault::Io { operation: "timer", path: String::from("timerfd"), cause: error.to_string() }
+    Fault::io("timer", "timerfd", error.to_string())
 }
 
 #[cfg(test)]

@@ -71,11 +71,7 @@ pub fn clone_all(listeners: &[Bound]) -> Result<Vec<Bound>, StartError> {
 /// Registers the listeners with the runtime of the current thread.
 pub fn to_async(listeners: Vec<Bound>) -> Result<Vec<Bound<Acceptor>>, Fault> {
     let convert = |(listener, port): Bound| {
-        let listener = listener.register().map_err(|error| Fault::Io {
-            operation: "listen",
-            path: String::from("socket"),
-            cause: error.to_string(),
-        })?;
+        let listener = listener.register().map_err(|error| Fault::io("listen", "socket", error.to_string()))?;
         Ok((listener, port))
     };
     listeners.into_iter().map(convert).collect()

@@ -19,8 +19,7 @@ pub(crate) use os::{drop_cache, is_bad_sector, sync_directory};
 pub use path::{create_directories, publish, sync_name};
 pub use space::FreeSpace;
 
-/// How a [`Fault::Io`]'s cause starts when the disk has no space left.
-pub const DISK_FULL: &str = "disk full";
+const DISK_FULL: &str = "disk full";
 
 /// The unit in which a disk is assumed to tear, and the log's alignment: no acknowledged byte shares a block with a
 /// later write.
@@ -96,14 +95,19 @@ pub trait File: Send + Sync {
 
 /// Whether a fault means that the disk has no space left.
 #[must_use]
-pub fn is_full(fault: &Fault) -> bool {
-    matches!(fault, Fault::Io { cause, .. } if cause.starts_with(DISK_FULL))
+pub const fn is_full(fault: &Fault) -> bool {
+    matches!(fault, Fault::Io { is_disk_full: true, .. })
 }
 
 /// The fault for an operation that was not attempted, because the disk of `path` has no space left.
 #[must_use]
 pub fn disk_full(operation: &'static str, path: String) -> Fault {
-    Fault::Io { operation, path, cause: DISK_FULL.to_owned() }
+    Fault::Io { operation, path, cause: DISK_FULL.to_owned(), is_disk_full: true }
+}
+
+/// The fault for a full disk, with a `detail` that is appended to its message.
+pub(crate) fn disk_full_with_detail(operation: &'static str, path: String, detail: &str) -> Fault {
+    Fault::Io { operation, path, cause: format!("{DISK_FULL} {detail}"), is_disk_full: true }
 }
 
 /// Replaces the file `name` in `dir` by `contents`, so that after a crash either the old or the new contents are found.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base::Fault;
 
 use super::FreeSpace;
-use super::{DISK_FULL, Disk, File};
+use super::{Disk, File, disk_full_with_detail};
 
 /// Whether writes are forced to stable storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -47,13 +47,12 @@ impl OsDisk {
 
 /// Translates an operating system error. A full disk is marked, since the operator can fix it.
 pub fn io_fault(operation: &'static str, path: &Path, error: &io::Error) -> Fault {
-    let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    let cause = if full {
-        format!("{DISK_FULL} ({error}); free space on the file system that holds {}", path.display())
-    } else {
-        error.to_string()
-    };
-    Fault::Io { operation, path: path.display().to_string(), cause }
+    let path = path.display().to_string();
+    if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        let detail = format!("({error}); free space on the file system that holds {path}");
+        return disk_full_with_detail(operation, path, &detail);
+    }
+    Fault::io(operation, path, error.to_string())
 }
 
 /// Makes the creation, renaming and removal of the entries of a directory durable.
@@ -184,7 +183,7 @@ impl File for OsFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{read_file, replace_file};
+    use crate::disk::{is_full, read_file, replace_file};
 
     #[test]
     fn file_and_directory_operations_work() {
@@ -207,6 +206,19 @@ mod tests {
         replace_file(&disk, "", "small", b"two").expect("replace");
         assert_eq!(read_file(&disk, "small", 10), Ok(b"two".to_vec()));
         assert!(matches!(read_file(&disk, "small", 2), Err(Fault::Corrupt { .. })));
+    }
+
+    #[test]
+    fn a_full_disk_is_recognized_by_the_kind_of_the_error_and_not_by_its_text() {
+        let fault = |kind, text| io_fault("write", Path::new("wal/1"), &io::Error::new(kind, text));
+        let full = fault(io::ErrorKind::StorageFull, "no space");
+        assert!(is_full(&full));
+        assert_eq!(
+            full.to_string(),
+            "write failed on wal/1: disk full (no space); free space on the file system that holds wal/1"
+        );
+        assert!(is_full(&fault(io::ErrorKind::QuotaExceeded, "over quota")));
+        assert!(!is_full(&fault(io::ErrorKind::Other, "disk full")));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use lsm_tree::AbstractTree;
 use mvcc::Batch;
 
 use super::store::Store;
-use crate::disk::DISK_FULL;
+use crate::disk::disk_full_with_detail;
 
 /// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 const LEVEL0_RUNS_HIGH: usize = 80;
@@ -92,11 +92,11 @@ impl Store {
         if runs < runs_max {
             return Ok(());
         }
-        let cause = format!(
-            "{DISK_FULL} ({runs} runs of tables wait for a compaction); free space on this file system, or delete keys \
-             and compact history"
+        let detail = format!(
+            "({runs} runs of tables wait for a compaction); free space on this file system, or delete keys and compact \
+             history"
         );
-        Err(Fault::Io { operation, path: self.place(), cause })
+        Err(disk_full_with_detail(operation, self.place(), &detail))
     }
 
     /// Buffers take more memory than was granted.

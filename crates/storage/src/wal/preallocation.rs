@@ -233,7 +233,7 @@ impl Wal {
 
     fn explain_full(&self, fault: Fault) -> Fault {
         match fault {
-            Fault::Io { operation, path, cause } if cause.starts_with(crate::disk::DISK_FULL) => Fault::Io {
+            Fault::Io { operation, path, cause, is_disk_full: true } => Fault::Io {
                 operation,
                 path,
                 cause: format!(
@@ -241,6 +241,7 @@ impl Wal {
                      and restart the node",
                     self.options.segment_bytes
                 ),
+                is_disk_full: true,
             },
             other => other,
         }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use base::{Fault, Prng};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{BLOCK_BYTES, DISK_FULL, Disk, File};
+use super::{BLOCK_BYTES, Disk, File, disk_full_with_detail};
 use inode::Inode;
 use state::{NameChange, State, fault};
 
@@ -312,7 +312,7 @@ impl File for MemFile {
             let end = offset + bytes.len() as u64;
             let more = end.div_ceil(BLOCK_BYTES as u64).saturating_sub(size.div_ceil(BLOCK_BYTES as u64));
             if more > 0 && state.used_pages() + more > capacity {
-                return Err(fault("write", &self.name, &format!("{DISK_FULL} (injected)")));
+                return Err(disk_full_with_detail("write", self.name.clone(), "(injected)"));
             }
         }
         let planted = state.write_faults.remove(&nth);

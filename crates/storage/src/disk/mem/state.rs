@@ -120,5 +120,5 @@ impl NameChange {
 }
 
 pub(super) fn fault(operation: &'static str, name: &str, cause: &str) -> Fault {
-    Fault::Io { operation, path: name.to_owned(), cause: cause.to_owned() }
+    Fault::io(operation, name, cause)
 }
