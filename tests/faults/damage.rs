@@ -265,7 +265,9 @@ mod slow {
             for (path, body) in [("/v3/kv/range", r#"{"key":"YQ==","serializable":true}"#), ("/console/api/keys", "{}")]
             {
                 let reply = http.post(path, body).await;
-                assert!(reply.status == 503 && reply.body.contains("is repairing its data"), "{path}: {}", reply.body);
+                // Released clients recognize a repair by this text.
+                let is_repairing = reply.body.contains("sinew: this member is repairing its data");
+                assert!(reply.status == 503 && is_repairing, "{path}: {}", reply.body);
             }
             cluster.kill(1);
 
