@@ -22,6 +22,7 @@ use crate::support::etcd_files::{
     Fixture, History, check_leases, check_users, creation, everything, files_in, path_in, start_restored,
     wait_for_root, write_etcd_file,
 };
+use crate::support::resources::peak_resident_bytes;
 use crate::support::scenario::{eventually, run, say, skip};
 
 /// Spreads even the keys of one directory.
@@ -269,15 +270,14 @@ fn an_interrupted_restore_or_export_leaves_nothing_behind_and_can_be_repeated() 
 
 /// Runs a command, and returns its duration and its peak resident memory in MiB.
 fn measure(words: &[&str]) -> (Duration, u64) {
-    let (begun, mut child, mut peak_kib) = (Instant::now(), Cli::new(words).spawn(), 0);
+    let begun = Instant::now();
+    let mut child = Cli::new(words).spawn();
+    let mut peak_bytes = 0;
     loop {
-        let status = fs::read_to_string(format!("/proc/{}/status", child.pid().as_raw_nonzero())).unwrap_or_default();
-        let peak =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim_end_matches("kB").trim().parse().ok());
-        peak_kib = peak.unwrap_or(peak_kib);
+        peak_bytes = peak_resident_bytes(child.pid().as_raw_nonzero().get()).unwrap_or(peak_bytes);
         if let Some(exit) = child.exited() {
             assert!(exit.success(), "{words:?}: {exit}: {}", child.output());
-            return (begun.elapsed(), peak_kib >> 10);
+            return (begun.elapsed(), peak_bytes >> 20);
         }
         std::thread::sleep(Duration::from_millis(10));
     }

@@ -24,7 +24,7 @@ use crate::support::json_client::{Http, WebSocket, base64};
 use crate::support::metrics::batched;
 use crate::support::raw_grpc::{body_bytes, connect, framed, open, read, request, status};
 use crate::support::releases::{start_with_release, upgrade_all_but};
-use crate::support::resources::memory_bytes;
+use crate::support::resources::{memory_bytes, status_field};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::versions::wait_for_ordered_transactions;
 use crate::support::watch::{Stream, from, prefix, revisions};
@@ -390,22 +390,17 @@ fn an_idle_member_returns_the_memory_of_its_responses() {
     });
 }
 
-/// The line of a process's status that says whether it may use transparent huge pages.
-fn huge_page_setting(process: &str) -> String {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("the status of a process");
-    status.lines().find(|line| line.starts_with("THP_enabled")).expect("a line about huge pages").to_owned()
-}
-
 #[test]
 fn sinew_uses_no_huge_pages_but_leaves_them_available_to_the_programs_that_it_runs() {
     run(async {
         let cluster = Cluster::start(1).await;
-        assert_eq!(huge_page_setting(&cluster.pid(0).to_string()), "THP_enabled:\t0");
+        assert_eq!(status_field(cluster.pid(0), "THP_enabled").as_deref(), Some("0"));
 
         let script = "grep THP_enabled /proc/self/status && grep VmFlags /proc/$PPID/smaps";
         let output = prints(&cluster.nodes[0].endpoint(), &["lock", "job", "--", "sh", "-c", script], "");
         let (inherited, mappings) = output.split_once('\n').expect("several lines");
-        assert_eq!(inherited, huge_page_setting("self"));
+        let own = status_field(std::process::id().cast_signed(), "THP_enabled").expect("the test's own setting");
+        assert_eq!(inherited, format!("THP_enabled:\t{own}"));
         assert!(!mappings.split_whitespace().any(|flag| flag == "hg"), "`lock` requests huge pages: {mappings}");
     });
 }

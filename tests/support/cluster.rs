@@ -15,6 +15,7 @@ use crate::support::cli::Cli;
 use crate::support::client::Client;
 use crate::support::environment::{binary, is_reference};
 use crate::support::ports::free_port;
+use crate::support::resources::peak_resident_bytes;
 use crate::support::scenario::{TIMEOUT, eventually};
 
 /// Lines of each node's output that a failure shows.
@@ -209,9 +210,7 @@ impl Cluster {
 
     /// The most resident memory that a node has had since it started.
     pub(crate) fn peak_resident_bytes(&self, at: usize) -> usize {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid(at))).expect("the status of a process");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
-        1024 * line.and_then(|it| it.trim().parse::<usize>().ok()).expect("a number")
+        peak_resident_bytes(self.pid(at)).expect("a running node") as usize
     }
 
     /// Lets a frozen node go on.

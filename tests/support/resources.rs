@@ -6,11 +6,27 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// A field of `/proc/PID/status`. It may be `None` if the process has exited.
+pub(crate) fn status_field(pid: i32, name: &str) -> Option<String> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    Some(value.trim().to_owned())
+}
+
+fn status_bytes(pid: i32, name: &str) -> Option<u64> {
+    let value = status_field(pid, name)?;
+    let kib: u64 = value.trim_end_matches(" kB").parse().expect("a size in kB");
+    Some(1024 * kib)
+}
+
 /// The resident memory without mapped files, such as the program itself.
 pub(crate) fn memory_bytes(pid: i32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("the status of a process");
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
-    1024 * line.and_then(|it| it.trim().parse::<u64>().ok()).expect("a running process")
+    status_bytes(pid, "RssAnon").expect("a running process")
+}
+
+/// The most resident memory that a process has had, or `None` if it has exited.
+pub(crate) fn peak_resident_bytes(pid: i32) -> Option<u64> {
+    status_bytes(pid, "VmHWM")
 }
 
 pub(crate) fn threads(pid: i32) -> u64 {
