@@ -27,7 +27,7 @@ const USAGE: &str = "usage: cargo xtask TASK
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
   charts [DIRECTORY]  draw the charts from the results in DIRECTORY (default: docs/benchmarks)
-  soak [--only clusters|kernel|searches|defects|scenarios|releases|conformance|install|new-machine|containers]
+  soak [--only clusters|kernel|searches|defects|scenarios|endurance|releases|conformance|install|new-machine|containers]
                       run the checks that take too long for CI, or one part of them
   soak --minutes N    simulate clusters with new seeds for N minutes, then test every planted defect";
 
