@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use api::sinew::v1::JoinTokenRequest;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tonic::Status;
@@ -30,6 +31,8 @@ const FLAGS: [&str; 4] =
     ["--auto-compaction-retention=20s", "--scrub-interval=1m", "--corrupt-check-time=1m", "--cache-bytes=4194304"];
 /// Otherwise the freed buffers of the last snapshot, which are most of a backup's memory, count in some samples.
 const PURGE_AT_ONCE: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "0");
+/// Each round creates a token, and a cluster allows only 64 valid ones.
+const JOIN_TOKEN: JoinTokenRequest = JoinTokenRequest { ttl_ms: 600_000 };
 const MEASURED: [usize; 2] = [0, 1];
 const RESTARTED: usize = 2;
 /// One for each quarter.
@@ -161,7 +164,7 @@ impl Site {
 
     async fn run_round(&mut self, round: usize) {
         let Self { cluster, log, .. } = self;
-        let (joined, ()) = tokio::join!(cluster.join(&FLAGS), log.run_step());
+        let (joined, ()) = tokio::join!(cluster.join_with_token(JOIN_TOKEN, &FLAGS), log.run_step());
         cluster.settled().await;
         tokio::join!(remove(cluster, joined), log.run_step());
         tokio::join!(restart(cluster, round.is_multiple_of(2)), log.run_step());

@@ -12,9 +12,14 @@ use crate::support::scenario::eventually;
 impl Cluster {
     /// Starts a new node that joins through the running ones, and waits until it serves. Returns its position.
     pub(crate) async fn join(&mut self, flags: &[&str]) -> usize {
+        self.join_with_token(JoinTokenRequest::default(), flags).await
+    }
+
+    /// Like [`Self::join`], with the request for the node's join token.
+    pub(crate) async fn join_with_token(&mut self, request: JoinTokenRequest, flags: &[&str]) -> usize {
         let token = eventually("a join token", || async {
             let mut client = NodesClient::new(self.client(self.running()[0]).channel());
-            client.token(JoinTokenRequest::default()).await.map_err(|status| status.to_string())
+            client.token(request).await.map_err(|status| status.to_string())
         });
         let token = token.await.into_inner().token;
         let peers = self.running().into_iter().map(|at| format!("127.0.0.1:{}", self.nodes[at].peer_port));
