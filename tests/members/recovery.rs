@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use api::etcdserverpb::RangeRequest;
+use test_machine::SmallDisk;
 
 use crate::support::background::Ended;
 use crate::support::cli::Cli;
@@ -129,6 +130,27 @@ fn a_directory_without_data_is_not_recovered() {
         let refused = recover(&[], &folder.path().join("absent"));
         assert_eq!(refused.status.code(), Some(1), "{}", refused.output);
         assert_eq!(fs::read_dir(folder.path()).expect("a folder").count(), 0, "nothing is left behind");
+    });
+}
+
+#[test]
+fn a_snapshot_on_a_full_disk_fails_with_advice_and_can_be_repeated() {
+    run(async {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let Some(disk) = SmallDisk::with_size(folder.path(), "1m") else { return };
+        let mut cluster = Cluster::start(1).await;
+        write(&cluster, 10).await;
+        cluster.kill(0);
+        let snapshot = disk.path().join("recovered.snap");
+        let command = || Cli::new(["recover", "--snapshot"]).arg(&snapshot).arg(&cluster.nodes[0].data_dir);
+
+        let ballast = disk.fill();
+        command().fails(1, &format!("free space on the file system that holds {}", snapshot.display()));
+        fs::remove_file(ballast).expect("the ballast");
+        assert_eq!(fs::read_dir(disk.path()).expect("a folder").count(), 0, "nothing is left behind");
+
+        command().succeeds();
+        assert!(snapshot.is_file());
     });
 }
 

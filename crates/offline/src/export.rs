@@ -12,9 +12,9 @@ use kernel::Mark;
 use member::convert;
 use mvcc::{Changes, Engine as _, ImportUser, ImportUsers, Space, View};
 use storage::DataDir;
-use storage::disk::publish;
+use storage::disk::{io_fault, publish};
 
-use crate::input::{etcd_kind, io, read, unusable};
+use crate::input::{etcd_kind, read, unusable};
 use crate::offline_engine::OfflineEngine;
 use crate::output::refuse_existing;
 use crate::progress::Progress;
@@ -56,7 +56,7 @@ pub fn export_to_etcd(file: &Path, output: &Path, progress: &dyn Progress) -> Re
         let _lock = DataDir::lock(&staging)?;
         remove(&staging)?;
     }
-    std::fs::create_dir(&staging).map_err(|error| io("create directory", &staging, &error))?;
+    std::fs::create_dir(&staging).map_err(|error| io_fault("create directory", &staging, &error))?;
     let exported = DataDir::lock(&staging).and_then(|_lock| {
         let part = staging.join("part");
         let exported = convert(file, &staging.join("engine"), &part, progress)?;
@@ -78,8 +78,8 @@ fn convert(file: &Path, scratch: &Path, part: &Path, progress: &dyn Progress) ->
     let changes = Changes::sort(&engine, &|sorted| progress.report("Sorting", sorted, keys));
     let changes = changes.map_err(|fault| unusable(file, fault))?;
 
-    let failed = |error: std::io::Error| io("write", part, &error);
-    let output = File::create_new(part).map_err(|error| io("create", part, &error))?;
+    let failed = |error: std::io::Error| io_fault("write", part, &error);
+    let output = File::create_new(part).map_err(|error| io_fault("create", part, &error))?;
     let (mut writer, mut written) = (Writer::new(&output), 0);
     let visited = changes.visit(&mut |event| {
         written += 1;

@@ -14,6 +14,7 @@ use etcd_files::{Kind, Source};
 use flate2::bufread::MultiGzDecoder;
 use node::backup::Origin;
 use storage::SnapshotFile;
+use storage::disk::io_fault;
 
 use crate::progress::{Progress, Unobserved};
 
@@ -188,10 +189,10 @@ pub(crate) fn read(
     (step, progress): Step<'_>,
     mut each: impl FnMut(Bytes, Bytes) -> Result<(), Fault>,
 ) -> Result<Summary, Fault> {
-    let input = File::open(file).map_err(|error| io("open", file, &error))?;
-    let bytes = input.metadata().map_err(|error| io("stat", file, &error))?.len();
+    let input = File::open(file).map_err(|error| io_fault("open", file, &error))?;
+    let bytes = input.metadata().map_err(|error| io_fault("stat", file, &error))?.len();
     let position = Cell::new(0);
-    let input = decompressed(Counted { input, position: &position }).map_err(|error| io("read", file, &error))?;
+    let input = decompressed(Counted { input, position: &position }).map_err(|error| io_fault("read", file, &error))?;
     let mut snapshot = SnapshotFile::open(input, &file.display().to_string())?;
     let (mut hash, mut keys, mut state) = (0, 0, None);
     let mut verifier = mvcc::Verifier::default();
@@ -250,8 +251,4 @@ pub(crate) fn unusable(file: &Path, fault: Fault) -> Fault {
     }
     let detail = format!("no member can start from this snapshot, use another one ({})", fault.finding());
     Fault::corrupt(file.display().to_string(), detail)
-}
-
-pub(crate) fn io(operation: &'static str, path: &Path, error: &std::io::Error) -> Fault {
-    Fault::io(operation, path.display().to_string(), error.to_string())
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use base::Fault;
 use node::backup::Backup;
-use storage::disk::publish;
+use storage::disk::{io_fault, publish};
 use storage::{SnapshotFrames, SnapshotReader};
 
-use crate::input::{Summary, io, read};
+use crate::input::{Summary, read};
 use crate::progress::Progress;
 use crate::restore::remove;
 
@@ -24,17 +24,17 @@ pub(crate) fn write_snapshot(
     let mut part = file.to_owned().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);
-    let output = File::create(&part).map_err(|error| io("create", &part, &error))?;
+    let output = File::create(&part).map_err(|error| io_fault("create", &part, &error))?;
     let (mut reader, mut frames) =
         (SnapshotReader::new(backup.rows).filter_map(mvcc::saved_value), SnapshotFrames::default());
     let mut complete = || {
         let mut written_bytes = 0;
         while let Some(chunk) = reader.next_chunk()? {
-            durable::append(&output, &frames.frame(&chunk)).map_err(|error| io("write", &part, &error))?;
+            durable::append(&output, &frames.frame(&chunk)).map_err(|error| io_fault("write", &part, &error))?;
             written_bytes += chunk.bytes.len() as u64;
             progress.report("Writing", written_bytes, estimated_bytes)?;
         }
-        output.sync_all().map_err(|error| io("sync", &part, &error))?;
+        output.sync_all().map_err(|error| io_fault("sync", &part, &error))?;
         let summary = read(&part, ("Verifying", progress), |_, _| Ok(()))?;
         publish(&part, file).map(|()| summary)
     };

@@ -15,11 +15,11 @@ use member::startup::StartError;
 use member::startup::initial_membership;
 use mvcc::{LimitSet, State};
 use node::backup::{BUMP_REVISION, Layout};
-use storage::disk::{publish, sync_name};
+use storage::disk::{io_fault, publish, sync_name};
 use storage::{DataDir, FirstMembers, etcd_guard};
 
 use crate::from_etcd::{self, Replay};
-use crate::input::{Format, Input, InputOptions, io, read};
+use crate::input::{Format, Input, InputOptions, read};
 use crate::progress::{Progress, Unobserved};
 use crate::seed_data::{Continuation, InitialMember, NewStores};
 
@@ -235,7 +235,7 @@ fn remove_moved_parts(target: &Path) -> Result<(), Fault> {
 
 fn refuse_data_in(target: &Path) -> Result<(), StartError> {
     let entries = std::fs::read_dir(target).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    for entry in entries.map_err(|error| io("list", target, &error))? {
+    for entry in entries.map_err(|error| io_fault("list", target, &error))? {
         // The working directory of a restore is hidden, so it counts as unrelated.
         if !storage::is_unrelated(&entry.path()) {
             return Err(StartError::Config(format!(
@@ -255,7 +255,7 @@ fn move_up(staging: &Path, target: &Path) -> Result<(), Fault> {
             sync_name(&target.join(part))?;
         }
         let from = staging.join(part);
-        std::fs::rename(&from, target.join(part)).map_err(|error| io("rename", &from, &error))?;
+        std::fs::rename(&from, target.join(part)).map_err(|error| io_fault("rename", &from, &error))?;
     }
     sync_name(&target.join("IDENTITY"))?;
     remove(staging)
@@ -268,7 +268,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), Fault> {
         false if path.exists() => std::fs::remove_file(path),
         false => Ok(()),
     };
-    removed.map_err(|error| io("remove", path, &error))
+    removed.map_err(|error| io_fault("remove", path, &error))
 }
 
 fn initial_member(config: &Config, member_list: &MemberList, layout: Layout, incarnation: u64) -> InitialMember {
