@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use base::Fault;
 
-use crate::disk::{FreeSpace, disk_full_with_detail, io_fault};
+use crate::disk::{FreeSpace, disk_full, io_fault};
 
 /// The name of the reserve in a data directory.
 const RESERVE: &str = "RESERVE";
@@ -23,7 +23,7 @@ pub(crate) fn no_space(operation: &'static str, path: &Path, free_bytes: u64, ne
     let detail = format!(
         "({free_bytes} bytes are free, {needed_bytes} are needed); free space on the file system that holds {place}"
     );
-    disk_full_with_detail(operation, place.to_string(), &detail)
+    disk_full(operation, place.to_string(), &detail)
 }
 
 /// The space needed at startup, which replaces small files.

@@ -128,7 +128,7 @@ impl Log {
     pub(crate) fn reset(&self, group: GroupId, base: Option<Position>) -> Result<(), Fault> {
         let wal = &mut self.open.lock().wal;
         if !wal.ensure_capacity(FRAME_OVERHEAD_BYTES)? {
-            return Err(disk_full("write", wal.place()));
+            return Err(disk_full("write", wal.place(), "(the log cannot grow); free space on this file system"));
         }
         match base {
             Some(base) => wal.restart(group, base)?,

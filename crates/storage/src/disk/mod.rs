@@ -19,8 +19,6 @@ pub(crate) use os::{drop_cache, is_bad_sector, sync_directory};
 pub use path::{create_directories, publish, sync_name};
 pub use space::FreeSpace;
 
-const DISK_FULL: &str = "disk full";
-
 /// The unit in which a disk is assumed to tear, and the log's alignment: no acknowledged byte shares a block with a
 /// later write.
 pub const BLOCK_BYTES: usize = 4096;
@@ -99,15 +97,11 @@ pub const fn is_full(fault: &Fault) -> bool {
     matches!(fault, Fault::Io { is_disk_full: true, .. })
 }
 
-/// The fault for an operation that was not attempted, because the disk of `path` has no space left.
+/// The fault for an operation that needs more space than the disk of `path` has left. The `detail` is appended to its
+/// message, and says what to do.
 #[must_use]
-pub fn disk_full(operation: &'static str, path: String) -> Fault {
-    Fault::Io { operation, path, cause: DISK_FULL.to_owned(), is_disk_full: true }
-}
-
-/// The fault for a full disk, with a `detail` that is appended to its message.
-pub(crate) fn disk_full_with_detail(operation: &'static str, path: String, detail: &str) -> Fault {
-    Fault::Io { operation, path, cause: format!("{DISK_FULL} {detail}"), is_disk_full: true }
+pub fn disk_full(operation: &'static str, path: String, detail: &str) -> Fault {
+    Fault::Io { operation, path, cause: format!("disk full {detail}"), is_disk_full: true }
 }
 
 /// Replaces the file `name` in `dir` by `contents`, so that after a crash either the old or the new contents are found.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base::Fault;
 
 use super::FreeSpace;
-use super::{Disk, File, disk_full_with_detail};
+use super::{Disk, File, disk_full};
 
 /// Whether writes are forced to stable storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -50,7 +50,7 @@ pub fn io_fault(operation: &'static str, path: &Path, error: &io::Error) -> Faul
     let path = path.display().to_string();
     if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
         let detail = format!("({error}); free space on the file system that holds {path}");
-        return disk_full_with_detail(operation, path, &detail);
+        return disk_full(operation, path, &detail);
     }
     Fault::io(operation, path, error.to_string())
 }

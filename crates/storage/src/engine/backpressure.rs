@@ -12,7 +12,7 @@ use lsm_tree::AbstractTree;
 use mvcc::Batch;
 
 use super::store::Store;
-use crate::disk::disk_full_with_detail;
+use crate::disk::disk_full;
 
 /// Runs in level 0 that show that compaction falls behind, and that it is far behind.
 const LEVEL0_RUNS_HIGH: usize = 80;
@@ -96,7 +96,7 @@ impl Store {
             "({runs} runs of tables wait for a compaction); free space on this file system, or delete keys and compact \
              history"
         );
-        Err(disk_full_with_detail(operation, self.place(), &detail))
+        Err(disk_full(operation, self.place(), &detail))
     }
 
     /// Buffers take more memory than was granted.

@@ -17,9 +17,9 @@ use std::sync::Arc;
 use base::{Fault, Prng};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{BLOCK_BYTES, Disk, File, disk_full_with_detail};
+use super::{BLOCK_BYTES, Disk, File, disk_full};
 use inode::Inode;
-use state::{NameChange, State, fault};
+use state::{NameChange, State};
 
 /// What happens to a chosen write.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -183,11 +183,11 @@ impl Disk for MemDisk {
         let mut state = self.lock();
         state.operate("create", name)?;
         if state.names.contains_key(name) {
-            return Err(fault("create", name, "the file exists"));
+            return Err(Fault::io("create", name, "the file exists"));
         }
         let parent = name.rsplit_once('/').map_or("", |(parent, _)| parent);
         if !state.dirs.contains(parent) {
-            return Err(fault("create", name, "no such directory"));
+            return Err(Fault::io("create", name, "no such directory"));
         }
         let inode = state.next_inode;
         state.next_inode += 1;
@@ -215,7 +215,7 @@ impl Disk for MemDisk {
         let state = self.lock();
         state.check_power("list", dir)?;
         if !state.dirs.contains(dir) {
-            return Err(fault("list", dir, "no such directory"));
+            return Err(Fault::io("list", dir, "no such directory"));
         }
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let within = |name: &String| name.strip_prefix(&prefix).filter(|rest| !rest.contains('/')).map(str::to_owned);
@@ -283,7 +283,7 @@ impl MemFile {
     ) -> Result<R, Fault> {
         match state.inodes.get_mut(&self.inode) {
             Some(inode) => Ok(work(inode)),
-            None => Err(fault(operation, &self.name, "the file was lost in a crash")),
+            None => Err(Fault::io(operation, &self.name, "the file was lost in a crash")),
         }
     }
 }
@@ -295,7 +295,7 @@ impl File for MemFile {
         let end = offset + into.len() as u64;
         self.with("read", &mut state, |inode| {
             if end > inode.size {
-                return Err(fault("read", &self.name, "read past the end of the file"));
+                return Err(Fault::io("read", &self.name, "read past the end of the file"));
             }
             inode.read(offset, into);
             Ok(())
@@ -312,7 +312,7 @@ impl File for MemFile {
             let end = offset + bytes.len() as u64;
             let more = end.div_ceil(BLOCK_BYTES as u64).saturating_sub(size.div_ceil(BLOCK_BYTES as u64));
             if more > 0 && state.used_pages() + more > capacity {
-                return Err(disk_full_with_detail("write", self.name.clone(), "(injected)"));
+                return Err(disk_full("write", self.name.clone(), "(injected)"));
             }
         }
         let planted = state.write_faults.remove(&nth);
@@ -324,7 +324,7 @@ impl File for MemFile {
             }
             Some(WriteFault::Error) => {
                 inode.write(offset, &bytes[..part]);
-                Err(fault("write", &self.name, "input/output error (injected)"))
+                Err(Fault::io("write", &self.name, "input/output error (injected)"))
             }
             Some(WriteFault::Lost) => {
                 inode.write_lost(offset, bytes);
@@ -346,7 +346,7 @@ impl File for MemFile {
         self.with("fdatasync", &mut state, |inode| {
             if fails {
                 inode.lose_dirty();
-                return Err(fault("fdatasync", &self.name, "input/output error (injected)"));
+                return Err(Fault::io("fdatasync", &self.name, "input/output error (injected)"));
             }
             inode.sync();
             Ok(())

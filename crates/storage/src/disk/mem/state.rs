@@ -74,7 +74,7 @@ impl State {
 
     pub(super) fn check_power(&self, operation: &'static str, name: &str) -> Result<(), Fault> {
         match self.power_off_after {
-            Some(limit) if self.operations >= limit => Err(fault(operation, name, "the power is off")),
+            Some(limit) if self.operations >= limit => Err(Fault::io(operation, name, "the power is off")),
             _ => Ok(()),
         }
     }
@@ -86,7 +86,7 @@ impl State {
     }
 
     pub(super) fn inode(&self, operation: &'static str, name: &str) -> Result<u64, Fault> {
-        self.names.get(name).copied().ok_or_else(|| fault(operation, name, "no such file"))
+        self.names.get(name).copied().ok_or_else(|| Fault::io(operation, name, "no such file"))
     }
 
     pub(super) fn change(&mut self, change: NameChange) {
@@ -117,8 +117,4 @@ impl NameChange {
         };
         name.rsplit_once('/').map_or("", |(parent, _)| parent) == dir
     }
-}
-
-pub(super) fn fault(operation: &'static str, name: &str, cause: &str) -> Fault {
-    Fault::io(operation, name, cause)
 }
