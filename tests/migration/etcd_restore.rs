@@ -272,11 +272,12 @@ fn an_interrupted_restore_or_export_leaves_nothing_behind_and_can_be_repeated() 
 fn measure(words: &[&str]) -> (Duration, u64) {
     let begun = Instant::now();
     let mut child = Cli::new(words).spawn();
-    let mut peak_bytes = 0;
+    let mut peak_bytes = None;
     loop {
-        peak_bytes = peak_resident_bytes(child.pid().as_raw_nonzero().get()).unwrap_or(peak_bytes);
+        peak_bytes = peak_resident_bytes(child.pid().as_raw_nonzero().get()).or(peak_bytes);
         if let Some(exit) = child.exited() {
             assert!(exit.success(), "{words:?}: {exit}: {}", child.output());
+            let peak_bytes = peak_bytes.expect("the command ran long enough for a sample of its memory");
             return (begun.elapsed(), peak_bytes >> 20);
         }
         std::thread::sleep(Duration::from_millis(10));
