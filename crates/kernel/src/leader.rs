@@ -365,6 +365,14 @@ impl Replica {
         Ok(())
     }
 
+    /// Aborts a leadership transfer to `node`, whose process has stopped, as if its deadline had passed. Returns
+    /// whether there was one.
+    pub fn abort_transfer_to(&mut self, node: NodeId) -> bool {
+        let RoleState::Leader(leadership) = &mut self.role else { return false };
+        let nodes = &self.timeline.effective().nodes;
+        leadership.transfer.take_if(|transfer| nodes.get(&transfer.to) == Some(&node)).is_some()
+    }
+
     /// Starts a leadership transfer if a voter with a higher priority is able to lead.
     fn prefer_another(&mut self) {
         let now = self.now;

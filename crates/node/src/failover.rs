@@ -1,4 +1,5 @@
-//! Replaces the leaders on a node whose process has stopped, without waiting for the election timeout.
+//! Replaces the leaders on a node whose process has stopped, without waiting for the election timeout. Leadership
+//! transfers to that node are aborted, because they too would block writes for that long.
 //!
 //! Invariant: only timers change. A pre-vote still needs a majority that has lost its leader, so one node that is
 //! mistaken deposes nobody. Each refused connection repeats the pre-vote, since the others may have noticed later.
@@ -15,6 +16,7 @@ pub(crate) fn on_peer_stopped(turn: &mut Turn, partitioned: Option<&Partitioned>
     }
     turn.peers.on_stopped(node);
     turn.groups.update_all(|group| group.replica.forget_leader(turn.now, node));
+    turn.groups.update_all(|group| group.replica.abort_transfer_to(node));
     if let Some(meta) = turn.groups.touch(GroupId::META).filter(|meta| meta.replica.ballot().node == node) {
         let members = meta.replica.membership();
         let voters = members.all_voters().filter_map(|voter| members.nodes.get(&voter));

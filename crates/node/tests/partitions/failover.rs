@@ -5,10 +5,10 @@ use std::time::Duration;
 use base::planted::{Defect, plant};
 use base::{Ballot, ClusterVersion, NodeId};
 use kernel::Protocol;
-use node::{Event, LeaderPolicy};
+use node::{Event, LeaderPolicy, Request};
 
 use crate::harness::Setup;
-use crate::world::{CLOCK, Cluster};
+use crate::world::{CLOCK, Cluster, Completion};
 
 const LEADER: NodeId = NodeId(1);
 const FOLLOWERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
@@ -51,6 +51,31 @@ fn writes_resume_within_three_heartbeats_whichever_follower_lags_or_notices_firs
                 assert!(pause < Duration::from_millis(300), "{protocol}, {lagging}, {first}, {led:?}: {pause:?}");
             }
         }
+    }
+}
+
+/// Whether a write that waits for a leadership transfer to the first follower is applied within three heartbeats after
+/// the leader has received `events`.
+fn write_resumes_after<const N: usize>(mut cluster: Cluster, events: [Event; N]) -> bool {
+    let group = cluster.groups().filter(|it| cluster.leader_at(LEADER, *it) == Some(LEADER)).last().unwrap();
+    cluster.cut(LEADER, FOLLOWERS[0]);
+    cluster.request(LEADER, Request::TransferLeadership { group, to: Some(FOLLOWERS[0]) });
+    let write = cluster.write(LEADER, group);
+    for event in events {
+        cluster.event(LEADER, event);
+    }
+    cluster.run_for(Duration::from_millis(300));
+    matches!(cluster.completion(write), Some(Completion::Applied(_)))
+}
+
+#[test]
+fn a_leadership_transfer_is_aborted_only_if_its_target_stops() {
+    let [target, other] = FOLLOWERS;
+    for protocol in Protocol::ALL {
+        let stop = || [Event::PeerLost(target), Event::PeerStopped(target)];
+        assert!(clusters(*protocol).all(|cluster| write_resumes_after(cluster, stop())), "{protocol}");
+        let restart = || [Event::PeerLost(other), Event::PeerStopped(other), Event::PeerConnected(other)];
+        assert!(!clusters(*protocol).any(|cluster| write_resumes_after(cluster, restart())), "{protocol}");
     }
 }
 
