@@ -1,13 +1,16 @@
 //! Disks that fail reads, hang or lack the space for a repair: the trouble stays with their member.
 
 use std::fs::{self, File};
+use std::ops::Range;
+use std::path::Path;
 use std::time::Duration;
 
+use api::etcdserverpb::RangeRequest;
 use api::sinew::v1::JoinTokenRequest;
 use api::sinew::v1::nodes_client::NodesClient;
 use test_machine::{BadDisk, SmallDisk};
 
-use crate::support::client::put;
+use crate::support::client::{prefix_request, put};
 use crate::support::cluster::{Cluster, peer_url};
 use crate::support::damage::{files, find, flip, invert};
 use crate::support::repairs::{
@@ -78,6 +81,50 @@ async fn write_until(cluster: &Cluster, what: &str, is_done: impl Fn() -> bool) 
         if result.is_ok() && is_done() { Ok(()) } else { Err(format!("{result:?}")) }
     })
     .await;
+}
+
+async fn wait_for_preferred_leader(cluster: &Cluster) {
+    let leads = || async { if cluster.leader().await == 0 { Ok(()) } else { Err(String::new()) } };
+    eventually("the preferred leader", leads).await;
+}
+
+/// Starts the first member on this disk and these followers, and waits until the first one leads.
+async fn start_with_leader_on(disk: &BadDisk, cluster: &mut Cluster, followers: Range<usize>) {
+    cluster.nodes[0].flags.extend(["--leader-priority".to_owned(), "1".to_owned()]);
+    disk.start(|| cluster.restart(0));
+    for at in followers {
+        cluster.restart(at);
+    }
+    wait_for_preferred_leader(cluster).await;
+}
+
+/// Makes the syncs below a path hang, and writes through a follower more than the leader can buffer. Another member
+/// must take over. The former leader is not called, because its client threads may hang too.
+async fn writes_continue_while_syncs_hang(disk: &BadDisk, cluster: &Cluster, below: &Path) {
+    let client = cluster.client(1);
+    let former_leader = client.status().await.expect("a status").leader;
+    disk.delay_syncs(below, Duration::MAX);
+    let value = random_value(&mut seed(847), 1_200_000);
+    for number in 0..100 {
+        let attempt = || async { client.put(&key(number), value.clone()).await.map_err(|it| it.to_string()) };
+        eventually("a write through a healthy member", attempt).await;
+    }
+    eventually("another leader", || async {
+        let leader = client.status().await.map_err(|it| it.to_string())?.leader;
+        if [0, former_leader].contains(&leader) { Err(format!("{leader:x} leads")) } else { Ok(()) }
+    })
+    .await;
+}
+
+/// Keeps reading the history of a member, which unlike its current rows needs the tables. New connections reach each
+/// client thread that still runs.
+async fn read_history_on_all_threads(cluster: &Cluster, at: usize, revision: i64) {
+    loop {
+        let client = cluster.client(at).with_timeout(Duration::from_millis(100));
+        // A blocked thread does not respond.
+        drop(client.range(RangeRequest { serializable: true, revision, ..prefix_request("history") }).await);
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
 }
 
 mod slow {
@@ -160,26 +207,54 @@ mod slow {
         run(async {
             let Some(disk) = BadDisk::new() else { return };
             let mut cluster = Cluster::prepare(3, &SINGLE);
-            cluster.nodes[0].flags.extend(["--leader-priority".to_owned(), "1".to_owned()]);
-            disk.start(|| cluster.restart(0));
-            (1..3).for_each(|at| cluster.restart(at));
-            let leads = || async { if cluster.leader().await == 0 { Ok(()) } else { Err(String::new()) } };
-            eventually("the preferred leader", leads).await;
-            disk.delay_syncs(&engine(&cluster, 0), Duration::MAX);
-            let (client, value) = (cluster.client(1), random_value(&mut seed(847), 1_200_000));
-            for number in 0..100 {
-                let attempt = || async { client.put(&key(number), value.clone()).await.map_err(|it| it.to_string()) };
-                eventually("a write through a healthy member", attempt).await;
-            }
+            start_with_leader_on(&disk, &mut cluster, 1..3).await;
+            writes_continue_while_syncs_hang(&disk, &cluster, &engine(&cluster, 0)).await;
             has_error(&cluster, 0, "it makes no progress in group 0").await;
-            eventually("another leader", || async { leads().await.err().ok_or_else(String::new) }).await;
             let status = cluster.command(1, &["status"]).await.out;
             assert!(status.contains("makes no progress"), "{status}");
             assert_eq!(cluster.command(1, &["node", "can-stop", "n2"]).await.code, Some(1));
             assert_eq!(cluster.command(1, &["node", "can-stop", "n0"]).await.code, Some(0));
 
             disk.delay_syncs(&engine(&cluster, 0), Duration::ZERO);
-            eventually("the preferred leader again", leads).await;
+            wait_for_preferred_leader(&cluster).await;
+            assert_eq!(cluster.client(0).get(&key(99)).await.expect("a key").count, 1);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_whose_data_files_hang_hands_over_before_the_cluster_version_is_raised() {
+        run(async {
+            let Some(disk) = BadDisk::new() else { return };
+            // The member that never starts keeps the cluster at its first version.
+            let mut cluster = Cluster::prepare(5, &SINGLE);
+            start_with_leader_on(&disk, &mut cluster, 1..4).await;
+            writes_continue_while_syncs_hang(&disk, &cluster, &engine(&cluster, 0)).await;
+            assert!(!cluster.output(1).contains("all members support it"), "the cluster version was raised");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_whose_data_files_hang_hands_over_although_its_reads_are_blocked() {
+        run(async {
+            let Some(disk) = BadDisk::new() else { return };
+            let mut cluster = Cluster::prepare(3, &SINGLE);
+            start_with_leader_on(&disk, &mut cluster, 1..3).await;
+            wait_for_last_format(&cluster).await;
+            let revision = put(&cluster.client(0), "history", "old").await;
+            put(&cluster.client(0), "history", "new").await;
+            // The engine blocks the readers of its tables while it syncs their list. The first flush writes this one.
+            let table_list = engine(&cluster, 0).join("00000001/v1");
+            assert!(!table_list.exists(), "the engine has already flushed");
+            tokio::select! {
+                () = writes_continue_while_syncs_hang(&disk, &cluster, &table_list) => {}
+                () = read_history_on_all_threads(&cluster, 0, revision) => {}
+            }
+            assert_eq!(cluster.command(1, &["node", "can-stop", "n2"]).await.code, Some(1));
+
+            disk.delay_syncs(&table_list, Duration::ZERO);
+            wait_for_preferred_leader(&cluster).await;
             assert_eq!(cluster.client(0).get(&key(99)).await.expect("a key").count, 1);
         });
     }

@@ -113,6 +113,8 @@ impl ClusterVersion {
     /// Values count towards the limit of a delete only with `prev_kv`, and may be copied to history ahead of it.
     /// Holders withhold them from a watch until it has reserved memory.
     pub const LARGE_DELETES: Self = Self(6);
+    /// A leader whose state machine is stuck requests the applied indexes of the other voters.
+    pub const STUCK_LEADERS: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(6);

@@ -194,6 +194,7 @@ impl PeerMessage {
             } => ClusterVersion::OVERLAPPING_LEASE_STEPS,
             Self::Holder(HolderMessage::Declined(_)) => ClusterVersion::ORDERED_TRANSACTIONS,
             Self::SnapshotRequest { .. } => ClusterVersion::REPAIRS,
+            Self::AppliedRequest { .. } | Self::AppliedReply { .. } => ClusterVersion::STUCK_LEADERS,
             Self::Links { .. } => ClusterVersion::REACH_OF_ALL,
             Self::Ping | Self::Pong { .. } => ClusterVersion::PINGS,
             Self::Report(report) if report.measures.as_ref().is_some_and(|it| !it.disk_bytes.is_empty()) => {

@@ -82,4 +82,4 @@ pub use protocol::{
     Usage,
 };
 pub use snapshot::SnapshotCounts;
-pub use snapshot::repair::{AppliedIndexes, ReplicaHealth, applied_index, better_leader, is_approved, last_copy};
+pub use snapshot::repair::{AppliedIndexes, ReplicaHealth, applied_index, is_approved, last_copy};

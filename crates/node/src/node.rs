@@ -18,7 +18,7 @@ use crate::config::{GroupStart, NodeConfig};
 use crate::elastic::Elastic;
 use crate::failover;
 use crate::group::{Group, Groups, Incoming, LeaderHints, LeaderOrder, Load, LogRetention, Queued, Reader};
-use crate::leaders::{Balance, Pings};
+use crate::leaders::{Balance, Pings, Stalls};
 use crate::lease::LeaseRequest;
 use crate::partitioned::{Partitioned, decisions};
 use crate::peer_liveness::Peers;
@@ -48,6 +48,7 @@ pub struct Node {
     replicas: Replicas,
     pings: Pings,
     balance: Balance,
+    stalls: Stalls,
     /// Present if the cluster has several partitions, or has begun to split its only one.
     partitioned: Option<Box<Partitioned>>,
     /// Follows the log of group 0 until `partitioned` takes it over. By the time that a topology is applied, later
@@ -98,6 +99,7 @@ impl Node {
             peers: Peers::new(silence_max, heartbeat_interval),
             hints: LeaderHints::new(silence_max),
             load: Load::default(),
+            is_stalled: false,
             budget: Budget::default(),
             next_read: ReadId(seed >> 1),
             effects: Vec::new(),
@@ -111,6 +113,7 @@ impl Node {
             replicas: Replicas::default(),
             pings: Pings::default(),
             balance: Balance::default(),
+            stalls: Stalls::default(),
             partitioned: None,
             early_allocator: Some(allocator),
             leader_changes: 0,
@@ -333,6 +336,8 @@ impl Node {
                 self.balance.cores.on_report(turn.now, from, unreached, excluded);
                 self.pings.wake();
             }
+            (PeerMessage::AppliedRequest { group }, _) => Stalls::on_request(turn, from, group),
+            (PeerMessage::AppliedReply { group, applied }, _) => self.stalls.on_reply(turn, from, group, applied),
             // The host has already handled it.
             (PeerMessage::Host(_), _) => {}
             (PeerMessage::Oracle { promised, auth_index, message }, Some(partitioned)) => {
@@ -471,6 +476,7 @@ impl Node {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.colocation.reconcile(&mut self.turn);
         }
+        self.stalls.poll(&mut self.turn);
         let knows_links = self.pings.knows_links(&self.turn);
         self.balance.poll(&mut self.turn, knows_links);
         self.elastic.poll(&mut self.turn);

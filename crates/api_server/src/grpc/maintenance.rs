@@ -66,9 +66,7 @@ fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bo
 fn progress_problem(status: &NodeStatus, lacking: BTreeSet<GroupId>) -> Option<String> {
     let stalled = status.stalled();
     let (groups, cause): (Vec<GroupId>, _) = match stalled.is_empty() {
-        false => {
-            (stalled.into_keys().collect(), "it cannot apply its log, because its disk hangs, is full or is damaged")
-        }
+        false => (stalled, "it cannot apply its log, because its disk hangs, is full or is damaged"),
         true if !lacking.is_empty() => (lacking.into_iter().collect(), "it waits for snapshots"),
         true => (vec![status.lagging().take(&GroupId::META)?], "it stays behind the leader"),
     };

@@ -4,7 +4,7 @@
 //! - `quota_alarm`, `quota_advice`: the alarm of the storage quota, and an early warning.
 //! - `quota_usage`: measures the prefixes that have quotas.
 //! - `member_comparison`: corruption checks. `repair`: what a member does about a damaged engine.
-//! - `handover`: gives up leadership while this member cannot write or apply.
+//! - `handover`: gives up leadership while this member's disk is full.
 //! - `events`, `history_id`, `lease_end_limit`: record events, the history ID and the limit for deletes in the log.
 //! - `certificates`: reloads them, and warns before they expire.
 //! - `readiness`: detects the end of the startup. `copiers`: runs the copies of splits and merges.

@@ -11,7 +11,7 @@ use node::{Effect, Event, Node, PeerMessage};
 use placement::Role;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::clock;
 use crate::host::applied_events::AppliedEvents;
@@ -322,10 +322,21 @@ impl NodeThread {
         lagging.retain(|group| *group == GroupId::META || self.node.topology().role(*group) == Role::Live);
         self.node_status.publish_lagging(lagging);
         let stalled = self.node.stalled_replicas(now);
-        if !stalled.is_empty() {
-            self.apply.retry();
+        let groups: Vec<u64> = stalled.iter().map(|group| group.0).collect();
+        let was_stalled = !self.node_status.publish_stalled(stalled).is_empty();
+        if groups.is_empty() {
+            if was_stalled {
+                info!("this member applies its log again");
+            }
+            return;
         }
-        self.node_status.publish_stalled(stalled);
+        if !was_stalled {
+            warn!(
+                ?groups,
+                "this member cannot apply its log, and gives up leadership; check the disk of its data directory"
+            );
+        }
+        self.apply.retry();
     }
 
     /// Publishes what administrative calls need. Even an idle node has turns, so this needs no timer.

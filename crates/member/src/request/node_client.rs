@@ -204,12 +204,7 @@ impl NodeClient {
 
     /// Transfers leadership to the given node, or to the most suitable one.
     pub async fn move_leader(&self, to: Option<NodeId>) -> Result<(), Error> {
-        self.move_leader_of(GroupId::META, to).await
-    }
-
-    /// Like [`Self::move_leader`], for any group.
-    pub(crate) async fn move_leader_of(&self, group: GroupId, to: Option<NodeId>) -> Result<(), Error> {
-        match self.call_voter(Request::TransferLeadership { group, to }).await? {
+        match self.call_voter(Request::TransferLeadership { group: GroupId::META, to }).await? {
             Completion::Node(Response::Done) => Ok(()),
             other => Err(other.into_error()),
         }

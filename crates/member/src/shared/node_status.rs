@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use api::sinew::v1::LongWait;
 use base::{GroupId, NodeId};
 use kernel::{Membership, Status};
-use node::{AppliedIndexes, TxnCounts, TxnWait};
+use node::{TxnCounts, TxnWait};
 use parking_lot::Mutex;
 use placement::Report;
 
@@ -41,7 +41,7 @@ pub struct NodeStatus {
     /// The groups whose replicas on this node stay behind their leaders.
     lagging: Mutex<Vec<GroupId>>,
     /// The groups whose state machines are stuck.
-    stalled: Mutex<AppliedIndexes>,
+    stalled: Mutex<Vec<GroupId>>,
     /// Since when each member is unreachable.
     unreachable: Mutex<BTreeMap<NodeId, Instant>>,
     /// Transaction counts, if there are several partitions.
@@ -180,12 +180,13 @@ impl NodeStatus {
         self.lagging.lock().iter().copied().collect()
     }
 
-    pub(crate) fn publish_stalled(&self, stalled: AppliedIndexes) {
-        *self.stalled.lock() = stalled;
+    /// Returns the groups that were published before.
+    pub(crate) fn publish_stalled(&self, stalled: Vec<GroupId>) -> Vec<GroupId> {
+        std::mem::replace(&mut self.stalled.lock(), stalled)
     }
 
-    /// The groups of which this member has entries that it does not apply, with its applied indexes.
-    pub fn stalled(&self) -> AppliedIndexes {
+    /// The groups of which this member has entries that it does not apply.
+    pub fn stalled(&self) -> Vec<GroupId> {
         self.stalled.lock().clone()
     }
 

@@ -68,7 +68,7 @@ impl Reporter {
         Report {
             zone: turn.config.zone.clone(),
             weight: turn.config.weight,
-            is_healthy: self.condition == Condition::Healthy,
+            is_healthy: self.condition == Condition::Healthy && !turn.is_stalled,
             topology_version: turn.config.topology.version,
             quota_bytes: self.usage.quota_bytes,
             used_bytes: self.usage.used_bytes,

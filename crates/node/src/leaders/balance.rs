@@ -115,6 +115,7 @@ impl Balance {
         let is_removed = meta.is_removed() || record.is_some_and(|record| record.intent == Intent::Remove);
         let is_repairing = turn.groups.awake().any(|group| group.replica.lacks_state());
         let may_lead = self.condition == Condition::Healthy
+            && !turn.is_stalled
             && is_enabled(turn)
             && !is_repairing
             && !is_removed
@@ -142,7 +143,7 @@ impl Balance {
         if let Some(meta) = turn.groups.get_mut(GroupId::META) {
             // A priority would take back a group that this node has to give up.
             let is_unwanted = self.yielded_at.is_some() || turn.leader_order.outlying.contains(&turn.config.id);
-            meta.replica.suspend_leader_priority(is_unwanted || self.condition == Condition::Stalled);
+            meta.replica.suspend_leader_priority(is_unwanted || turn.is_stalled);
         }
     }
 

@@ -3,6 +3,7 @@
 //! - `pings`: failure detection between nodes that exchange no heartbeats.
 //! - `core_set`: the nodes that get the leaders when several links are broken.
 //! - `balance`: transfers the groups that have a better leader.
+//! - `stalls`: transfers the groups whose state machines are stuck.
 //! - `model`: checks these rules for every set of broken links.
 //!
 //! Invariant: it only starts leadership transfers, so a wrong observation costs availability and never safety.
@@ -12,6 +13,8 @@ mod core_set;
 #[cfg(test)]
 mod model;
 mod pings;
+mod stalls;
 
 pub(crate) use balance::Balance;
 pub(crate) use pings::{Pings, has_pings};
+pub(crate) use stalls::Stalls;

@@ -15,7 +15,6 @@ use crate::partitioned::TxnCounts;
 use crate::protocol::TxnWait;
 use crate::remote::{Leader, Locator};
 use crate::snapshot::SnapshotCounts;
-use crate::snapshot::repair::AppliedIndexes;
 
 impl Node {
     /// The replica of a group, for inspection.
@@ -114,16 +113,10 @@ impl Node {
         lagging
     }
 
-    /// The groups whose state machines are stuck, with their applied indexes. Must be called about every second.
-    pub fn stalled_replicas(&mut self, now: Instant) -> AppliedIndexes {
-        let mut stalled = AppliedIndexes::new();
-        self.turn.groups.update_all(|Group { id, stall, applied, handed, .. }| {
-            if stall.check(now, *applied, *handed) {
-                stalled.insert(*id, *applied);
-            }
-            false
-        });
-        stalled
+    /// The groups whose state machines are stuck.
+    #[must_use]
+    pub fn stalled_replicas(&self, now: Instant) -> Vec<GroupId> {
+        self.turn.groups.awake().filter(|group| group.stall.is_stuck(now, group.applied)).map(|it| it.id).collect()
     }
 
     /// A group whose replica has lost entries that it had acknowledged. The host must stop, and never use this data

@@ -169,8 +169,6 @@ pub enum Condition {
     Healthy,
     /// It has no disk space for writes.
     DiskFull,
-    /// One of its state machines does not apply its entries.
-    Stalled,
     /// It is shutting down. No later condition replaces this one.
     Stopping,
 }

@@ -137,6 +137,18 @@ pub enum PeerMessage {
     Holder(HolderMessage),
     /// The state of the sender, for the planner on the leader of group 0. It is sent only under a managed topology.
     Report(Box<Report>),
+    /// The sender leads a group whose state machine is stuck, and looks for a successor among the voters.
+    AppliedRequest {
+        /// The group.
+        group: GroupId,
+    },
+    /// The response to [`PeerMessage::AppliedRequest`].
+    AppliedReply {
+        /// The group.
+        group: GroupId,
+        /// The sender's applied index.
+        applied: Index,
+    },
 }
 
 /// The state in which a group is to quiesce.
@@ -206,6 +218,8 @@ const REPORT: u8 = 19;
 const SNAPSHOT_CHUNK_TO: u8 = 20;
 const SNAPSHOT_REQUEST: u8 = 21;
 const LINKS: u8 = 22;
+const APPLIED_REQUEST: u8 = 23;
+const APPLIED_REPLY: u8 = 24;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -235,6 +249,8 @@ codec!(enum PeerMessage {
     HOLDER => Holder(message),
     REPORT => Report(report),
     SNAPSHOT_REQUEST => SnapshotRequest { group, replica },
+    APPLIED_REQUEST => AppliedRequest { group },
+    APPLIED_REPLY => AppliedReply { group, applied },
 } put(out) {
     Self::Group(message) => {
         out.push(GROUP);
@@ -451,6 +467,8 @@ mod tests {
         check(PeerMessage::Links { unreached: vec![NodeId(4), NodeId(5)], excluded: vec![] }, &[22, 2, 4, 5, 0]);
         check(PeerMessage::Pong { reach: 3 }, &[PONG, 3]);
         check(PeerMessage::SnapshotRequest { group: GroupId(2), replica: ReplicaId(7) }, &[21, 2, 7]);
+        check(PeerMessage::AppliedRequest { group: GroupId(2) }, &[23, 2]);
+        check(PeerMessage::AppliedReply { group: GroupId(2), applied: Index(7) }, &[24, 2, 7]);
         for (kind, code) in [
             (LeaseRequestKind::KeepAlive, &[1][..]),
             (LeaseRequestKind::TimeToLive, &[2]),

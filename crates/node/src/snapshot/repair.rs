@@ -70,12 +70,6 @@ pub fn is_approved<D: PartialEq>(approved: &D, current: &D) -> bool {
     approved == current || planted(Defect::StaleApproval)
 }
 
-/// The node that should lead a group instead of one that is stuck at `applied`: the one that has applied most, if that
-/// is more.
-pub fn better_leader(applied: Index, voters: impl Iterator<Item = (NodeId, Index)>) -> Option<NodeId> {
-    voters.filter(|(_, index)| *index > applied).max_by_key(|(_, index)| *index).map(|(node, _)| node)
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
     next_request: Instant,

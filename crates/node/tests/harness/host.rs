@@ -119,6 +119,8 @@ pub(crate) struct Host {
     pub(crate) slow_change: bool,
     /// Stopped like a process is: nothing happens, and what arrives waits.
     pub(crate) frozen: bool,
+    /// Committed entries are never applied.
+    pub(crate) is_apply_stuck: bool,
     pub(crate) frozen_inbox: VecDeque<(NodeId, PeerMessage)>,
     /// How fast the clock goes, in thousandths of the true time.
     pub(crate) clock_rate: u64,
@@ -220,6 +222,7 @@ impl Host {
             replica_changes: Vec::new(),
             slow_change: false,
             frozen: false,
+            is_apply_stuck: false,
             frozen_inbox: VecDeque::new(),
             clock_rate: 1000,
             applied: Vec::new(),
@@ -241,6 +244,7 @@ impl Host {
                     return vec![Event::Persisted(Synced::attest(lsn))];
                 }
             }
+            Effect::Apply { .. } if self.is_apply_stuck => {}
             Effect::Apply { group, commands, mark } => {
                 let Store { engine, machine } = self.stores.get_mut(&group).unwrap();
                 let (version_before, keys_before) = (machine.cluster_version(), KeyStatus::of(&machine.state()));

@@ -10,11 +10,11 @@ use node::{Event, LeaderPolicy, Request};
 use crate::harness::Setup;
 use crate::world::{CLOCK, Cluster, Completion};
 
-const LEADER: NodeId = NodeId(1);
+pub(crate) const LEADER: NodeId = NodeId(1);
 const FOLLOWERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
 /// Idle clusters of three nodes, with one partition, with colocated leaders and with spread ones.
-fn clusters(protocol: Protocol) -> impl Iterator<Item = Cluster> {
+pub(crate) fn clusters(protocol: Protocol) -> impl Iterator<Item = Cluster> {
     [(0, None), (4, None), (4, Some((3, 3)))].into_iter().map(move |(partitions, placed)| {
         let (leaders, version) = (LeaderPolicy::Colocated, ClusterVersion::LATEST);
         let mut cluster = Cluster::start(Setup { leaders, version, placed, ..Setup::new(protocol, partitions) }, 3);

@@ -14,6 +14,7 @@ mod reads;
 mod removal;
 mod snapshots;
 mod spread_leaders;
+mod stalls;
 mod watches;
 mod world;
 

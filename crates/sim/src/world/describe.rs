@@ -26,6 +26,8 @@ pub(super) fn describe(message: &PeerMessage) -> String {
             format!("request {id:x} for lease {:x}: {kind:?}", lease.0)
         }
         PeerMessage::LeaseReply { id, reply } => format!("response {id:x}: {reply:?}"),
+        PeerMessage::AppliedRequest { group } => format!("{group} is stuck"),
+        PeerMessage::AppliedReply { group, applied } => format!("{group} has applied {applied}"),
         PeerMessage::Host(word) => format!("host message {word:x}"),
         PeerMessage::Transaction(txn::Message::Propose(group, entry)) => format!("{group}, {}", describe_entry(entry)),
         PeerMessage::Transaction(txn::Message::Inquire(group, txn)) => format!("{group}, inquire about {}", txn.id),

@@ -48,6 +48,8 @@ impl World<'_> {
             | PeerMessage::Ping
             | PeerMessage::Pong { .. }
             | PeerMessage::Links { .. }
+            | PeerMessage::AppliedRequest { .. }
+            | PeerMessage::AppliedReply { .. }
             | PeerMessage::Quiesce(_)
             | PeerMessage::Quiesced { .. }
             | PeerMessage::Transaction(_) => true,
