@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fs;
 use std::io::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
@@ -70,6 +71,25 @@ async fn delete_all(cluster: &Cluster, prefix: &str) -> i64 {
         last = revision(deleted.header.as_ref());
     }
     last
+}
+
+fn log_mib(data_dir: &Path) -> u64 {
+    let files = fs::read_dir(data_dir.join("wal")).expect("the log");
+    files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
+}
+
+/// Resizes the ballast, which is open for appending, so that its disk has this much free space.
+fn leave_free(mut ballast: &fs::File, bytes: u64) {
+    while ballast.write_all(&vec![1; 1 << 20]).is_ok() {}
+    ballast.set_len(ballast.metadata().expect("a size").len() - bytes).expect("less ballast");
+}
+
+async fn keep_disk_short_until_log_is_below(mib: u64, ballast: &fs::File, data_dir: &Path) {
+    eventually("a smaller log", || async {
+        leave_free(ballast, 40 << 20);
+        if log_mib(data_dir) < mib { Ok(()) } else { Err(format!("{} MiB", log_mib(data_dir))) }
+    })
+    .await;
 }
 
 async fn takes_large_writes_again(cluster: &Cluster) {
@@ -150,11 +170,8 @@ mod slow {
                 let response = cluster.client(0).txn(create_request("kept", vec![7; LARGE])).await;
                 assert!(!response.expect("a transaction").succeeded);
             }
-            let directory = cluster.nodes[0].data_dir.join("wal");
-            let log_mib = || {
-                let files = fs::read_dir(&directory).expect("the log");
-                files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum::<u64>() >> 20
-            };
+            let data_dir = cluster.nodes[0].data_dir.clone();
+            let log_mib = || log_mib(&data_dir);
             // The next segment is allocated in the background. Without it, the log could not free enough to end the
             // alarm.
             let is_large = || async { if log_mib() >= 130 { Ok(()) } else { Err(format!("{} MiB", log_mib())) } };
@@ -163,11 +180,7 @@ mod slow {
             cluster.terminate(0);
             cluster.wait_exit(0).await;
             let ballast = fs::OpenOptions::new().append(true).open(disk.fill()).expect("the ballast");
-            let leave_free = |bytes: u64| {
-                while (&ballast).write_all(&vec![1; 1 << 20]).is_ok() {}
-                ballast.set_len(ballast.metadata().expect("a size").len() - bytes).expect("less ballast");
-            };
-            leave_free(2 << 20);
+            leave_free(&ballast, 2 << 20);
             cluster.restart(0);
             cluster.wait_ready().await;
             eventually("the disk is short, and then has space again", || async {
@@ -178,16 +191,43 @@ mod slow {
             let write = || async { client.put("again", vec![7; LARGE]).await.map_err(|status| status.to_string()) };
             eventually("large writes again", write).await;
 
-            // While the disk stays short, the log also gives up the entries that it has retained.
-            eventually("a log of three segments", || async {
-                leave_free(40 << 20);
-                if log_mib() < 36 { Ok(()) } else { Err(format!("{} MiB", log_mib())) }
-            })
-            .await;
+            // While the disk stays short, the log also gives up the entries that it has retained, except three segments.
+            keep_disk_short_until_log_is_below(36, &ballast, &data_dir).await;
             cluster.kill(0);
             cluster.restart(0);
             cluster.wait_ready().await;
             assert_eq!(cluster.client(0).get("kept").await.expect("a read").kvs[0].value, "1");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn deletes_free_a_disk_on_which_another_program_has_used_the_released_reserve() {
+        run(async {
+            let mut cluster = Cluster::prepare(1, &[]);
+            let Some(disk) = SmallDisk::mount(&cluster.nodes[0].data_dir) else { return };
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            let client = cluster.client(0);
+            for number in 0..300 {
+                client.put(&key("one", number), vec![7; LARGE]).await.expect("a put");
+            }
+            let data_dir = cluster.nodes[0].data_dir.clone();
+            // Otherwise the log would make space for the flush of the deletes. It keeps a quarter of the data.
+            let ballast = fs::OpenOptions::new().append(true).open(disk.fill()).expect("the ballast");
+            keep_disk_short_until_log_is_below(70, &ballast, &data_dir).await;
+            cluster.terminate(0);
+            cluster.wait_exit(0).await;
+            // This much is left after a flush has run out of space.
+            let reserve = fs::OpenOptions::new().write(true).open(data_dir.join("RESERVE"));
+            reserve.and_then(|file| file.set_len(12 << 20)).expect("a smaller reserve");
+            leave_free(&ballast, 0);
+            cluster.restart(0);
+            cluster.wait_ready().await;
+
+            let compaction = CompactionRequest { revision: delete_all(&cluster, "one").await, physical: false };
+            cluster.client(0).kv().compact(compaction).await.expect("a compaction");
+            takes_large_writes_again(&cluster).await;
         });
     }
 

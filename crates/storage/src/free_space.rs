@@ -32,6 +32,8 @@ const START_BYTES: u64 = 512 << 10;
 const LOG_AND_START_BYTES: u64 = 12 << 20;
 /// What stays reserved when the disk is full: also enough for the engine to persist a large delete.
 const LAST_BYTES: u64 = 16 << 20;
+/// A multiple of the file system's blocks, since a part of a block cannot be freed.
+const RELEASE_UNIT_BYTES: u64 = 256 << 10;
 
 /// The file `RESERVE` of a data directory: it has no content, but takes space.
 #[derive(Debug)]
@@ -104,6 +106,20 @@ impl ReserveFile {
     /// [`Fault::Io`].
     pub fn release_for_engine(&self) -> Result<(), Fault> {
         self.shrink_to(LOG_AND_START_BYTES)
+    }
+
+    /// Releases enough for the disk to have `needed_bytes` free, also from the log's portion. Releases nothing if that
+    /// would take the space needed at startup.
+    ///
+    /// # Errors
+    /// [`Fault::Io`].
+    pub fn release_for_deletions(&self, needed_bytes: u64) -> Result<(), Fault> {
+        let Some(space) = FreeSpace::at(&self.path)? else { return Ok(()) };
+        let missing_bytes = needed_bytes.saturating_sub(space.free_bytes).next_multiple_of(RELEASE_UNIT_BYTES);
+        match self.bytes().checked_sub(missing_bytes) {
+            Some(left) if left >= START_BYTES => self.shrink_to(left),
+            _ => Ok(()),
+        }
     }
 
     /// Releases the portion reserved for the log. Returns whether there was any.

@@ -126,6 +126,12 @@ impl DiskThread {
         {
             debug!(%fault, "cannot resize the reserve file");
         }
+        // Another program may have used the engine's portion.
+        if let Some(needed_bytes) = self.engine.take_space_request()
+            && let Err(fault) = self.reserve.release_for_deletions(needed_bytes)
+        {
+            debug!(%fault, "cannot resize the reserve file");
+        }
         if self.space.log_has_space() {
             return Ok(());
         }

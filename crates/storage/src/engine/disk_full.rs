@@ -74,6 +74,8 @@ pub(super) struct DiskFullState {
     is_uncertain: AtomicBool,
     /// The last failure of each kind of work, until it succeeds.
     failures: Mutex<[Option<Failure>; 4]>,
+    /// The free space that a failed flush needs, if it would free more than it writes.
+    requested_bytes: Mutex<Option<u64>>,
 }
 
 impl DiskFullState {
@@ -87,6 +89,7 @@ impl DiskFullState {
             has_unfinished: AtomicBool::new(false),
             is_uncertain: AtomicBool::new(false),
             failures: Mutex::default(),
+            requested_bytes: Mutex::default(),
         }
     }
 
@@ -165,6 +168,15 @@ impl DiskFullState {
     /// Whether flushes have no space on the disk.
     pub(super) fn refuses_flushes(&self) -> bool {
         self.failures.lock()[Work::Flush as usize].is_some()
+    }
+
+    /// Requests the space for a flush of rows of this size.
+    pub(super) fn request_space(&self, bytes: u64) {
+        *self.requested_bytes.lock() = Some(bytes + FLUSH_OVERHEAD_BYTES);
+    }
+
+    pub(super) fn take_space_request(&self) -> Option<u64> {
+        self.requested_bytes.lock().take()
     }
 
     /// Removes the output of failed work. Returns `false` if that has to wait for other work.

@@ -46,6 +46,11 @@ impl Layers {
     pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> Option<Option<Bytes>> {
         self.newest_first().find_map(|buffer| buffer.get(key, seqno))
     }
+
+    /// The row as a flush would write it; `None` if no sealed buffer has it.
+    pub(super) fn get_sealed(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.sealed.iter().rev().find_map(|buffer| buffer.get(key, SeqNo::MAX))
+    }
 }
 
 /// The rows of sealed buffers, which come oldest first, as [`newest_rows`] takes them.

@@ -288,6 +288,13 @@ impl LsmEngine {
         self.store().waits_for_space()
     }
 
+    /// The free space with which a failed flush would succeed, and free more than it writes. Each reclamation that
+    /// needs such a flush is reported once.
+    #[must_use]
+    pub fn take_space_request(&self) -> Option<u64> {
+        self.store().disk_full.take_space_request()
+    }
+
     /// Whether a buffer waits to be flushed: time to call [`LsmEngine::maintain`].
     #[must_use]
     pub fn wants_maintenance(&self) -> bool {

@@ -17,7 +17,7 @@ use super::disk_full::{Work, free_beyond};
 use super::internals::{Change, Levels, Swap, TableFile, rewrite};
 use super::key_ranges::KeyRange;
 use super::slices::{Effort, Goal, Slice, garbage_bytes_min, whole, worthwhile};
-use super::store::Store;
+use super::store::{Store, bytes_to_write};
 use super::survey::{GroupSize, Sample};
 use crate::disk::is_full;
 use crate::free_space::no_space;
@@ -72,8 +72,7 @@ impl Store {
         let horizon = self.published();
         if !self.is_level0_full() {
             if effort == Effort::Thorough || self.has_buffered_garbage() {
-                self.seal();
-                match self.flush() {
+                match self.flush_deletions(effort) {
                     Err(fault) if !is_full(&fault) || effort == Effort::Thorough => return Err(fault),
                     // The garbage that is in the tables already may make space for the flush.
                     Ok(_) | Err(_) => {}
@@ -88,13 +87,36 @@ impl Store {
         Ok(Reclamation { effort, horizon, has_begun: false, bytes_left: 0 })
     }
 
+    /// Flushes the write buffers. If the disk is too full for a flush that would free space, requests what it needs.
+    fn flush_deletions(&self, effort: Effort) -> Result<bool, Fault> {
+        // Repeated attempts must not add a buffer each, or writes would stall, the compaction of history among them.
+        if effort == Effort::Thorough || !self.waits_for_space() {
+            self.seal();
+        }
+        let flushed = self.flush();
+        if flushed.as_ref().is_err_and(is_full) {
+            let layers = self.layers();
+            // A delete frees nothing while the buffers still have its values as history.
+            let written_bytes = bytes_to_write(&layers.sealed);
+            let is_deleted = |key: &[u8]| layers.get_sealed(key) == Some(None);
+            if self.has_garbage_beyond(written_bytes, is_deleted) {
+                self.disk_full.request_space(written_bytes);
+            }
+        }
+        flushed
+    }
+
     /// Whether the write buffers delete enough of the tables and blobs. An idle member would never flush them.
     fn has_buffered_garbage(&self) -> bool {
         let layers = self.layers();
-        let is_deleted = |key: &[u8]| layers.get(key, SeqNo::MAX) == Some(None);
+        self.has_garbage_beyond(0, |key| layers.get(key, SeqNo::MAX) == Some(None))
+    }
+
+    /// Whether the deleted rows of the tables and blobs exceed `cost_bytes` by enough to be worth freeing.
+    fn has_garbage_beyond(&self, cost_bytes: u64, is_deleted: impl Fn(&[u8]) -> bool) -> bool {
         let survey = self.survey.lock();
         let bytes: u64 = survey.live_samples().filter(|it| is_deleted(&it.key)).map(Sample::bytes).sum();
-        bytes + self.blobs.bytes_of_rows(is_deleted) >= garbage_bytes_min(self.options.table_bytes)
+        bytes + self.blobs.bytes_of_rows(is_deleted) >= cost_bytes + garbage_bytes_min(self.options.table_bytes)
     }
 
     /// Reads at most as much as the disk could hold. Blobs are not copied, and the obsolete ones are deleted first, so

@@ -685,7 +685,7 @@ fn bytes_of(buffers: &[Arc<Buffer>]) -> u64 {
 }
 
 /// What a flush of these buffers writes. After a large delete that is much less than they hold.
-fn bytes_to_write(buffers: &[Arc<Buffer>]) -> u64 {
+pub(super) fn bytes_to_write(buffers: &[Arc<Buffer>]) -> u64 {
     let rows = newest_first(buffers);
     newest_rows(&rows, &(0..=u8::MAX)).map(|(key, _, value)| (key.len() + value.map_or(0, <[u8]>::len)) as u64).sum()
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mvcc::{Batch, Engine};
 use storage::Effort;
 use storage::disk::is_full;
-use storage::engine::{EngineOptions, LsmEngine, MARK_KEY};
+use storage::engine::{EngineOptions, LsmEngine, MARK_KEY, Pressure};
 use storage::{FreeSpace, ReserveFile};
 use test_machine::SmallDisk;
 
@@ -79,6 +79,58 @@ fn flushes_without_space_for_compactions_leave_a_tree_that_opens_and_can_be_empt
     write(&engine, 300, (100..3000).map(|number| (key(number), None)).collect());
     engine.reclaim_all(Effort::Thorough).expect("the remaining rows fit");
     assert_eq!((engine.stats().level0_runs, rows(&*engine.view()).len()), (0, 101));
+}
+
+/// An engine on a full disk. It has flushed keys with 20 MB of blobs, and has buffered their move to history.
+fn full_engine_with_deleted_keys(disk: &SmallDisk) -> LsmEngine {
+    let engine = LsmEngine::open(disk.path().join("engine"), OPTIONS).expect("open");
+    engine.raise_format(ClusterVersion::LATEST);
+    let value = Bytes::from(vec![7; 200_000]);
+    write_rows(&engine, 'c', Some(&value));
+    engine.flush_all().expect("flush");
+    disk.fill();
+    write_rows(&engine, 'h', Some(&value));
+    write_rows(&engine, 'c', None);
+    engine
+}
+
+fn write_rows(engine: &LsmEngine, tag: char, value: Option<&Bytes>) {
+    let rows = (0..100).map(|number| (Bytes::from(format!("{tag}{number:03}")), value.cloned())).collect();
+    engine.write(Batch { rows }).expect("write");
+}
+
+#[test]
+fn only_a_flush_that_frees_space_gets_the_last_of_the_reserve() {
+    let folder = tempfile::tempdir().expect("temporary directory");
+    let Some(disk) = SmallDisk::with_size(&folder.path().join("disk"), "64m") else { return };
+    let reserve = ReserveFile::of(disk.path());
+    assert!(reserve.take(RESERVE_BYTES).expect("there is space"));
+    let engine = full_engine_with_deleted_keys(&disk);
+    assert!(engine.reclaim_all(Effort::Thorough).is_err_and(|fault| is_full(&fault)));
+    assert_eq!(engine.take_space_request(), None, "the history still has the values");
+
+    write_rows(&engine, 'h', None);
+    assert!(engine.reclaim_all(Effort::Thorough).is_err_and(|fault| is_full(&fault)));
+    let needed_bytes = engine.take_space_request().expect("a request");
+    assert_eq!(engine.take_space_request(), None, "one request for each attempt");
+    reserve.release_for_deletions(RESERVE_BYTES).expect("nothing to do");
+    assert_eq!(reserve.bytes(), RESERVE_BYTES, "the next start needs some of it");
+    reserve.release_for_deletions(needed_bytes).expect("shrunk");
+    assert!(reserve.bytes() > RESERVE_BYTES - (2 << 20), "only {} bytes are left for the log", reserve.bytes());
+    retry_until_space(|| engine.reclaim_all(Effort::Thorough));
+    assert!(free_bytes(&disk) > 20_000_000, "only {} bytes are free", free_bytes(&disk));
+}
+
+#[test]
+fn routine_reclamations_on_a_full_disk_do_not_stall_writes() {
+    let folder = tempfile::tempdir().expect("temporary directory");
+    let Some(disk) = SmallDisk::with_size(&folder.path().join("disk"), "64m") else { return };
+    let engine = full_engine_with_deleted_keys(&disk);
+    for at in 1..100 {
+        engine.write(Batch { rows: vec![mark_row(&mark(at, 1))] }).expect("write");
+        engine.begin_reclamation(Effort::Routine).expect("it needs no flush");
+        assert_ne!(engine.write_stall(), Pressure::Full, "after {at} small writes");
+    }
 }
 
 fn fill_and_empty(version: ClusterVersion) {
