@@ -8,6 +8,7 @@ use std::time::Duration;
 use api::etcdserverpb::RangeRequest;
 use api::sinew::v1::JoinTokenRequest;
 use api::sinew::v1::nodes_client::NodesClient;
+use base::ClusterVersion;
 use test_machine::{BadDisk, SmallDisk};
 
 use crate::support::client::{prefix_request, put};
@@ -18,7 +19,7 @@ use crate::support::repairs::{
     wait_for_repairs,
 };
 use crate::support::scenario::{eventually, random_value, run, seed};
-use crate::support::versions::wait_for_last_format;
+use crate::support::versions::{format, wait_for_last_format};
 
 const SINGLE: [&str; 2] = ["--partitions", "1"];
 
@@ -210,6 +211,8 @@ mod slow {
             start_with_leader_on(&disk, &mut cluster, 1..3).await;
             writes_continue_while_syncs_hang(&disk, &cluster, &engine(&cluster, 0)).await;
             has_error(&cluster, 0, "it makes no progress in group 0").await;
+            let has_moved = || async { if cluster.leader().await == 0 { Err(String::new()) } else { Ok(()) } };
+            eventually("all members follow another leader", has_moved).await;
             let status = cluster.command(1, &["status"]).await.out;
             assert!(status.contains("makes no progress"), "{status}");
             assert_eq!(cluster.command(1, &["node", "can-stop", "n2"]).await.code, Some(1));
@@ -230,7 +233,7 @@ mod slow {
             let mut cluster = Cluster::prepare(5, &SINGLE);
             start_with_leader_on(&disk, &mut cluster, 1..4).await;
             writes_continue_while_syncs_hang(&disk, &cluster, &engine(&cluster, 0)).await;
-            assert!(!cluster.output(1).contains("all members support it"), "the cluster version was raised");
+            assert_eq!(format(&cluster.nodes[1].data_dir), format!("sinew-data {}", ClusterVersion::FIRST));
         });
     }
 
