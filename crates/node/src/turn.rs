@@ -26,7 +26,7 @@ pub(crate) struct Turn {
     pub(crate) leader_order: LeaderOrder,
     /// As measured at the end of the previous turn.
     pub(crate) load: Load,
-    /// Whether the state machine of any group was stuck at the last poll. The node then must not become a leader.
+    /// Whether the state machine of any group was stuck at the last poll. The node then asks for no leadership.
     pub(crate) is_stalled: bool,
     pub(crate) budget: Budget,
     /// The id of the next leadership confirmation for reads or leases.

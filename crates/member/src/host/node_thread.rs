@@ -322,21 +322,11 @@ impl NodeThread {
         lagging.retain(|group| *group == GroupId::META || self.node.topology().role(*group) == Role::Live);
         self.node_status.publish_lagging(lagging);
         let stalled = self.node.stalled_replicas(now);
-        let groups: Vec<u64> = stalled.iter().map(|group| group.0).collect();
-        let was_stalled = !self.node_status.publish_stalled(stalled).is_empty();
-        if groups.is_empty() {
-            if was_stalled {
-                info!("this member applies its log again");
-            }
-            return;
+        if !stalled.is_empty() {
+            self.apply.retry();
         }
-        if !was_stalled {
-            warn!(
-                ?groups,
-                "this member cannot apply its log, and gives up leadership; check the disk of its data directory"
-            );
-        }
-        self.apply.retry();
+        let before = self.node_status.publish_stalled(stalled.clone());
+        log_stall_change(&before, &stalled);
     }
 
     /// Publishes what administrative calls need. Even an idle node has turns, so this needs no timer.
@@ -355,4 +345,17 @@ impl NodeThread {
 /// The receiving thread is gone only when it failed, which stops the node, or while the process stops.
 fn hand_over<T>(to: &Sender<T>, job: T) {
     drop(to.send(job));
+}
+
+/// Logs when the first replica gets stuck, and when the last one recovers.
+fn log_stall_change(before: &[GroupId], now: &[GroupId]) {
+    if before.is_empty() && !now.is_empty() {
+        let groups: Vec<u64> = now.iter().map(|group| group.0).collect();
+        warn!(
+            ?groups,
+            "this member cannot apply its log, and gives up leadership; check the disk of its data directory"
+        );
+    } else if now.is_empty() && !before.is_empty() {
+        info!("this member applies its log again");
+    }
 }

@@ -3,8 +3,8 @@
 //! - `pings`: failure detection between nodes that exchange no heartbeats.
 //! - `core_set`: the nodes that get the leaders when several links are broken.
 //! - `balance`: transfers the groups that have a better leader.
-//! - `stalls`: transfers the groups whose state machines are stuck.
 //! - `model`: checks these rules for every set of broken links.
+//! - `stalls`: transfers the groups whose state machines are stuck.
 //!
 //! Invariant: it only starts leadership transfers, so a wrong observation costs availability and never safety.
 
