@@ -191,7 +191,7 @@ mod slow {
             let write = || async { client.put("again", vec![7; LARGE]).await.map_err(|status| status.to_string()) };
             eventually("large writes again", write).await;
 
-            // While the disk stays short, the log also gives up the entries that it has retained, except three segments.
+            // While the disk stays short, the log also gives up the entries that it has retained.
             keep_disk_short_until_log_is_below(36, &ballast, &data_dir).await;
             cluster.kill(0);
             cluster.restart(0);
