@@ -58,7 +58,7 @@ fn leadership_stays_while_all_voters_are_stuck() {
         |cluster: &Cluster| cluster.groups().map(|group| cluster.leader_at(LEADER, group)).collect::<Vec<_>>();
     for mut cluster in clusters(Protocol::Raft) {
         let before = leaders(&cluster);
-        leader_after_stall(&mut cluster, &[1, 2, 3]);
+        assert_eq!(leader_after_stall(&mut cluster, &[1, 2, 3]), Some(LEADER));
         assert_eq!(leaders(&cluster), before);
         assert!(cluster.sent.iter().any(|message| matches!(message, PeerMessage::AppliedReply { .. })));
     }
