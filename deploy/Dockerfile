@@ -1,4 +1,4 @@
-# Build in the root of the repository: docker build -f deploy/Dockerfile -t sinew:0.6.0 .
+# Build in the root of the repository: docker build -f deploy/Dockerfile -t sinew:0.7.0 .
 #   --build-context binary=DIR   takes the faster binary from the unpacked archive of `cargo xtask dist`
 #   --target kubeadm             builds the variant that replaces etcd in kubeadm
 FROM docker.io/library/rust:1.95-bookworm AS build

@@ -117,7 +117,7 @@ impl ClusterVersion {
     pub const STUCK_LEADERS: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
-    pub const LATEST: Self = Self(6);
+    pub const LATEST: Self = Self(7);
     /// The version of the previous release. A member of an older release cannot be a peer of this one.
     pub const PREVIOUS: Self = Self(Self::LATEST.0 - 1);
 

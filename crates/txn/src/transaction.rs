@@ -16,7 +16,7 @@ pub const PARTICIPANTS_MAX: usize = 256;
 const ACCEPTORS: usize = 3;
 
 /// A list of groups. Most transactions have two participants, and are copied without an allocation.
-pub(crate) type Groups = SmallVec<[GroupId; 2]>;
+pub(crate) type Groups = SmallVec<GroupId, 2>;
 
 /// A transaction's identifier, never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
