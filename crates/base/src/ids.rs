@@ -24,15 +24,21 @@ macro_rules! id {
 
 id!(
     /// A process in the cluster (etcd: member id). Zero is never a node.
-    NodeId, u64, "n"
+    NodeId,
+    u64,
+    "n"
 );
 id!(
     /// The cluster a data directory belongs to; frames and files of another cluster are refused.
-    ClusterId, u64, "c"
+    ClusterId,
+    u64,
+    "c"
 );
 id!(
     /// One replicated log and its replicas. Group 0 exists in every cluster.
-    GroupId, u64, "g"
+    GroupId,
+    u64,
+    "g"
 );
 
 impl GroupId {
@@ -43,24 +49,34 @@ impl GroupId {
 
 id!(
     /// A group's copy on a node, unique for all time per (group, placement): a wiped disk gets a new one.
-    ReplicaId, u64, "r"
+    ReplicaId,
+    u64,
+    "r"
 );
 id!(
     /// Position in a group's log. The first entry has index 1; 0 means "before the log".
-    Index, u64, ""
+    Index,
+    u64,
+    ""
 );
 id!(
     /// The store's logical clock: one number per committed write. A fresh store is at 1.
-    Revision, i64, ""
+    Revision,
+    i64,
+    ""
 );
 id!(
     /// A time-to-live that keys can be attached to; 0 means "no lease".
-    LeaseId, i64, "l"
+    LeaseId,
+    i64,
+    "l"
 );
 id!(
     /// Position in the node's own write-ahead log, counted in batches. Acknowledgements of persistence carry this
     /// number and never (index, ballot), which has an ABA race.
-    Lsn, u64, "lsn"
+    Lsn,
+    u64,
+    "lsn"
 );
 
 impl Index {
