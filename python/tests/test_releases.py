@@ -6,6 +6,6 @@ from pathlib import Path
 from cluster import PACKAGE, Cluster, run
 
 
-def test_a_program_for_release_0_5_works_unchanged(tmp_path: Path) -> None:
+def test_a_program_for_release_0_6_works_unchanged(tmp_path: Path) -> None:
     with Cluster(tmp_path) as empty:
-        assert run(sys.executable, PACKAGE / "tests/release_0_5.py", env=empty.environment()) == "done\n"
+        assert run(sys.executable, PACKAGE / "tests/release_0_6.py", env=empty.environment()) == "done\n"

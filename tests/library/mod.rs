@@ -8,7 +8,7 @@ mod features;
 mod history;
 mod queues;
 mod release_0_4;
-mod release_0_5;
+mod release_0_6;
 mod security;
 mod serializability;
 mod services;

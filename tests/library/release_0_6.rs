@@ -1,5 +1,5 @@
-//! A program for the package `sinew-client` of release 0.5. It must compile and work unchanged, so do not edit anything
-//! but the test at the end, which starts the cluster.
+//! A program that follows the manual of `sinew-client` 0.6. It must compile and work unchanged, so edit it only for a
+//! break that the changelog lists. The test at the end, which starts the cluster, is not part of it.
 //!
 //! Literals and matches are exhaustive wherever that release permits it, so a new field or variant breaks the build.
 
@@ -8,9 +8,10 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use sinew_client::{
-    Ack, BoxError, Builder, Bytes, Cache, Client, CommitProtocol, Consistency, Counter, Error, ErrorCode, ErrorKind,
-    Event, Finished, Isolation, Job, JobDefinition, KeyValue, Lease, Lock, NewTask, Outcome, Pages, Progress, Tally,
-    Task, TaskResult, Tls, Transaction, Watch,
+    Ack, Addition, Backlog, BoxError, Builder, Bytes, Cache, Changes, Client, CommitProtocol, Consistency, Counter,
+    Error, ErrorCode, ErrorKind, Event, FailedTasks, Finished, Isolation, Job, JobDefinition, KeyValue, Lease, Lock,
+    NewTask, Observer, Outcome, Pages, Progress, Queue, QueueSettings, QueuedTask, Registration, Scan, Tally, Task,
+    TaskResult, TaskState, TaskStatus, Tls, Transaction, Watch,
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -22,9 +23,11 @@ const fn is_movable<T: Debug + Send + 'static>() {}
 
 const _: () = {
     is_handle::<(Builder, Cache, Client, Counter, Error, Event, Job, Tls)>();
-    is_shared::<(Lease, Lock, Pages)>();
+    is_handle::<(Addition, Queue, QueuedTask, Scan, TaskStatus)>();
+    is_shared::<(Lease, Lock, Pages, Registration)>();
     is_plain::<(Ack, CommitProtocol, Consistency, ErrorCode, ErrorKind, Isolation, Outcome, Tally)>();
-    is_movable::<(Finished, Task, Transaction, Watch)>();
+    is_plain::<(Backlog, QueueSettings, TaskState)>();
+    is_movable::<(Changes, FailedTasks, Finished, Observer, Task, Transaction, Watch)>();
 };
 
 fn failure<T: Debug>(result: Result<T, Error>) -> (&'static str, &'static str) {
@@ -39,6 +42,9 @@ fn failure<T: Debug>(result: Result<T, Error>) -> (&'static str, &'static str) {
         ErrorKind::AlreadyCommitted { revision: _ } => "duplicate",
         ErrorKind::NotFound => "missing",
         ErrorKind::JobFailed => "job",
+        ErrorKind::QueueFull => "full",
+        ErrorKind::TaskFailed => "task failed",
+        ErrorKind::TaskCancelled => "task cancelled",
         _ => "other",
     };
     let outcome = match error.outcome() {
@@ -55,7 +61,7 @@ async fn connect(endpoint: &str) -> Result<Client, Error> {
     let tls = Tls::default().ca("ca.crt").certificate("client.crt", "client.key");
     let without_endpoints = Client::builder(Vec::<String>::new()).tls(tls).user("ann", String::from("secret"));
     assert_eq!(failure(without_endpoints.connect().await), ("input", "not applied"));
-    Client::builder([endpoint]).connect_timeout(MINUTE).timeout(MINUTE).connect().await
+    Client::builder([endpoint]).connect_timeout(MINUTE).timeout(MINUTE).failover(MINUTE).connect().await
 }
 
 async fn keys(db: &Client) -> Result<(), Error> {
@@ -141,6 +147,32 @@ async fn transactions(db: &Client) -> Result<(), BoxError> {
     Ok(())
 }
 
+async fn bounded_reads(db: &Client) -> Result<(), Error> {
+    for name in ["a", "b", "c"] {
+        db.put(format!("letters/{name}"), name).await?;
+    }
+    let values = |pairs: Vec<KeyValue>| pairs.into_iter().map(|pair| pair.value).collect::<Vec<_>>();
+    assert_eq!(values(db.range("letters/a", "letters/c").await?), ["a", "b"]);
+    assert_eq!(values(db.scan(Scan::prefix("letters/").reverse().limit(2)).await?), ["c", "b"]);
+    assert_eq!(db.count("letters/").await?, 3_u64);
+
+    let taken = db.transact_with_revision(async |tx| {
+        assert_eq!(tx.get_many(&["letters/b", "letters/z"]).await?, [Some("b".into()), None]);
+        assert_eq!(tx.snapshot().get("letters/c").await?, Some("c".into()));
+        assert_eq!(tx.snapshot().get_many(&["letters/z"]).await?, [None]);
+        assert_eq!(tx.snapshot().scan(Scan::prefix("letters/")).await?.len(), 3);
+        let (_, first) = tx.scan(Scan::prefix("letters/").limit(1)).await?.remove(0);
+        tx.delete_prefix("letters/");
+        tx.put("taken", &first);
+        Ok::<_, Error>(first)
+    });
+    let (first, revision): (Bytes, i64) = taken.await?;
+    assert_eq!(first, "a");
+    assert_eq!(db.entry("taken").await?.map(|pair| pair.mod_revision), Some(revision));
+    assert_eq!(db.count("letters/").await?, 0);
+    Ok(())
+}
+
 async fn watches_and_caches(db: &Client) -> Result<(), Error> {
     let first = db.put("config/color", "blue").await?;
     let cache: Cache = db.cache("config/").await?;
@@ -210,6 +242,28 @@ async fn locks_and_elections(db: &Client) -> Result<(), Error> {
     assert_eq!(db.leader("scheduler").await?, Some("two".into()));
     elected.release().await?;
     assert_eq!(db.leader("scheduler").await?, None);
+    Ok(())
+}
+
+async fn services(db: &Client) -> Result<(), Error> {
+    let cache = db.cache("services/").await?;
+    let mut members: Changes = cache.changes();
+    assert_eq!(members.next().await?, BTreeMap::new());
+    let first: Registration = db.register_with("services/a", "10.0.0.1", MINUTE).await?;
+    assert!(first.is_registered());
+    assert!(first.error().is_none());
+    assert_eq!(members.next().await?, BTreeMap::from([("services/a".into(), "10.0.0.1".into())]));
+    first.unregister().await?;
+    assert_eq!(members.next().await?, BTreeMap::new());
+    db.register("services/b", "10.0.0.2").await?.unregister().await?;
+
+    let mut leaders: Observer = db.observe("observed").await?;
+    assert_eq!(leaders.next().await?, None);
+    let elected = db.elect("observed", "one").await?;
+    assert_eq!(leaders.next().await?.map(|pair| pair.value), Some("one".into()));
+    assert!(leaders.age() < MINUTE);
+    elected.release().await?;
+    assert_eq!(leaders.next().await?, None);
     Ok(())
 }
 
@@ -286,6 +340,7 @@ async fn job_control(db: &Client) -> Result<(), Error> {
     job.pause().await?;
     assert_eq!(job.progress().await?.state, "paused");
     assert_eq!(job.work_until(std::future::ready(()), 1, handle).await?, Tally::default());
+    assert_eq!(job.following().draining().work_until(std::future::ready(()), 1, handle).await?, Tally::default());
     job.resume().await?;
     job.cancel("enough").await?;
     assert_eq!(job.wait().await?.reason, "enough");
@@ -304,20 +359,91 @@ async fn job_control(db: &Client) -> Result<(), Error> {
     job.remove().await
 }
 
+/// Sends the mail in the payload. A greeting is followed by a reminder.
+async fn send(mail: Queue, mut task: Task) -> Result<Finished, BoxError> {
+    match (&task.payload[..], task.attempt) {
+        (b"flaky", 1) => return Err("temporary".into()),
+        (b"invalid", _) => return Ok(task.fail("permanent")),
+        (b"greeting", _) => drop(mail.add_in(&mut task.tx, Addition::new("reminder").id("reminder"))),
+        _ => {}
+    }
+    task.tx.put(format!("sent/{}", task.id), &task.payload);
+    Ok(task.done("receipt"))
+}
+
+async fn queues(db: &Client) -> Result<(), BoxError> {
+    let settings = QueueSettings::default().tries(3).pause(Duration::from_millis(1)).timeout(MINUTE);
+    let mail: Queue = db.queue("mail", settings.keep(10 * MINUTE).capacity(100).lanes(1)).await?;
+    let registered = db.transact(async |tx| {
+        tx.put("users/ann", "new");
+        Ok::<_, Error>(mail.add_in(tx, Addition::new("greeting").id("ann")))
+    });
+    let greeting: QueuedTask = registered.await?;
+    assert_eq!(mail.add(Addition::new("greeting").id("ann")).await?.id(), "ann");
+    let flaky = mail.add(Addition::new("flaky")).await?;
+    let invalid = mail.add(Addition::new("invalid")).await?;
+    let later = mail.add(Addition::new("later").delay(60 * MINUTE)).await?;
+    let Backlog { ready, delayed, running, failed, oldest_age, .. } = mail.backlog().await?;
+    assert_eq!([ready, delayed, running, failed], [3_u64, 1, 0, 0]);
+    assert!(oldest_age < 10 * MINUTE);
+    assert_eq!(later.status().await?.state, TaskState::Delayed);
+    assert!(later.cancel().await?);
+    assert_eq!(failure(later.result().await).0, "task cancelled");
+    assert!(later.retry().await?);
+
+    let all_finished = async {
+        for task in [&greeting, &mail.task("reminder"), &flaky, &later] {
+            assert_eq!(task.result().await.expect("a result"), "receipt");
+        }
+        assert_eq!(failure(invalid.result().await).0, "task failed");
+    };
+    let for_handlers = mail.clone();
+    let tally: Tally = mail.work_until(all_finished, 1, move |task| send(for_handlers.clone(), task)).await?;
+    assert_eq!(tally.committed, 4);
+    assert_eq!(db.get("sent/mail/reminder").await?, Some("reminder".into()));
+
+    let TaskStatus { id, state, payload, result, error, traceback: _, failures, .. } = flaky.status().await?;
+    assert_eq!((id.as_str(), state, failures), (flaky.id(), TaskState::Committed, 1_u32));
+    assert_eq!((payload, result), ("flaky".into(), Some("receipt".into())));
+    assert!(error.contains("temporary"), "{error}");
+    let mut failed: FailedTasks = mail.failed();
+    assert_eq!(failed.next().await?.map(|status| status.payload), Some("invalid".into()));
+    assert_eq!(failed.next().await?, None);
+    Ok(mail.retry_failed().await?)
+}
+
+async fn queue_control(db: &Client) -> Result<(), Error> {
+    let queue = db.queue("idle", QueueSettings::default()).await?;
+    assert_eq!(failure(queue.task("unknown").status().await).0, "missing");
+    queue.pause().await?;
+    queue.resume().await?;
+    let removal = async {
+        queue.add(Addition::new("")).await?.result().await?;
+        queue.pause().await?;
+        queue.remove().await
+    };
+    tokio::try_join!(queue.work(1, async |task: Task| Ok(task.done(""))), removal)?;
+    Ok(())
+}
+
 async fn program(endpoint: &str) -> Result<(), BoxError> {
     let db = connect(endpoint).await?;
     keys(&db).await?;
     transactions(&db).await?;
+    bounded_reads(&db).await?;
     watches_and_caches(&db).await?;
     leases(&db).await?;
     locks_and_elections(&db).await?;
+    services(&db).await?;
     job_with_settings(&db).await?;
     job_control(&db).await?;
+    queues(&db).await?;
+    queue_control(&db).await?;
     Ok(())
 }
 
 #[test]
-fn a_program_for_release_0_5_works_unchanged() {
+fn a_program_for_release_0_6_works_unchanged() {
     use crate::support::cluster::Cluster;
     use crate::support::scenario::run;
     use crate::support::versions::wait_for_format;

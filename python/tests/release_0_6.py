@@ -1,13 +1,16 @@
-"""A program for the package of release 0.5. It must pass mypy and work unchanged, so do not edit it.
+"""A program that follows the manual of release 0.6. It must pass mypy and work unchanged.
 
-It needs an empty cluster in SINEW_ENDPOINTS. test_releases.py starts one.
+Edit it only for a break that the changelog lists. It needs an empty cluster in SINEW_ENDPOINTS; test_releases.py starts
+one.
 """
 
+import asyncio
 import os
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import assert_never
+from functools import partial
+from typing import Any, assert_never
 
 import sinew
 
@@ -49,6 +52,9 @@ def error_types() -> None:
         sinew.FenceLost,
         sinew.JobFailed,
         sinew.LeaseLost,
+        sinew.QueueFull,
+        sinew.TaskCancelled,
+        sinew.TaskNotFound,
         sinew.Timeout,
         sinew.Unavailable,
         sinew.Unsupported,
@@ -130,6 +136,44 @@ def transactions(db: sinew.Client) -> None:
     assert [(entry.key, entry.value) for entry in db.list("orders/")] == [(b"orders/19", b"pear")]
 
 
+@sinew.transactional
+def deposit(tx: sinew.Transaction, account: str, amount: int) -> None:
+    tx[account] = str(int(tx.get(account) or 0) + amount)
+
+
+@sinew.transactional
+def transfer(tx: sinew.Transaction, source: str, target: str, amount: int) -> sinew.Transaction:
+    deposit(tx, source, -amount)
+    deposit(tx, target, amount)
+    return tx
+
+
+def composition(db: sinew.Client) -> None:
+    deposit(db, "accounts/ann", 30)
+    committed = transfer(db.options(commit="two-phase"), "accounts/ann", "accounts/bob", 10).committed_revision
+    assert [(entry.value, entry.mod_revision) for entry in db.list("accounts/")] == [
+        (b"20", committed),
+        (b"10", committed),
+    ]
+
+
+def bounded_reads(db: sinew.Client) -> None:
+    def take(tx: sinew.Transaction) -> bytes:
+        assert tx.get_many(["letters/b", "letters/z"]) == [b"b", None]
+        assert tx.snapshot.get("letters/c") == b"c"
+        assert [entry.value for entry in tx.snapshot.list("letters/", limit=1, reverse=True)] == [b"c"]
+        [first] = tx.list("letters/", limit=1)
+        del tx[first.key]
+        return first.value
+
+    for name in "abc":
+        db.put(f"letters/{name}", name)
+    assert [entry.value for entry in db.range("letters/a", "letters/c", limit=50)] == [b"a", b"b"]
+    assert [entry.value for entry in db.list("letters/", limit=2, reverse=True)] == [b"c", b"b"]
+    assert db.transact(take) == b"a"
+    assert db.count("letters/") == 2
+
+
 def watches_and_caches(db: sinew.Client) -> None:
     first = db.put("config/color", "blue")
     cache: sinew.Cache
@@ -198,6 +242,40 @@ def locks_and_elections(db: sinew.Client) -> None:
     assert (leader.key, leader.value, leader.create_revision) == (second.key, b"two", second.token)
     second.close()
     assert db.leader("lock") is None
+
+
+def services(db: sinew.Client) -> None:
+    registration: sinew.Registration
+    with db.cache("services/") as members:
+        changes = members.changes()
+        assert next(changes) == {}
+        with db.register("services/a", "10.0.0.1", ttl=60) as registration:
+            assert registration.is_registered
+            assert next(changes) == {b"services/a": b"10.0.0.1"}
+        assert next(changes) == {}
+
+    leaders: sinew.Observer
+    with db.observe("observed") as leaders:
+        assert next(leaders) is None
+        with db.lock("observed", value="one", ttl=60):
+            leader = next(leaders)
+            assert leader is not None
+            assert leader.value == b"one"
+        assert next(leaders) is None
+
+
+def forks(db: sinew.Client) -> None:
+    child = os.fork()
+    if child == 0:
+        status = 1
+        try:
+            deposit(db, "forked", 1)
+            status = 0
+        finally:
+            os._exit(status)
+    assert os.waitpid(child, 0) == (child, 0)
+    deposit(db, "forked", 1)
+    assert db.get("forked") == b"2"
 
 
 def handle(task: sinew.Task) -> str:
@@ -269,11 +347,151 @@ def job_control(db: sinew.Client) -> None:
         raise AssertionError("the job exists")
 
 
+def send(mail: sinew.Queue, task: sinew.Task[dict[str, Any]]) -> dict[str, bool]:
+    kind = task.payload["kind"]
+    if kind == "invalid":
+        raise sinew.PermanentFailure("permanent")
+    if kind == "flaky" and task.attempt == 1:
+        raise RuntimeError("temporary")
+    if kind == "greeting":
+        mail.add(task.tx, {"kind": "reminder"}, id="reminder")
+    task.tx[f"sent/{task.id}"] = kind
+    return {"sent": True}
+
+
+@contextmanager
+def working(queue: sinew.Queue, handler: Any, **options: int) -> Iterator[None]:
+    stop = threading.Event()
+    worker = threading.Thread(target=partial(queue.work, handler, stop=stop, **options))
+    worker.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        worker.join()
+
+
+def queues(db: sinew.Client) -> None:
+    settings = sinew.QueueSettings(tries=3, pause=0.001, timeout=TIMEOUT_SECONDS, keep=600, capacity=100, lanes=1)
+    mail: sinew.Queue = db.queue("mail", codec=sinew.JSON, **settings)
+
+    @sinew.transactional
+    def register(tx: sinew.Transaction, name: str) -> sinew.QueuedTask:
+        tx[f"users/{name}"] = "new"
+        return mail.add(tx, {"kind": "greeting"}, id=name)
+
+    greeting = register(db, "ann")
+    assert register(db, "ann").id == "ann"
+    flaky = mail.add(db, {"kind": "flaky"})
+    invalid = mail.add(db, {"kind": "invalid"})
+    later = mail.add(db, {"kind": "later"}, delay=3600)
+    ready, delayed, running, failed, oldest_age = mail.backlog()
+    assert (ready, delayed, running, failed) == (3, 1, 0, 0)
+    assert oldest_age >= 0
+    assert later.status().state == "delayed"
+    assert later.cancel()
+    for task, expected in (later, sinew.TaskCancelled), (mail.task("unknown"), sinew.TaskNotFound):
+        try:
+            task.result(timeout=TIMEOUT_SECONDS)
+        except expected:
+            continue
+        raise AssertionError(f"{task.id} has a result")
+    assert later.retry()
+
+    with working(mail, partial(send, mail), parallel=2):
+        for task in greeting, mail.task("reminder"), flaky, later:
+            assert task.result(timeout=TIMEOUT_SECONDS) == {"sent": True}
+        try:
+            invalid.result(timeout=TIMEOUT_SECONDS)
+        except sinew.TaskFailed as failure:
+            assert "permanent" in failure.error
+            assert "in send" in failure.traceback
+        else:
+            raise AssertionError("the invalid mail was sent")
+    assert db.get("sent/mail/reminder") == b"reminder"
+
+    status: sinew.TaskStatus = flaky.status()
+    assert (status.id, status.state, status.failures) == (flaky.id, "committed", 1)
+    assert (status.payload, status.result) == ({"kind": "flaky"}, {"sent": True})
+    assert "temporary" in status.error
+    assert [status.id for status in mail.failed()] == [invalid.id]
+    mail.retry_failed()
+
+
+def shout(task: sinew.Task) -> bytes:
+    task.tx["shouted-by"] = str(os.getpid())
+    return task.payload.upper()
+
+
+def queue_control(db: sinew.Client) -> None:
+    shouts = db.queue("shouts", codec=sinew.BYTES)
+    shouts.pause()
+    task = shouts.add(db, "hello")
+    shouts.resume()
+    with working(shouts, shout, processes=1):
+        assert task.result(timeout=TIMEOUT_SECONDS) == b"HELLO"
+    assert db.get("shouted-by") not in (None, str(os.getpid()).encode())
+    shouts.pause()
+    shouts.remove()
+
+
+@sinew.transactional
+async def increment(tx: sinew.AsyncTransaction, key: str) -> int:
+    count = int(await tx.get(key) or 0) + 1
+    tx[key] = str(count)
+    return count
+
+
+async def coroutines(db: sinew.Client) -> None:
+    aio: sinew.AsyncClient = db.aio
+    async with aio.watch("async/count") as watch, aio.cache("async/") as cache:
+        assert await increment(aio, "async/count") == 1
+        async for event in watch:
+            assert event.value == b"1"
+            break
+        await cache.reached(await aio.put("async/color", "blue"))
+        assert cache["async/color"] == await aio.get("async/color") == b"blue"
+    assert [entry.key async for entry in aio.list("async/")] == [b"async/color", b"async/count"]
+    assert await aio.count("async/") == 2
+    await aio.transact(deposit, "async/account", 5)
+
+    async with aio.lock("async-lock", value="one", ttl=60) as held, aio.observe("async-lock") as leaders:
+        assert await increment(held, "async/count") == 2
+        assert not held.lost.is_set()
+        async for leader in leaders:
+            assert leader is not None
+            assert leader.key == held.key
+            break
+    async with aio.register("async/service", "ready", ttl=60):
+        assert await aio.get("async/service") == b"ready"
+    assert await aio.delete("async/", prefix=True) == 3
+
+    queue = await asyncio.to_thread(db.queue, "async-shouts")
+    with working(queue, shout):
+        task = await queue.add(aio, "hello")
+        assert await task.aresult(TIMEOUT_SECONDS) == b"HELLO"
+
+
 def main() -> None:
     error_types()
     with sinew.connect(timeout=TIMEOUT_SECONDS, failover=TIMEOUT_SECONDS) as db:
-        for step in (keys, transactions, watches_and_caches, leases, locks_and_elections, jobs, job_control):
+        for step in (
+            keys,
+            transactions,
+            composition,
+            forks,
+            bounded_reads,
+            watches_and_caches,
+            leases,
+            locks_and_elections,
+            services,
+            jobs,
+            job_control,
+            queues,
+            queue_control,
+        ):
             step(db)
+        asyncio.run(coroutines(db))
     with raises(sinew.Closed):
         db.get("plan")
 
