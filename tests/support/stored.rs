@@ -5,11 +5,12 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::lease_client::LeaseClient;
-use api::etcdserverpb::{LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest};
+use api::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest};
 use api::mvccpb::KeyValue;
 use api::mvccpb::event::EventType;
 use base::ClusterVersion;
 
+use crate::support::archive::TestArchive;
 use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put};
 use crate::support::cluster::{Cluster, set_flag};
@@ -57,8 +58,12 @@ pub(crate) fn prepare(archive: &str, size: usize) -> Cluster {
 
 /// Reads all keys, as soon as every partition is available.
 pub(crate) async fn all_pairs(client: &Client) -> Vec<KeyValue> {
+    pairs_before(client, "\0").await
+}
+
+async fn pairs_before(client: &Client, end: &'static str) -> Vec<KeyValue> {
     eventually("all partitions serve reads", || async {
-        let all = client.range(RangeRequest { range_end: b"\0".to_vec().into(), ..get_request("\0") }).await;
+        let all = client.range(RangeRequest { range_end: end.into(), ..get_request("\0") }).await;
         all.map(|all| all.kvs).map_err(|status| status.to_string())
     })
     .await
@@ -95,6 +100,20 @@ pub(crate) fn restore(mut cluster: Cluster, snapshot: &Path, flags: &[&str]) -> 
     Cli::new(["snapshot", "restore"]).arg(snapshot).args(flags).args(own).succeeds();
     cluster.restart(0);
     cluster
+}
+
+/// Verifies a stored archive, extracts a snapshot with these flags, and starts a member from it.
+pub(crate) async fn restore_archive(stored: &str, flags: &str) -> (Cluster, Writes) {
+    let cluster = prepare(stored, 1);
+    let writes = Writes::read(&cluster);
+    let url = directory_of(&cluster).join("archive").display().to_string();
+    let archive = TestArchive { url, ..TestArchive::in_directory() };
+    archive.check(0, "backup verify ARCHIVE", "Every object was read, and is intact.").await;
+    archive.check(0, format!("backup extract ARCHIVE state.snap {flags}").trim_end(), "Extracted").await;
+    let snapshot = archive.folder.path().join("state.snap");
+    let mut cluster = restore(cluster, &snapshot, &["--initial-cluster", "n0=unix://n0.peer"]);
+    cluster.wait_ready().await;
+    (cluster, writes)
 }
 
 pub(crate) async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, String> {
@@ -154,6 +173,26 @@ pub(crate) async fn check_leases(cluster: &Cluster, leases: &[(i64, &[&str])]) {
     .await;
 }
 
+/// Revokes the leases of all workers, which would take ten seconds to expire, and waits until their keys are deleted.
+pub(crate) async fn end_sessions(client: &Client) {
+    eventually("the sessions end", || async {
+        let found = client.range(prefix_request("sinew-jobs/")).await.map_err(|status| status.to_string())?.kvs;
+        let Some(session) = found.iter().find(|pair| pair.lease != 0) else { return Ok(()) };
+        let revoked = client.leases().lease_revoke(LeaseRevokeRequest { id: session.lease }).await;
+        Err(format!("{session:?}: {revoked:?}"))
+    })
+    .await;
+}
+
+/// The keys with this prefix, as `KEY=VALUE@VERSION`.
+pub(crate) async fn versions(cluster: &Cluster, prefix: &str) -> Vec<String> {
+    let found = cluster.client(0).range(prefix_request(prefix)).await.expect("a range").kvs;
+    found
+        .iter()
+        .map(|pair| format!("{}={}@{}", pair.key.escape_ascii(), pair.value.escape_ascii(), pair.version))
+        .collect()
+}
+
 /// Waits until a node reports that it has resolved a transaction in place of its coordinator.
 pub(crate) async fn wait_for_recovery(cluster: &Cluster) {
     eventually("the open transaction is recovered", || async {
@@ -167,7 +206,11 @@ pub(crate) async fn wait_for_recovery(cluster: &Cluster) {
 }
 
 /// The writes that an earlier release committed, sorted by revision and key. A delete has version 0.
-pub(crate) struct Writes(Vec<KeyValue>);
+pub(crate) struct Writes {
+    writes: Vec<KeyValue>,
+    /// The end of the keys that the list covers, as in a range request.
+    end: &'static str,
+}
 
 impl Writes {
     /// Reads the file `history` that was unpacked with a cluster.
@@ -180,36 +223,41 @@ impl Writes {
             KeyValue { key, create_revision, mod_revision, version, value, lease }
         };
         let history = fs::read_to_string(directory_of(cluster).join("history")).expect("the list of writes");
-        Self(history.lines().map(parse).collect())
+        Self { writes: history.lines().map(parse).collect(), end: "\0" }
+    }
+
+    /// Limits the checks to the keys before those of jobs and queues, which a running cluster changes by itself.
+    pub(crate) fn before_jobs(self) -> Self {
+        Self { end: "sinew-jobs/", ..self }
     }
 
     pub(crate) fn last_revision(&self) -> i64 {
-        self.0.last().expect("a write").mod_revision
+        self.writes.last().expect("a write").mod_revision
     }
 
     pub(crate) fn pairs_at(&self, revision: i64) -> Vec<KeyValue> {
-        let earlier = self.0.iter().filter(|pair| pair.mod_revision <= revision);
+        let earlier = self.writes.iter().filter(|pair| pair.mod_revision <= revision);
         let latest: BTreeMap<_, _> = earlier.map(|pair| (&pair.key, pair)).collect();
         latest.into_values().filter(|pair| pair.version > 0).cloned().collect()
     }
 
     pub(crate) async fn compare_current(&self, client: &Client) -> Result<(), String> {
-        compare(&all_pairs(client).await, &self.pairs_at(self.last_revision()))
+        compare(&pairs_before(client, self.end).await, &self.pairs_at(self.last_revision()))
     }
 
     /// Checks the compaction floor, all pairs after each write from there on, and the events of a watch.
     pub(crate) async fn check_history(&self, client: &Client, floor: i64) {
         let compacted = value_at(client, "z/0", floor - 1).await.expect_err("compacted");
         assert!(compacted.contains("has been compacted"), "{compacted}");
-        for revision in self.0.iter().map(|pair| pair.mod_revision.max(floor)).collect::<BTreeSet<_>>() {
-            let all = RangeRequest { revision, range_end: "\0".into(), ..get_request("\0") };
+        for revision in self.writes.iter().map(|pair| pair.mod_revision.max(floor)).collect::<BTreeSet<_>>() {
+            let all = RangeRequest { revision, range_end: self.end.into(), ..get_request("\0") };
             let found = client.range(all).await.expect("a range").kvs;
             assert_eq!(compare(&found, &self.pairs_at(revision)), Ok(()), "at {revision}");
         }
 
-        let expected = &self.0[self.0.partition_point(|pair| pair.mod_revision <= floor)..];
+        let expected = &self.writes[self.writes.partition_point(|pair| pair.mod_revision <= floor)..];
         let mut stream = Stream::open(client).await;
-        stream.created(from(floor + 1, WatchCreateRequest { range_end: "\0".into(), ..key("\0") })).await;
+        stream.created(from(floor + 1, WatchCreateRequest { range_end: self.end.into(), ..key("\0") })).await;
         let mut found = Vec::new();
         for event in sorted(&stream.events(expected.len()).await) {
             let is_delete = event.r#type() == EventType::Delete;

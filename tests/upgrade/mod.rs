@@ -10,5 +10,6 @@ mod rolling;
 mod stored_clusters;
 mod stored_data;
 mod stored_operations;
+mod stored_queues;
 mod stored_ranges;
 mod support_window;

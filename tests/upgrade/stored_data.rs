@@ -106,7 +106,7 @@ fn a_scrub_finds_no_damage_in_the_tables_of_any_release() {
         storage::engine::copy_engine(&release_path(&format!("{release}/data/engine")), &copy.join("engine"))
             .expect("a copy");
     }
-    for archive in ["0.3/cluster", "0.4/merged", "0.5/cluster"] {
+    for archive in ["0.3/cluster", "0.4/merged", "0.5/cluster", "0.6/cluster"] {
         unpack(archive, &directory.path().join(archive));
     }
     let (mut pending, mut scrubbed) = (vec![directory.path().to_owned()], 0);
@@ -123,7 +123,7 @@ fn a_scrub_finds_no_damage_in_the_tables_of_any_release() {
             pending.extend(fs::read_dir(&path).expect("a directory").map(|entry| entry.expect("an entry").path()));
         }
     }
-    assert!(scrubbed >= 7, "{scrubbed}");
+    assert!(scrubbed >= 10, "{scrubbed}");
 }
 
 #[test]

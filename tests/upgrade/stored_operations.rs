@@ -5,18 +5,16 @@
 
 use std::time::Duration;
 
-use api::etcdserverpb::{LeaseRevokeRequest, RangeRequest, TxnRequest};
+use api::etcdserverpb::{RangeRequest, TxnRequest};
 use base::ClusterVersion;
 
-use crate::support::archive::TestArchive;
-use crate::support::client::{Client, get_request, prefix_request, put_op, revision};
-use crate::support::cluster::Cluster;
+use crate::support::client::{get_request, put_op, revision};
 use crate::support::jobs::{self, job};
 use crate::support::library::connect;
 use crate::support::scenario::{eventually, run};
 use crate::support::stored::{
-    Writes, all_pairs, check_leases, check_new_writes, check_ranges, check_restart, compare, directory_of, open,
-    prepare, restore, start, wait_for_recovery,
+    Writes, all_pairs, check_leases, check_new_writes, check_ranges, check_restart, compare, end_sessions, open,
+    prepare, restore_archive, start, versions, wait_for_recovery,
 };
 use crate::support::versions::wait_for_format;
 
@@ -45,26 +43,6 @@ fn compressed_tables_and_open_transactions_of_release_0_5_open_whole() {
         check_new_writes(&mut cluster, &RANGES, LEASE, written).await;
         check_ranges(&cluster, &RANGES).await;
     });
-}
-
-/// The keys with this prefix, as `KEY=VALUE@VERSION`.
-async fn versions(cluster: &Cluster, prefix: &str) -> Vec<String> {
-    let found = cluster.client(0).range(prefix_request(prefix)).await.expect("a range").kvs;
-    found
-        .iter()
-        .map(|pair| format!("{}={}@{}", pair.key.escape_ascii(), pair.value.escape_ascii(), pair.version))
-        .collect()
-}
-
-/// Revokes the leases of all workers, which would take ten seconds to expire, and waits until their keys are deleted.
-async fn end_sessions(client: &Client) {
-    eventually("the sessions end", || async {
-        let found = client.range(prefix_request("sinew-jobs/")).await.map_err(|status| status.to_string())?.kvs;
-        let Some(session) = found.iter().find(|pair| pair.lease != 0) else { return Ok(()) };
-        let revoked = client.leases().lease_revoke(LeaseRevokeRequest { id: session.lease }).await;
-        Err(format!("{session:?}: {revoked:?}"))
-    })
-    .await;
 }
 
 #[test]
@@ -147,24 +125,10 @@ fn a_repair_that_release_0_5_began_is_finished() {
     });
 }
 
-/// Verifies the stored archive, extracts a snapshot with these flags, and starts a member from it.
-async fn restore_archive(flags: &str) -> (Cluster, Writes) {
-    let cluster = prepare("0.5/archive", 1);
-    let writes = Writes::read(&cluster);
-    let url = directory_of(&cluster).join("archive").display().to_string();
-    let archive = TestArchive { url, ..TestArchive::in_directory() };
-    archive.check(0, "backup verify ARCHIVE", "Every object was read, and is intact.").await;
-    archive.check(0, format!("backup extract ARCHIVE state.snap {flags}").trim_end(), "Extracted").await;
-    let snapshot = archive.folder.path().join("state.snap");
-    let mut cluster = restore(cluster, &snapshot, &["--initial-cluster", "n0=unix://n0.peer"]);
-    cluster.wait_ready().await;
-    (cluster, writes)
-}
-
 #[test]
 fn an_archive_of_release_0_5_is_restored_to_its_end() {
     run(async {
-        let (mut cluster, writes) = restore_archive("").await;
+        let (mut cluster, writes) = restore_archive("0.5/archive", "").await;
         assert_eq!(writes.compare_current(&cluster.client(0)).await, Ok(()));
         assert_eq!(cluster.succeeds(0, &["user", "list"]).await, "alice\n");
         check_ranges(&cluster, &RANGES).await;
@@ -178,7 +142,7 @@ fn an_archive_of_release_0_5_is_restored_to_earlier_revisions() {
     run(async {
         // The revisions of the snapshot, of a cross-partition transaction, and of deletes in a later segment.
         for at in [8, 11, 17] {
-            let (cluster, writes) = restore_archive(&format!("--to-revision={at}")).await;
+            let (cluster, writes) = restore_archive("0.5/archive", &format!("--to-revision={at}")).await;
             let found = all_pairs(&cluster.client(0)).await;
             assert_eq!(compare(&found, &writes.pairs_at(at)), Ok(()), "at {at}");
         }
