@@ -1,14 +1,13 @@
 """The records that the server keeps: where they are stored, how they settle commits, and the fallback without them."""
 
 import json
-import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import BINARY, SERVE, TIMEOUT_SECONDS, USER, Cluster, wait_until
+from cluster import BINARY, TIMEOUT_SECONDS, USER, Cluster, wait_until
 from relay import Relay
 
 import sinew
@@ -129,15 +128,16 @@ def test_only_explicit_records_use_up_a_quota(ranges: Cluster) -> None:
         assert not list(db.list("shop/quota/"))
 
 
-def test_client_of_the_previous_release_notices_the_upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_notices_cluster_version_6(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def leaves_no_key() -> bool:
         db.transact(Transaction.delete, "sinew-txn/", prefix=True)
         return not list(db.list("sinew-txn/"))
 
-    previous = os.environ.get("SINEW_TEST_PREVIOUS") or pytest.skip("SINEW_TEST_PREVIOUS is not set")
+    server = Cluster(tmp_path, size=3)
+    server.absent = {2}
     monkeypatch.setattr("sinew._commits.PROBE_INTERVAL_SECONDS", 0.5)
     with (
-        Cluster(tmp_path, command=[previous, *SERVE[1:]]) as server,
+        server,
         closing(Relay(server.endpoints[0])) as relay,
         server.connect() as db,
         server.connect(endpoints=relay.endpoint, timeout=TIMEOUT_SECONDS) as relayed,
@@ -146,5 +146,5 @@ def test_client_of_the_previous_release_notices_the_upgrade(tmp_path: Path, monk
         check_late_commit(db, relayed, relay, "late", lambda: None)
         assert not leaves_no_key()
         with server.killed(0):
-            server.command = SERVE
+            server.absent.clear()
         wait_until(leaves_no_key)

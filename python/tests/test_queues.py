@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import SERVE, TIMEOUT_SECONDS, Cluster, wait_until
+from cluster import TIMEOUT_SECONDS, Cluster, wait_until
 from relay import Relay
 
 import sinew
@@ -225,11 +225,9 @@ def test_wrong_arguments_are_explained(db: Client) -> None:
             call()
 
 
-@pytest.mark.parametrize("variable", ["SINEW_TEST_PREVIOUS", "SINEW_TEST_ETCD"])
-def test_server_without_queues_applies_nothing(tmp_path: Path, variable: str) -> None:
-    binary = os.environ.get(variable) or pytest.skip(f"{variable} is not set")
-    flags = SERVE[1:] if variable == "SINEW_TEST_PREVIOUS" else []
-    with Cluster(tmp_path, command=[binary, *flags]) as server, server.connect() as db:
+def test_server_without_queues_applies_nothing(tmp_path: Path) -> None:
+    etcd = os.environ.get("SINEW_TEST_ETCD") or pytest.skip("SINEW_TEST_ETCD is not set")
+    with Cluster(tmp_path, command=[etcd]) as server, server.connect() as db:
         # As if it had been opened at another endpoint.
         queue = Queue(db._transactions, db._options, "mail", sinew.BYTES)
         check_refused(db, queue, sinew.Unsupported, "queues need Sinew 0.6")

@@ -179,7 +179,7 @@ mod slow {
     use base::ClusterVersion;
 
     use super::*;
-    use crate::support::releases::{start_as, start_with_release, upgrade_all_but};
+    use crate::support::releases::{start_last, start_with_release, start_without_last};
 
     async fn records_left(db: &Client) -> usize {
         let cleared = db.transact(async |tx| {
@@ -201,14 +201,13 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn records_are_keys_until_the_last_member_is_upgraded() {
+    fn records_are_keys_below_cluster_version_6() {
         run(async {
-            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 3, &["--partitions=2"]).await;
+            let (mut cluster, absent) = start_without_last(ClusterVersion::LATEST, 3, &["--partitions=2"]).await;
             let db = connect(&cluster.endpoints()).await;
             assert_eq!(records_left(&db).await, 1);
-            upgrade_all_but(&mut cluster, 2).await;
-            assert_eq!(records_left(&connect(&cluster.endpoints()[..1]).await).await, 1);
-            start_as(&mut cluster, 2, None).await;
+            Box::pin(check_settled(&cluster.endpoints()[0], "keys", async {})).await;
+            start_last(&mut cluster, absent).await;
             eventually("the client notices the upgrade", || async {
                 (records_left(&db).await == 0).then_some(()).ok_or_else(String::new)
             })

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::placement::{assert_even, listed};
-use crate::support::releases::prepare_with_release;
+use crate::support::releases::start_without_last;
 use crate::support::scenario::run;
 
 /// The number of directories, which is enough to put some in every partition.
@@ -143,15 +143,9 @@ mod slow {
     #[ignore = "slow"]
     fn leader_zones_are_refused_until_all_members_support_them() {
         run(async {
-            let mut cluster = prepare_with_release(ClusterVersion::PREVIOUS, 2, &["--partitions=1", "--zone=a"]);
-            cluster.nodes[0].program = None;
-            cluster.restart(0);
-            cluster.restart(1);
-            cluster.wait_ready().await;
+            let (cluster, _) = start_without_last(ClusterVersion::LATEST, 3, &["--partitions=1", "--zone=a"]).await;
             let set = ["node", "set", "--leader-zones=a", "--command-timeout=60s"];
             assert_refused(&cluster, &set, 1, "needs cluster version 6").await;
-            let refused = cluster.command(1, &set).await;
-            assert!(refused.code == Some(1) && refused.err.contains("upgrade all members"), "{refused:?}");
         });
     }
 

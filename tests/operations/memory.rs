@@ -23,7 +23,7 @@ use crate::support::edge::{Edge, metric};
 use crate::support::json_client::{Http, WebSocket, base64};
 use crate::support::metrics::batched;
 use crate::support::raw_grpc::{body_bytes, connect, framed, open, read, request, status};
-use crate::support::releases::{start_with_release, upgrade_all_but};
+use crate::support::releases::start_with_batches;
 use crate::support::resources::{memory_bytes, status_field};
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::versions::wait_for_ordered_transactions;
@@ -449,8 +449,7 @@ mod soak {
     #[ignore = "soak"]
     fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
         run(async {
-            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 2, &LIMITED_PARTITIONS).await;
-            upgrade_all_but(&mut cluster, 1).await;
+            let cluster = start_with_batches(2, &LIMITED_PARTITIONS).await;
             // At most two of them fit in a batch.
             let together = read_and_replace_large_values(&cluster).await;
             assert!(together <= 24, "{together} of 40 transactions ran in batches");

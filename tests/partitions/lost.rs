@@ -16,7 +16,7 @@ use crate::support::commands::{restore_words, sinew};
 use crate::support::history_id::{history_id, replication_status};
 use crate::support::http;
 use crate::support::metrics::{batched, committed};
-use crate::support::releases::{start_with_release, upgrade_all_but};
+use crate::support::releases::start_with_batches;
 use crate::support::scenario::{eventually, run};
 use crate::support::versions::wait_for_format;
 use crate::support::watch::{Stream, prefix};
@@ -362,11 +362,7 @@ mod soak {
     #[ignore = "soak"]
     fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
         run(async {
-            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 4, &THREE_REPLICAS).await;
-            // The member of the previous release is among the lost ones, so this release does the recovery.
-            let (_, _, dead) = choose_loss(&cluster).await;
-            upgrade_all_but(&mut cluster, dead[1]).await;
-            check_both_recoveries(cluster, batched).await;
+            check_both_recoveries(start_with_batches(4, &THREE_REPLICAS).await, batched).await;
         });
     }
 }

@@ -7,13 +7,17 @@ use base::ClusterVersion;
 use tonic::Code;
 
 use crate::support::cli::Cli;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Node};
+use crate::support::ports::unused_url;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::versions::wait_for_format;
 
+/// Release 0.5, the last whose transactions take locks and run in batches.
+pub(crate) const LOCKING: ClusterVersion = ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS.0 - 1);
+
 /// What a member logs about a peer of this release.
 pub(crate) fn advice(old: ClusterVersion) -> String {
-    format!("runs Sinew {}, but a rolling upgrade to 0.6 must start from 0.5", old.release())
+    format!("runs Sinew {}, but a rolling upgrade to 0.7 must start from 0.6", old.release())
 }
 
 /// The binary of a release, which `cargo xtask release` has built.
@@ -45,6 +49,43 @@ pub(crate) async fn start_with_release(release: ClusterVersion, size: usize, fla
     cluster
 }
 
+/// Starts all founders but the last, whose absence keeps the cluster below version 4. Returns the cluster without that
+/// member, and the member.
+pub(crate) async fn start_without_last(release: ClusterVersion, size: usize, flags: &[&str]) -> (Cluster, Node) {
+    let mut cluster = prepare_with_release(release, size, flags);
+    let absent = cluster.nodes.pop().expect("a member");
+    for at in 0..cluster.nodes.len() {
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    (cluster, absent)
+}
+
+/// Starts the absent founder with this release, and waits for the latest cluster version.
+pub(crate) async fn start_last(cluster: &mut Cluster, mut absent: Node) {
+    absent.program = None;
+    cluster.nodes.push(absent);
+    cluster.restart(cluster.nodes.len() - 1);
+    cluster.wait_ready().await;
+    wait_for_format(cluster, ClusterVersion::LATEST).await;
+}
+
+/// Starts this release on a stopped cluster of release 0.5. A learner that never starts keeps it at version 5.
+pub(crate) async fn start_with_batches(size: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = start_with_release(LOCKING, size, flags).await;
+    let url = unused_url();
+    let add = || async { cluster.client(0).add(&url, true).await.map_err(|status| status.to_string()) };
+    eventually("a learner", add).await;
+    for at in 0..size {
+        install(&mut cluster, at, None).await;
+    }
+    for at in 0..size {
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
+    cluster
+}
+
 /// Stops a node as an operator does, and selects the release that it starts with next; `None` is this one.
 pub(crate) async fn install(cluster: &mut Cluster, at: usize, release: Option<ClusterVersion>) {
     cluster.terminate(at);
@@ -57,13 +98,6 @@ pub(crate) async fn start_as(cluster: &mut Cluster, at: usize, release: Option<C
     install(cluster, at, release).await;
     cluster.restart(at);
     cluster.wait_ready().await;
-}
-
-/// Upgrades all members but one, which keeps the cluster at the version of its release.
-pub(crate) async fn upgrade_all_but(cluster: &mut Cluster, kept: usize) {
-    for at in (0..cluster.nodes.len()).filter(|at| *at != kept) {
-        start_as(cluster, at, None).await;
-    }
 }
 
 /// Runs the subcommands that every release has against this one.

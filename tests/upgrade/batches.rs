@@ -1,16 +1,15 @@
-//! What operators see of batches and locks, which run while a member of release 0.5 remains.
+//! What operators see of batches and locks, which run at cluster version 5.
 
 use api::etcdserverpb::TxnRequest;
 use api::sinew::v1::ListTransactionsRequest;
 use api::sinew::v1::partitions_client::PartitionsClient;
-use base::ClusterVersion;
 use tokio::task::JoinSet;
 
 use crate::support::client::{put_op, revision, with_metadata};
 use crate::support::cluster::Cluster;
 use crate::support::commands::typed;
 use crate::support::partitions::SIXTEEN;
-use crate::support::releases::{start_with_release, upgrade_all_but};
+use crate::support::releases::start_with_batches;
 use crate::support::scenario::{eventually, run};
 
 /// Explains the last of many concurrent transactions.
@@ -42,8 +41,7 @@ mod soak {
     fn partitions_on_different_nodes_run_batches_except_for_requests_that_name_a_protocol() {
         run(async {
             let flags = [&SIXTEEN[..], &["--replication-factor=3"]].concat();
-            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 4, &flags).await;
-            upgrade_all_but(&mut cluster, 3).await;
+            let cluster = start_with_batches(4, &flags).await;
             eventually("a batch", || async {
                 let output = explain(&cluster, None).await?;
                 if output.contains("two-phase commit of a batch, decided in group 0") { Ok(()) } else { Err(output) }

@@ -5,9 +5,8 @@ use base::ClusterVersion;
 use crate::support::cluster::Cluster;
 use crate::support::files::{file, path};
 use crate::support::jobs::{done, wait_for_key};
-use crate::support::releases::{start_as, start_with_release};
+use crate::support::releases::{start_as, start_last, start_without_last};
 use crate::support::scenario::{eventually, run};
-use crate::support::versions::wait_for_format;
 
 const LAST: &str = "sinew-jobs/-/cron/yearly/last";
 const UPTIME: &str = "sinew-jobs/-/uptime";
@@ -51,9 +50,9 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn jobs_keep_their_format_until_the_upgrade_is_complete() {
+    fn jobs_keep_their_format_below_cluster_version_6() {
         run(async {
-            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 2, &[]).await;
+            let (mut cluster, absent) = start_without_last(ClusterVersion::PREVIOUS, 3, &[]).await;
             let tasks = file("1\n");
             done(&cluster, &["schedule", "yearly", "--cron=0 0 1 1 *", "--missed=none", "-f", path(&tasks)]);
             // The uptime is deleted once no job can expire.
@@ -69,7 +68,7 @@ mod slow {
 
             start_as(&mut cluster, 0, None).await;
             start_as(&mut cluster, 1, None).await;
-            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            start_last(&mut cluster, absent).await;
             assert!(stores_uptime(&cluster, path(&tasks)).await);
             assert!(stores_missed_period(&cluster).await);
         });

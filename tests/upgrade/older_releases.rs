@@ -14,18 +14,20 @@ use crate::support::load::Load;
 use crate::support::migrate::{migrate, start_follower, start_standby, write_and_await};
 use crate::support::partitions::SIXTEEN;
 use crate::support::releases::{
-    advice, check_tools, check_unknown_outcomes, install, prepare_with_release, program, start_as, start_with_release,
+    LOCKING, advice, check_tools, check_unknown_outcomes, install, prepare_with_release, program, start_as,
+    start_with_release,
 };
 use crate::support::scenario::{eventually, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
 
 /// The releases, with the flags of their clusters.
-const CLUSTERS: [(ClusterVersion, &[&str]); 5] = [
+const CLUSTERS: [(ClusterVersion, &[&str]); 6] = [
     (ClusterVersion::FIRST, &[]),
     (ClusterVersion::SECOND, &[]),
     (ClusterVersion::SECOND, &SIXTEEN),
     (ClusterVersion::THIRD, &SIXTEEN),
     (ClusterVersion::FOURTH, &[]),
+    (LOCKING, &[]),
 ];
 
 async fn add_alice(cluster: &Cluster) -> Result<(), tonic::Status> {
@@ -128,7 +130,7 @@ mod soak {
     #[ignore = "soak"]
     fn the_tools_of_older_releases_work() {
         check_tools(ClusterVersion::FIRST);
-        for release in [ClusterVersion::SECOND, ClusterVersion::THIRD, ClusterVersion::FOURTH] {
+        for release in [ClusterVersion::SECOND, ClusterVersion::THIRD, ClusterVersion::FOURTH, LOCKING] {
             check_tools(release);
             check_unknown_outcomes(release);
         }

@@ -10,7 +10,7 @@ use crate::support::client::{put, put_op};
 use crate::support::cluster::Cluster;
 use crate::support::library::{connect, kind};
 use crate::support::queues::{Queue, addition};
-use crate::support::releases::{start_as, start_with_release};
+use crate::support::releases::{LOCKING, start_last, start_with_release, start_without_last};
 use crate::support::scenario::run;
 
 fn order() -> TxnRequest {
@@ -42,6 +42,14 @@ async fn check_refused(cluster: &Cluster, at: usize, code: Code, mail: &sinew_cl
     assert!(db.list("sinew-jobs/").await.expect("a list").is_empty());
 }
 
+/// Only a current cluster can provide the library's handle of a queue.
+async fn open_mail() -> (Cluster, sinew_client::Queue) {
+    let current = Cluster::start(1).await;
+    Queue::open(&current.client(0), "mail", pb::QueueSettings::default()).await;
+    let db = connect(&current.endpoints()).await;
+    (current, db.queue("mail", QueueSettings::default()).await.expect("a queue"))
+}
+
 mod slow {
     use super::*;
 
@@ -49,16 +57,9 @@ mod slow {
     #[ignore = "slow"]
     fn additions_fail_as_a_whole_until_the_upgrade_is_complete() {
         run(async {
-            // Only a current cluster can provide the library's handle of a queue.
-            let current = Cluster::start(1).await;
-            Queue::open(&current.client(0), "mail", pb::QueueSettings::default()).await;
-            let db = connect(&current.endpoints()).await;
-            let mail = db.queue("mail", QueueSettings::default()).await.expect("a queue");
-
-            let mut cluster = start_with_release(ClusterVersion(ClusterVersion::QUEUES.0 - 1), 2, &[]).await;
-            start_as(&mut cluster, 0, None).await;
+            let (current, mail) = open_mail().await;
+            let (mut cluster, absent) = start_without_last(ClusterVersion::LATEST, 3, &[]).await;
             check_refused(&cluster, 0, Code::FailedPrecondition, &mail).await;
-            check_refused(&cluster, 1, Code::InvalidArgument, &mail).await;
 
             // A standby imports the keys of a queue whatever its own version is.
             let definition = current.client(0).get("sinew-jobs/-/job/mail").await.expect("a get").kvs.remove(0);
@@ -68,10 +69,23 @@ mod slow {
             assert_eq!(refused.map(|status| status.code()), Some(Code::FailedPrecondition));
             imported.client.delete("sinew-jobs/-/job/imported").await.expect("a deletion");
 
-            start_as(&mut cluster, 1, None).await;
+            start_last(&mut cluster, absent).await;
             let queue = Queue::open(&cluster.client(0), "mail", pb::QueueSettings::default()).await;
             queue.client.txn(order()).await.expect("an order");
             assert_eq!(queue.task("1").await.expect("a task").state, "ready");
+        });
+    }
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "soak"]
+    fn release_0_5_refuses_additions_as_a_whole() {
+        run(async {
+            let (_current, mail) = open_mail().await;
+            check_refused(&start_with_release(LOCKING, 1, &[]).await, 0, Code::InvalidArgument, &mail).await;
         });
     }
 }

@@ -1,20 +1,19 @@
-//! Repairs that the previous release has begun and cannot finish.
+//! Repairs that release 0.5 has begun and cannot finish.
 
-mod slow {
-    use base::ClusterVersion;
-
+mod soak {
     use crate::support::commands::{done, refused};
     use crate::support::damage::flip;
+    use crate::support::releases::LOCKING;
     use crate::support::repairs::{engine, fill, has_all, key, recover_words, restored_by};
     use crate::support::scenario::{eventually, run, seed};
 
     #[test]
-    #[ignore = "slow"]
-    fn engines_that_the_previous_release_has_set_aside_on_all_members_are_recovered() {
+    #[ignore = "soak"]
+    fn engines_that_release_0_5_has_set_aside_on_all_members_are_recovered() {
         run(async {
             let prng = &mut seed(833);
             let flags = ["--partitions", "1"];
-            let (mut cluster, mut pairs) = restored_by(ClusterVersion::PREVIOUS, 3, &flags, 120, prng).await;
+            let (mut cluster, mut pairs) = restored_by(LOCKING, 3, &flags, 120, prng).await;
             pairs.extend(fill(&cluster, 40..45, 100, prng).await);
             for (at, number) in [20, 60, 100].into_iter().enumerate() {
                 cluster.kill(at);

@@ -21,7 +21,8 @@ use crate::support::peers::call_all_members;
 use crate::support::placement::assert_even;
 use crate::support::ports::unused_url;
 use crate::support::releases::{
-    check_tools, check_unknown_outcomes, prepare_with_release, program, start_as, start_with_release,
+    check_tools, check_unknown_outcomes, prepare_with_release, program, start_as, start_last, start_with_release,
+    start_without_last,
 };
 use crate::support::scenario::{eventually, random_value, run, seed};
 use crate::support::versions::{check_format, wait_for_format};
@@ -76,13 +77,7 @@ async fn mark(cluster: &Cluster, value: &str) -> i64 {
 /// Upgrades a cluster of the previous release whose last member has never started, and so keeps it at `version`.
 /// Returns the cluster without that member, and the member.
 async fn upgrade_at_older_version(size: usize, flags: &[&str], version: ClusterVersion) -> (Cluster, Node) {
-    let mut cluster = Cluster::prepare(size, flags);
-    let absent = cluster.nodes.pop().expect("a member");
-    for at in 0..cluster.nodes.len() {
-        cluster.nodes[at].program = Some(program(PREVIOUS));
-        cluster.restart(at);
-    }
-    cluster.wait_ready().await;
+    let (mut cluster, absent) = start_without_last(PREVIOUS, size, flags).await;
     let load = Load::start(&cluster, 4, &mut seed(46));
     for at in cluster.running() {
         load.progress(100).await;
@@ -274,10 +269,7 @@ mod soak {
     fn a_managed_cluster_at_version_3_is_upgraded_and_raised_once_its_absent_member_starts() {
         run(async {
             let (mut cluster, absent) = upgrade_at_older_version(5, &MANAGED, ClusterVersion::THIRD).await;
-            cluster.nodes.push(absent);
-            cluster.restart(4);
-            cluster.wait_ready().await;
-            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+            start_last(&mut cluster, absent).await;
             call_all_members(&cluster, 4).await;
         });
     }

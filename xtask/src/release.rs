@@ -1,8 +1,9 @@
 //! `cargo xtask release` builds the binary of an earlier release, and `cargo xtask upgrade` runs the tests that use it.
 //!
-//! The build shares the intermediate files and the profiles of this workspace, so that libraries are compiled only
-//! once. The workspace crates get a different version, because cargo would otherwise confuse them with the current
-//! ones. They are not optimized: an upgrade test sends too few requests to benefit.
+//! The build uses the release's own lock file. It shares the intermediate files and the profiles of this workspace, so
+//! that a library whose version is unchanged is compiled only once. The workspace crates get a different version,
+//! because cargo would otherwise confuse them with the current ones. They are not optimized: an upgrade test sends too
+//! few requests to benefit.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,8 +14,14 @@ use crate::tidy::dependencies::metadata;
 use crate::{cargo, output_of, say, target};
 
 /// The releases with their commits, oldest first, as in docs/upgrading.md.
-pub const RELEASES: [(&str, &str); 5] =
-    [("0.1", "4e58c20"), ("0.2", "b16d0fc"), ("0.3", "96758bf8"), ("0.4", "7500e64d"), ("0.5", "205a9589")];
+pub const RELEASES: [(&str, &str); 6] = [
+    ("0.1", "4e58c20"),
+    ("0.2", "b16d0fc"),
+    ("0.3", "96758bf8"),
+    ("0.4", "7500e64d"),
+    ("0.5", "205a9589"),
+    ("0.6", "dc252d8e"),
+];
 
 /// The number of the latest release.
 pub const PREVIOUS: &str = RELEASES[RELEASES.len() - 1].0;

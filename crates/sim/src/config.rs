@@ -154,13 +154,15 @@ pub enum Releases {
     Drawn,
     /// All members support exactly this cluster version, also after a restart.
     Only(ClusterVersion),
-    /// Some members run the previous release, and are restarted with the current one under load.
+    /// Some members run the last release with locks, and are restarted with the current one under load.
     Upgraded,
 }
 
 impl Releases {
-    /// The last release whose transactions take locks and run in batches.
-    pub const LOCKING: Self = Self::Only(ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS.0 - 1));
+    /// The last cluster version whose transactions take locks and run in batches.
+    pub(crate) const LOCKING_VERSION: ClusterVersion = ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS.0 - 1);
+    /// The release of that version on all members.
+    pub const LOCKING: Self = Self::Only(Self::LOCKING_VERSION);
     /// The current release on all members.
     pub const CURRENT: Self = Self::Only(ClusterVersion::LATEST);
 }

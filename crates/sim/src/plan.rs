@@ -128,7 +128,7 @@ fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
     match config.releases {
         Releases::Drawn => percent(prng, 25).then(|| *pick(prng, &releases)),
         Releases::Only(_) => None,
-        Releases::Upgraded => Some(ClusterVersion::PREVIOUS),
+        Releases::Upgraded => Some(Releases::LOCKING_VERSION),
     }
 }
 

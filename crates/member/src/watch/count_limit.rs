@@ -19,7 +19,7 @@ impl CountLimit {
     /// Increments the counter, unless the limit is reached. Returns whether it did.
     pub(crate) fn take(&self) -> bool {
         let more = |taken| (taken < self.max).then_some(taken + 1);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
+        self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
     pub(crate) fn release(&self, count: usize) {
