@@ -115,6 +115,7 @@ pub use store::keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
     HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS, STATE as STATE_ROW,
 };
+pub use store::overlay::Overlay;
 pub use store::quota;
 pub use store::retired::is_discarded as is_key_row;
 pub use store::scan_limit::{self, ScanLimit};

@@ -4,6 +4,7 @@
 //!
 //! `keys` and `rows` define the layout, and `quota` what a row counts for. `sweep` deletes history after a compaction.
 //! `history_copies` writes the history of a large delete in steps. `scan_limit` interrupts long scans.
+//! `overlay` shows batches on top of a view, without writing them.
 
 pub(crate) mod by_kind;
 pub mod cluster_version;
@@ -11,6 +12,7 @@ pub mod engine;
 pub mod group_prefix;
 pub mod history_copies;
 pub(crate) mod keys;
+pub mod overlay;
 pub mod quota;
 pub(crate) mod retired;
 pub(crate) mod rows;

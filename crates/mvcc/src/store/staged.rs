@@ -14,7 +14,7 @@ use crate::store::history_copies::{HistoryCopies, original};
 use crate::store::retired::{Retired, is_discarded};
 
 /// The memory of a staged row beside its key and value.
-const ROW_BYTES: usize = 128;
+pub(super) const ROW_BYTES: usize = 128;
 
 /// A view with rows on top.
 pub(crate) struct Staged {
@@ -189,13 +189,13 @@ impl<I: DoubleEndedIterator> Ends<I> {
 }
 
 /// Both sources in one order; where they share a key the upper one wins.
-struct Merge<'a, U: Iterator> {
+pub(super) struct Merge<'a, U: Iterator> {
     upper: Ends<U>,
     lower: Ends<Scan<'a>>,
 }
 
 impl<'a, U: Iterator> Merge<'a, U> {
-    fn new(upper: U, lower: Scan<'a>) -> Self {
+    pub(super) fn new(upper: U, lower: Scan<'a>) -> Self {
         Self {
             upper: Ends { rest: upper, front: None, back: None },
             lower: Ends { rest: lower, front: None, back: None },
