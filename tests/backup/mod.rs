@@ -17,3 +17,4 @@ mod saving;
 mod seeding;
 mod snapshot;
 mod snapshot_counts;
+mod survivor;

@@ -12,7 +12,7 @@ use crate::support::commands::{done, refused};
 use crate::support::environment::has_partitions;
 use crate::support::scenario::{eventually, run};
 
-async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
+pub(super) async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
     eventually("the last member knows no leader", || async {
         let status = cluster.client(at).status().await.map_err(|status| status.to_string())?;
         if status.leader == 0 { Ok(()) } else { Err(format!("{:x} leads", status.leader)) }

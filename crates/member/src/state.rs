@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::etcdserverpb::ResponseHeader;
 use base::{Fault, GroupId, NodeId, Revision};
 use kernel::Status;
+use storage::WalReader;
 use tokio::sync::watch;
 
 use crate::access::Access;
@@ -42,6 +43,7 @@ pub struct MemberState {
     pub me: NodeId,
     pub config: Arc<Config>,
     pub stores: Arc<Stores>,
+    pub log: WalReader,
     pub member_list: Arc<MemberList>,
     pub node_status: Arc<NodeStatus>,
     pub topology: Arc<SharedTopology>,

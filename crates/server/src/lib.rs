@@ -171,6 +171,7 @@ impl Server {
             me: member_list.me().id,
             config: Arc::clone(config),
             stores: Arc::clone(&opened.stores),
+            log: opened.wal.reader(),
             member_list: Arc::clone(&member_list),
             node_status: Arc::new(NodeStatus::new(member_list.me().id, status)),
             topology: Arc::default(),

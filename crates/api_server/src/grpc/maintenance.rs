@@ -11,7 +11,7 @@ use api::etcdserverpb::downgrade_request::DowngradeAction;
 use base::{GroupId, NodeId, ReplicaId, Revision};
 use member::config::API_VERSION;
 use member::errors::{self, Error};
-use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, Writer};
+use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, WithoutLeader, Writer};
 use member::shared::node_status::{NodeStatus, votes};
 use member::state::MemberState;
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
@@ -19,6 +19,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::snapshot::{STORAGE_VERSION, Snapshots};
+use crate::client_port::call_options::needs_leader;
 
 /// How long `MoveLeader` waits for its target to get a vote. etcdctl's own timeout is five seconds.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -258,8 +259,12 @@ impl pb::maintenance_server::Maintenance for MaintenanceService {
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<pb::SnapshotResponse, Status>> + Send>>;
 
     /// Streams the member's state in the format of `sinew snapshot save`. Several partitions are merged into one store.
-    async fn snapshot(&self, _: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        Ok(Response::new(Box::pin(self.snapshots.stream().await?)))
+    async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
+        let without_leader = match needs_leader(request.metadata().as_ref()) {
+            true => WithoutLeader::Fail,
+            false => WithoutLeader::SaveWholeLog,
+        };
+        Ok(Response::new(Box::pin(self.snapshots.stream(without_leader).await?)))
     }
 
     /// Always fails, with etcd's messages: no older version could read the stored data.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::etcdserverpb as pb;
 use base::{Fault, limits};
 use member::errors::{self, Error};
-use member::request::{Backups, Contents, RemoteBackup, RequestPath};
+use member::request::{Backups, Contents, RemoteBackup, RequestPath, WithoutLeader};
 use member::shared::requester::Requester;
 use member::state::MemberState;
 use node::backup::Backup;
@@ -41,8 +41,8 @@ impl Snapshots {
     }
 
     /// The pieces of a snapshot, produced at the client's pace.
-    pub(super) async fn stream(&self) -> Result<ReceiverStream<Piece>, Error> {
-        let contents = self.backups.open().await?;
+    pub(super) async fn stream(&self, without_leader: WithoutLeader) -> Result<ReceiverStream<Piece>, Error> {
+        let contents = self.backups.open(without_leader).await?;
         let (sender, pieces) = mpsc::channel(SNAPSHOT_AHEAD);
         let file = FileEncoder { frames: SnapshotFrames::default(), bytes_left: self.state.maintenance.sizes.taken() };
         match contents {

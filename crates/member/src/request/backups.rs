@@ -1,7 +1,8 @@
 //! Provides the contents of a snapshot file, from the local replicas or through [`node::remote::snapshot`], and keeps
 //! the views that other members' snapshots have pinned.
 //!
-//! Invariant: the contents include every partition. A member that cannot reach one fails instead.
+//! Invariant: the contents include every partition, and either every acknowledged write or this member's whole log. A
+//! member that can provide neither fails instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +16,11 @@ use node::revision_oracle::WINDOW;
 use parking_lot::Mutex;
 
 use super::{LocalMember, OnLearner, ServerHost};
-use crate::clock;
 use crate::errors::{self, Error};
 use crate::shared::fair_queue::Permit;
 use crate::state::MemberState;
-use crate::store::{Parts, StoreError};
+use crate::store::{Incomplete, Parts, StoreError};
+use crate::{clock, memory};
 
 /// The maximum number of attempts for a snapshot whose revision is compacted concurrently.
 const ATTEMPTS_MAX: usize = 8;
@@ -36,6 +37,15 @@ pub enum Contents {
     Local { cluster: Box<dyn View>, partitions: Option<Joined>, permit: Permit },
     /// Some partitions are remote.
     Remote(RemoteBackup),
+}
+
+/// What a member does if no leader confirms that its state is current.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WithoutLeader {
+    /// It saves its whole log, including entries that a later leader may discard.
+    SaveWholeLog,
+    /// It fails, for a client that continues the snapshot with the cluster's later changes.
+    Fail,
 }
 
 /// A snapshot that is merged from the pages of holders.
@@ -63,19 +73,27 @@ pub struct Backups {
 }
 
 impl Backups {
-    /// Opens a snapshot. With several partitions and a leader, it has everything that was acknowledged before the call.
-    /// Otherwise it has the local state.
-    pub async fn open(&self) -> Result<Contents, Error> {
-        retry_moved(&self.member.host(OnLearner::Reject), || self.open_once()).await
+    /// Opens a snapshot. With a leader, it has everything that was acknowledged before the call.
+    pub async fn open(&self, without_leader: WithoutLeader) -> Result<Contents, Error> {
+        let current = retry_moved(&self.member.host(OnLearner::Reject), || self.open_current()).await?;
+        match (current, without_leader) {
+            (Some(contents), _) => Ok(contents),
+            (None, WithoutLeader::SaveWholeLog) => self.open_whole_log().await,
+            (None, WithoutLeader::Fail) => Err(errors::no_leader()),
+        }
     }
 
-    async fn open_once(&self) -> Result<Contents, Error> {
-        self.wait_for_layout().await?;
+    /// The current state of the cluster; `None` if no leader confirms it.
+    async fn open_current(&self) -> Result<Option<Contents>, Error> {
+        if !self.wait_for_layout().await || !self.state.node_status.has_leader() {
+            return Ok(None);
+        }
         // While members disagree, the operator compares their snapshots, so each saves its own data if it has it all.
         let saves_own = self.state.quota.is_corrupt() && self.state.stores.holds_all();
-        let is_remote = || self.state.node_status.has_leader() && self.state.locator.is_any_remote();
+        let is_remote = || self.state.locator.is_any_remote();
         if saves_own || !is_remote() {
             match self.open_local().await {
+                Err(_) if !self.state.node_status.has_leader() => return Ok(None),
                 // A replica has left this member in the meantime.
                 Err(_) if !self.state.stores.holds_all() && is_remote() => {}
                 contents => return contents,
@@ -84,52 +102,69 @@ impl Backups {
         let permit = self.member.blocking.snapshot_permit().await?;
         let host = self.member.host(OnLearner::Reject);
         let download = Download::open(&host, clock::random(), self.state.stores.routing.founded(), WINDOW).await?;
-        Ok(Contents::Remote(RemoteBackup { member: Arc::clone(&self.member), download, permit }))
+        Ok(Some(Contents::Remote(RemoteBackup { member: Arc::clone(&self.member), download, permit })))
     }
 
     /// A snapshot takes the bounds and the settings from group 0, which stores them just after a cluster's first start.
-    async fn wait_for_layout(&self) -> Result<(), Error> {
+    /// Returns whether they are stored.
+    async fn wait_for_layout(&self) -> bool {
         let is_stored = async {
             while self.state.topology.get().has_unstored_layout() {
                 tokio::time::sleep(LAYOUT_POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(LAYOUT_TIMEOUT, is_stored).await.map_err(|_| {
-            Error::unavailable("sinew: cannot save a snapshot: the cluster has not had a leader since it was created")
-        })
+        tokio::time::timeout(LAYOUT_TIMEOUT, is_stored).await.is_ok()
     }
 
-    async fn open_local(&self) -> Result<Contents, Error> {
+    /// The current state from the local replicas; `None` if the only partition cannot catch up.
+    async fn open_local(&self) -> Result<Option<Contents>, Error> {
         let permit = self.member.blocking.snapshot_permit().await?;
-        let (cluster, partitions) = match self.state.stores.routing.has_several() {
-            // A store that is only sealed has all its keys, so a member without a leader can save them too.
-            false => match self.state.stores.cluster() {
-                cluster if mvcc::state(&*cluster)?.is_retired() => return Err(Reject::Moved.into()),
-                cluster => (cluster, None),
-            },
-            true => self.parts().await.map(|(cluster, partitions)| (cluster, Some(partitions)))?,
+        if self.state.stores.routing.has_several() {
+            let (cluster, partitions) = self.parts().await?;
+            return Ok(Some(Contents::Local { cluster, partitions: Some(partitions), permit }));
+        }
+        // The leader may be gone although this member has not noticed yet.
+        if let Err(error) = self.member.node.read_point(OnLearner::Serve).await {
+            tracing::warn!(%error, "cannot catch up with the leader for a snapshot");
+            return Ok(None);
+        }
+        // A store that is only sealed has all its keys.
+        let cluster = self.state.stores.cluster();
+        if mvcc::state(&*cluster)?.is_retired() {
+            return Err(Reject::Moved.into());
+        }
+        Ok(Some(Contents::Local { cluster, partitions: None, permit }))
+    }
+
+    /// The local replicas, with all entries of their logs.
+    async fn open_whole_log(&self) -> Result<Contents, Error> {
+        let permit = self.member.blocking.snapshot_permit().await?;
+        let state = Arc::clone(&self.state);
+        let replay = move || {
+            if state.damage.lacks_state() {
+                return Err(Incomplete::Repairing);
+            }
+            state.stores.local_replicas().with_whole_log(state.me, &state.log, memory::response_bytes_max())
         };
+        let (cluster, partitions) = self.member.blocking.run(replay).await?.map_err(|incomplete| {
+            Error::unavailable(format!(
+                "sinew: cannot save a snapshot: no leader confirms the state of this member, and {incomplete}; use \
+                 another member, restart members until a majority is running, or stop the survivors and run \
+                 `sinew recover --snapshot FILE` with their data directories"
+            ))
+        })?;
         Ok(Contents::Local { cluster, partitions, permit })
     }
 
     /// The local replicas of all partitions at one revision.
     async fn parts(&self) -> Result<Parts, Error> {
-        if !self.state.stores.holds_all() {
-            return Err(Error::unavailable(
-                "sinew: cannot save a snapshot: this member has no leader, and holds only some of the partitions; use \
-                 a member that has a leader, or restart members until a majority is running",
-            ));
-        }
         for _ in 0..ATTEMPTS_MAX {
-            if !self.state.node_status.has_leader() {
-                return Ok(self.state.stores.open_backup(None)?);
-            }
             let epoch = self.state.stores.routing.epoch();
             let revision =
                 self.member.node.read_barrier(self.state.stores.routing.partitions(), OnLearner::Reject).await?;
             // The leases of the snapshot's keys were granted earlier, in group 0, so catch up with that group too.
             self.member.node.read_point(OnLearner::Reject).await?;
-            match self.state.stores.open_backup(Some(revision)) {
+            match self.state.stores.open_backup(revision) {
                 _ if self.state.stores.routing.epoch() != epoch => return Err(Reject::Moved.into()),
                 Err(StoreError::Compacted) => {}
                 parts => return Ok(parts?),

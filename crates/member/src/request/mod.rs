@@ -79,7 +79,7 @@ pub use accesses::{AccessKind, KeyAccess};
 pub use ack::{Acks, CATCH_UP};
 pub use authenticator::Authenticator;
 pub use authorizer::Authorizer;
-pub use backups::{Backups, Contents, RemoteBackup};
+pub use backups::{Backups, Contents, RemoteBackup, WithoutLeader};
 pub use commits::Commits;
 pub use context::{Context, parse_option};
 pub use enrolment::Enrolment;

@@ -28,6 +28,7 @@ use storage::LsmEngine;
 use tokio::sync::watch;
 
 use super::holdings::Holdings;
+use super::whole_log::LocalReplicas;
 use super::{SharedFreshness, SharedRouting};
 
 /// The size of an empty store. That of etcd is never zero, and scripts divide by it.
@@ -392,26 +393,25 @@ impl Stores {
         self.replicas.read().latest(&self.engine, partitions)
     }
 
-    /// The contents of a snapshot of several partitions: at a revision, or else from the local state alone, for when no
-    /// other member is reachable.
-    pub(crate) fn open_backup(&self, at: Option<Revision>) -> Result<Parts, StoreError> {
+    /// The contents of a snapshot of several partitions at a revision.
+    pub(crate) fn open_backup(&self, revision: Revision) -> Result<Parts, StoreError> {
         let replicas = self.replicas.read();
-        let (shared, live): (Arc<dyn View>, _) = (self.engine.view().into(), self.routing.partitions());
-        let parts = replicas.parts(&shared, &live)?;
-        let is_retired = |group: &GroupId| replicas.topology.role(*group) == Role::Retired;
-        let retired: Vec<_> = replicas.stores.keys().copied().filter(is_retired).collect();
+        let shared: Arc<dyn View> = self.engine.view().into();
+        let parts = replicas.parts(&shared, &self.routing.partitions())?;
         drop(replicas);
-        let cluster = Space::FIRST.part_of(&shared);
-        if let Some(revision) = at {
-            return Ok((cluster, Joined::new(parts, revision).map_err(not_joined)?));
+        Ok((Space::FIRST.part_of(&shared), Joined::new(parts, revision).map_err(not_joined)?))
+    }
+
+    /// All replicas, readable or not, in one view.
+    pub(crate) fn local_replicas(&self) -> LocalReplicas {
+        let replicas = self.replicas.read();
+        LocalReplicas {
+            rows: self.engine.view().into(),
+            groups: replicas.stores.keys().copied().collect(),
+            complete: replicas.stores.keys().copied().filter(|group| replicas.readable(*group).is_some()).collect(),
+            founded: self.routing.founded().map.clone(),
+            topology: Arc::clone(&replicas.topology),
         }
-        for part in &parts {
-            // Its replica has applied the end of a split, and that of group 0 has not.
-            if mvcc::state(&**part)?.is_retired() {
-                return Err(StoreError::Moved);
-            }
-        }
-        Ok((cluster, mvcc::cross_partition::salvage(&shared, &live, &retired)?))
     }
 
     /// The compaction floor and the key count of the partitions that this member holds, which may be none or sealed.

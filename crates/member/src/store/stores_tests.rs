@@ -89,8 +89,7 @@ fn a_partition_that_is_not_held_is_never_opened() {
     let errors = [
         stores.of(GroupId(2)).err(),
         stores.open(&Reach::All, Some(Revision(1))).err(),
-        stores.open_backup(Some(Revision(1))).err(),
-        stores.open_backup(None).err(),
+        stores.open_backup(Revision(1)).err(),
         stores.open(&Reach::All, None).err(),
         open_all(&stores).err(),
         stores.open_each(&[GroupId(2)]).err(),
