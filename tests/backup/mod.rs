@@ -15,6 +15,7 @@ mod revert;
 mod revert_history;
 mod saving;
 mod seeding;
+mod series;
 mod snapshot;
 mod snapshot_counts;
 mod survivor;

@@ -2,7 +2,7 @@
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
-use api::etcdserverpb::{RangeRequest, RequestOp, SnapshotResponse, TxnRequest};
+use api::etcdserverpb::{RangeRequest, RequestOp, SnapshotResponse, StatusResponse, TxnRequest};
 use bytes::Bytes;
 use fake_server::Reply;
 use mvcc::{Batch, Engine as _, MemEngine};
@@ -96,8 +96,12 @@ fn a_periodic_backup_does_not_keep_a_snapshot_that_would_not_start() {
         miscount(&saved, &bucket, b"s");
         let blob = std::fs::read(&bucket).expect("the snapshot").into();
         let snapshot = SnapshotResponse { blob, ..Default::default() }.encode_to_vec();
-        let member = fake_server::start(move |_, method| {
-            Reply::Message(if method.ends_with("/Snapshot") { snapshot.clone() } else { Vec::new() })
+        let member = fake_server::start(move |_, method| match method {
+            "/etcdserverpb.Maintenance/Snapshot" => Reply::Message(snapshot.clone()),
+            "/etcdserverpb.Maintenance/Status" => {
+                Reply::Message(StatusResponse { leader: 1, ..Default::default() }.encode_to_vec())
+            }
+            _ => Reply::Message(Vec::new()),
         });
 
         std::fs::create_dir(&series).expect("a directory");

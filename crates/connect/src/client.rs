@@ -32,7 +32,7 @@ use tonic::{Code, Request};
 use crate::{Failure, Settings, progress_bar, set_progress};
 
 pub use api::methods::UnaryRequest;
-pub use sinew_client::raw::{AttemptError, Kind, RECEIVE_BYTES_DEFAULT, describe, unary};
+pub use sinew_client::raw::{AttemptError, Kind, RECEIVE_BYTES_DEFAULT, describe, require_leader, unary};
 
 /// The maximum number of keys per request when a range is deleted in parts. Other writes wait while one is applied.
 const PART_KEYS_MAX: i64 = 1000;

@@ -24,11 +24,12 @@ use crate::streams::Streams;
 
 const SAVE_HELP: &str = "With several --endpoints, the snapshot is taken from an up-to-date member, preferably not the
 leader. If that member fails, the next one is tried. A member that lags or has no leader is
-used only if it is the only endpoint.
+used only if it is the only endpoint, and never with --every. It then saves its whole log.
 
 With --every, the command runs until SIGTERM or SIGINT and continues after failures. Its exit
-code is 1 if the last attempt failed. Files are named by time and revision. Snapshots that are
-already in the directory count towards --keep. Other files are never removed.
+code is 1 if the last attempt failed. Files are named by time, revision, cluster ID and history
+ID. Earlier snapshots of the same history count towards --keep. Other files, such as those from
+before a restore or a reinstallation, are never removed.
 `sinew backup run` also saves the changes between snapshots, and is the recommended way.
 
 Examples:

@@ -1,13 +1,14 @@
 //! Downloads a snapshot from the most suitable member.
 //!
-//! Invariant: if several endpoints are given, only a member that has every previously acknowledged write qualifies. A
-//! member that may be out of date is used only if it is the sole endpoint, and then with a warning.
+//! Invariant: only a member that has every previously acknowledged write qualifies, and its snapshot has only committed
+//! writes. The exception is a single snapshot from a sole endpoint, which is the last resort after a disaster.
 
 use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::maintenance_client::MaintenanceClient;
 use api::etcdserverpb::{RangeRequest, SnapshotRequest};
 use bytes::Bytes;
+use connect::client::require_leader;
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, begin_step, for_each, private_files};
 use indicatif::ProgressBar;
@@ -15,6 +16,15 @@ use offline::{Input, InputOptions, Summary};
 use storage::disk::publish;
 
 use super::task::Observer;
+
+/// How recent a snapshot must be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recency {
+    /// It has every write that was acknowledged before the download.
+    Current,
+    /// The same, except that a sole endpoint provides whatever it has, with a warning.
+    AnyIfAlone,
+}
 
 /// The state of the member at an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +63,13 @@ pub(super) struct Taken {
     pub(super) warnings: Vec<String>,
 }
 
+impl Plan {
+    /// The endpoint that is tried first.
+    pub(super) fn first_endpoint(&self) -> &str {
+        &self.choices[0].endpoint
+    }
+}
+
 impl Taken {
     /// Describes the source member for the user.
     pub(super) fn origin(&self) -> String {
@@ -62,13 +79,13 @@ impl Taken {
 }
 
 /// Probes all endpoints and chooses the members to download from.
-pub(super) async fn plan(settings: &Settings) -> Result<Plan, Failure> {
+pub(super) async fn plan(settings: &Settings, recency: Recency) -> Result<Plan, Failure> {
     let client = Client::new(settings);
     let probed = for_each(&settings.endpoints, |endpoint| {
         let client = client.only(&endpoint);
         async move { (endpoint, probe(&client).await) }
     });
-    decide(probed.await)
+    decide(probed.await, recency)
 }
 
 async fn probe(client: &Client) -> Result<Member, Failure> {
@@ -98,7 +115,7 @@ fn joined(failures: &[Failure]) -> String {
 }
 
 /// Which members to take a snapshot from, and in which order.
-fn decide(probed: Vec<Probed>) -> Result<Plan, Failure> {
+fn decide(probed: Vec<Probed>, recency: Recency) -> Result<Plan, Failure> {
     let is_alone = probed.len() == 1;
     let mut choices = Vec::new();
     let mut failures = Vec::new();
@@ -122,7 +139,7 @@ fn decide(probed: Vec<Probed>) -> Result<Plan, Failure> {
             "{one} and {other} belong to different clusters: specify members of only one"
         )));
     }
-    if !is_alone {
+    if !is_alone || recency == Recency::Current {
         let furthest = choices.iter().max_by_key(|choice| choice.member.revision).cloned();
         for Choice { endpoint, member } in &choices {
             if let Some(failure) = member.stale_reason.clone() {
@@ -137,12 +154,11 @@ fn decide(probed: Vec<Probed>) -> Result<Plan, Failure> {
                 joined(&failures)
             )));
         }
-        if let (true, Some(Choice { endpoint, member })) = (choices.is_empty(), furthest) {
+        if let (true, Some(Choice { endpoint, .. })) = (choices.is_empty(), furthest) {
             return Err(Failure::Request(format!(
-                "no member is known to be up to date ({}); to save the data up to revision {}, specify a single member: \
-                 --endpoints {endpoint}",
+                "no member is known to be up to date ({}); to save what one member has, run `sinew snapshot save FILE \
+                 --endpoints {endpoint}`",
                 joined(&failures),
-                member.revision,
             )));
         }
     }
@@ -209,7 +225,7 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
     let mut warnings = Vec::new();
     for from in plan.choices {
         let Choice { endpoint, member } = &from;
-        let summary = match receive(&client.only(endpoint), &part.0, bar.clone()).await {
+        let summary = match receive(&client.only(endpoint), member, &part.0, bar.clone()).await {
             // One address may be a load balancer for several members. A member without a leader may have reported a
             // revision of the oracle that no write has.
             Ok(summary) if summary.revision < member.revision && member.stale_reason.is_none() => {
@@ -224,8 +240,8 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
             (Ok(summary), stale_reason) => {
                 warnings.extend(stale_reason.as_ref().and_then(Failure::text).map(|stale_reason| {
                     format!(
-                        "{endpoint} may be out of date ({stale_reason}): the snapshot ends at revision {} and does not include \
-                         later writes on other members",
+                        "{endpoint} may be out of date ({stale_reason}): the snapshot ends at revision {}, and \
+                         lacks any writes that reached only other members",
                         summary.revision
                     )
                 }));
@@ -244,10 +260,14 @@ pub(super) async fn take(settings: &Settings, plan: Plan, part: &Part, bar: Prog
 }
 
 /// Receives a snapshot and verifies it. The file is not used on this thread, where `backup run` copies changes.
-async fn receive(client: &Client, part: &Path, bar: ProgressBar) -> Result<Summary, DownloadError> {
+async fn receive(client: &Client, member: &Member, part: &Path, bar: ProgressBar) -> Result<Summary, DownloadError> {
     let refused = |status: tonic::Status| DownloadError::Remote(status.into());
     let connected = client.connected(SnapshotRequest {}).await;
-    let (channel, request) = connected.map_err(|error| DownloadError::Remote(error.into()))?;
+    let (channel, mut request) = connected.map_err(|error| DownloadError::Remote(error.into()))?;
+    if member.stale_reason.is_none() {
+        // If the member has lost its leader since the probe, it would include entries that may never be committed.
+        require_leader(request.metadata_mut());
+    }
     let mut client = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut pieces = client.snapshot(request).await.map_err(refused)?.into_inner();
     let mut output = private_files::create(part).map_err(DownloadError::Local)?;
@@ -285,7 +305,8 @@ mod tests {
 
     fn decided(responses: Vec<Result<Member, Failure>>) -> Result<Vec<String>, Failure> {
         let probed = responses.into_iter().zip(["a", "b", "c"]).map(|(response, name)| (name.to_owned(), response));
-        decide(probed.collect()).map(|plan| plan.choices.into_iter().map(|choice| choice.endpoint).collect())
+        decide(probed.collect(), Recency::AnyIfAlone)
+            .map(|plan| plan.choices.into_iter().map(|choice| choice.endpoint).collect())
     }
 
     #[test]
@@ -304,16 +325,20 @@ mod tests {
     }
 
     #[test]
+    fn a_sole_endpoint_that_may_be_out_of_date_provides_no_current_snapshot() {
+        let check = |stale_reason| decide(vec![("a".to_owned(), member(false, 7, stale_reason))], Recency::Current);
+        assert_eq!(check("").expect("a plan").first_endpoint(), "a");
+        assert!(check("no leader").expect_err("no plan").reason().contains("a: no leader"));
+    }
+
+    #[test]
     fn without_a_good_member_the_error_gives_reasons_and_advice() {
         let down = || Err(Failure::Request("refused".to_owned()));
         let other = Member { cluster: 2, is_leader: true, revision: 9, stale_reason: None };
         for (responses, expected) in [
             (vec![down()], &["refused"][..]),
             (vec![down(), down()], &["a: refused; b: refused"]),
-            (
-                vec![member(false, 5, "x"), member(false, 7, "y"), down()],
-                &["revision 7", "--endpoints b", "a: x", "b: y"],
-            ),
+            (vec![member(false, 5, "x"), member(false, 7, "y"), down()], &["--endpoints b", "a: x", "b: y"]),
             (vec![member(true, 9, ""), Ok(other)], &["a and b", "different clusters"]),
         ] {
             let (Failure::Request(message) | Failure::Usage(message)) =

@@ -4,6 +4,7 @@
 mod download;
 mod periodic;
 mod seeding;
+mod series;
 mod task;
 
 use std::fs::File;
@@ -26,7 +27,7 @@ use offline::Progress;
 use offline::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
 use tonic::Status;
 
-use self::download::Part;
+use self::download::{Part, Recency};
 use self::task::Leaves;
 use crate::serve;
 
@@ -57,7 +58,8 @@ impl SnapshotFiles for LocalSnapshots {
 
     fn download<'a>(&self, path: &'a Path, settings: &'a Settings) -> Operation<'a, (u64, i64)> {
         Box::pin(async move {
-            let (part, plan) = (Part::new(path.with_extension("part"))?, download::plan(settings).await?);
+            let part = Part::new(path.with_extension("part"))?;
+            let plan = download::plan(settings, Recency::Current).await?;
             let (cluster, taken) = (plan.cluster, download::take(settings, plan, &part, ProgressBar::hidden()).await?);
             part.complete(path).map(|()| (cluster, taken.summary.revision))
         })
@@ -248,7 +250,8 @@ async fn save(settings: &Settings, file: &Path, streams: &mut Streams<'_>) -> Re
     let mut part = file.to_owned().into_os_string();
     part.push(".part");
     let part = Part::new(part.into())?;
-    let taken = download::take(settings, download::plan(settings).await?, &part, step_bar()).await?;
+    let plan = download::plan(settings, Recency::AnyIfAlone).await?;
+    let taken = download::take(settings, plan, &part, step_bar()).await?;
     part.complete(file)?;
     warn(&taken.warnings, streams)?;
     writeln!(streams.out, "Snapshot saved at {shown}")?;
