@@ -5,6 +5,7 @@ mod archive_bucket;
 mod archive_crashes;
 mod archive_damage;
 mod archive_directory;
+mod archive_interruption;
 mod archive_restore;
 mod archive_retention;
 mod history_id;

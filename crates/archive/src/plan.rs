@@ -1,7 +1,7 @@
 //! Chooses the snapshot and the segments that restore a time or a revision.
 //!
-//! Invariant: the state for a time has no write from after that time. Damage that could hide a later state is an error,
-//! and never makes a plan fall back to an earlier one.
+//! Invariant: the state for a time has no write from after that time, and lacks at most those of its last seconds.
+//! Damage that could hide a later state is an error, and never makes a plan fall back to an earlier one.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -14,6 +14,10 @@ use crate::objects::Archive;
 use crate::segment::{Mark, Segment};
 use crate::survey::{Range, Survey};
 use crate::time;
+
+/// A running backup records a mark every second. If the last one before a time is older than this, the backup was
+/// interrupted, and the state at that time is known only if the revision has stayed the same.
+const MARK_AGE_MS_MAX: u64 = 5_000;
 
 /// The state to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,8 +131,26 @@ impl Archive {
         }
         let is_reached = |segment: &Segment| Target::Time(unix_ms).is_reached_by(segment);
         let sequence = self.first_segment_where(snapshot.sequence + 1..=last_sequence, is_reached).await?;
-        let marks = self.segment(sequence).await?.segment.marks.into_iter().filter(|mark| mark.unix_ms <= unix_ms);
-        Ok(marks.chain([snapshot.mark()]).max_by_key(|mark| (mark.revision, mark.unix_ms)).expect("one was added"))
+        let marks = self.segment(sequence).await?.segment.marks;
+        let (earlier, later) = marks.split_at(marks.partition_point(|mark| mark.unix_ms <= unix_ms));
+        let earlier = earlier.iter().copied().chain([snapshot.mark()]);
+        let last = earlier.max_by_key(|mark| (mark.revision, mark.unix_ms)).expect("one was added");
+        match later.first() {
+            Some(next) if next.revision > last.revision && unix_ms.saturating_sub(last.unix_ms) > MARK_AGE_MS_MAX => {
+                Err(Error::Refused(format!(
+                    "{} cannot restore {}: the backup recorded no times between {} (revision {}) and {} (revision {}), \
+                     because it was not running or could not reach the cluster. Specify one of those times, or a \
+                     revision between them",
+                    self.location(),
+                    Target::Time(unix_ms),
+                    time::format(last.unix_ms),
+                    last.revision,
+                    time::format(next.unix_ms),
+                    next.revision
+                )))
+            }
+            _ => Ok(last),
+        }
     }
 
     /// A binary search for the first segment with a property that all later ones have too, or else the last segment.
@@ -213,6 +235,21 @@ mod tests {
             let error = check(&archive, target).await.unwrap_err();
             assert!(error.contains("revisions 15 to 60") && error.contains("revisions 75 to 90"), "{error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_time_long_after_the_last_mark_is_refused_if_the_revision_has_changed_since() {
+        let root = tempfile::tempdir().unwrap();
+        let archive = archive(root.path()).await;
+        let mut next = archive.segment(9).await.unwrap().successor();
+        next.through = 95;
+        next.marks.extend([Mark { unix_ms: 20_000, revision: 90 }, Mark { unix_ms: 40_000, revision: 95 }]);
+        assert_eq!(archive.create_segment(10, &next.encode_object().unwrap()).await, Ok(true));
+        for (unix_ms, revision) in [(19_000, 90), (20_000 + MARK_AGE_MS_MAX, 90), (40_000, 95)] {
+            assert_eq!(check(&archive, Target::Time(unix_ms)).await, Ok((75, revision)), "{unix_ms}");
+        }
+        let error = check(&archive, Target::Time(20_001 + MARK_AGE_MS_MAX)).await.unwrap_err();
+        assert!(error.contains("00:00:20.000Z (revision 90) and 1970-01-01T00:00:40.000Z (revision 95)"), "{error}");
     }
 
     #[tokio::test]

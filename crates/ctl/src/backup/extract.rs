@@ -17,15 +17,12 @@ use indicatif::ProgressBar;
 use mvcc::{Import, ImportBatcher, ImportCursor, ImportLeases, LeaseGrant};
 use tokio::sync::mpsc;
 
-use crate::print::lag;
 use crate::scratch::Scratch;
 use crate::snapshot::{Replay, ReplayStep, SnapshotFiles};
 use crate::store::{Error, from_wire};
 
 /// Steps that are prepared ahead of the replay.
 const STEPS_AHEAD: usize = 8;
-/// Times are recorded every second, so a state that is this much older than requested deserves a warning.
-const MARK_DISTANCE_MS_MAX: u64 = 5_000;
 
 /// An extraction.
 pub(crate) struct Extraction<'a> {
@@ -113,17 +110,8 @@ impl Extraction<'_> {
     async fn prepare(&self, file: &Path, err: &mut dyn Write) -> Result<(Plan, SnapshotName, i64), Error> {
         let survey = self.archive.survey().await?;
         let plan = self.archive.plan(&survey, self.target).await?;
-        match (self.target, plan.unix_ms, survey.runs.last()) {
-            (Target::Time(wanted), Some(found), _) if wanted - found > MARK_DISTANCE_MS_MAX => writeln!(
-                err,
-                "Warning: no time was recorded in the {} before the requested one, because the backup process was not \
-                 running or could not reach the cluster; --to-revision selects the states in between",
-                lag(wanted - found)
-            )?,
-            (Target::Latest, _, Some(run)) if run.next.chain > plan.last_sequence => {
-                writeln!(err, "Warning: the archive continues after a gap, but has no snapshot from after it")?;
-            }
-            _ => {}
+        if self.target == Target::Latest && survey.runs.last().is_some_and(|run| run.next.chain > plan.last_sequence) {
+            writeln!(err, "Warning: the archive continues after a gap, but has no snapshot from after it")?;
         }
         let bar = step_bar();
         for name in plan.snapshots.clone() {
