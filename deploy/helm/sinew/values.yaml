@@ -143,7 +143,7 @@ backup:
   credentialsSecret: ""
   # Use this PersistentVolumeClaim instead of creating one.
   existingClaim: ""
-  # Space for the archive, or for keep + 1 snapshots.
+  # Space for the archive, or for 2 * keep + 1 snapshots: those from before a restore are never deleted.
   storage:
     size: 64Gi
     className: ""
