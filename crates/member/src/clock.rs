@@ -1,6 +1,5 @@
-//! The server's source of time and non-cryptographic random numbers.
+//! The server's source of time and random numbers.
 
-use std::hash::{BuildHasher as _, Hasher as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use base::Instant;
@@ -13,9 +12,9 @@ pub fn now() -> Instant {
     Instant(uptime.as_secs() * 1_000_000 + u64::from(uptime.subsec_micros()))
 }
 
-/// Seeds jitter and request ids; not for secrets. The standard library's hasher is seeded by the operating system.
+/// A random number from the operating system, for identifiers and seeds.
 pub fn random() -> u64 {
-    std::hash::RandomState::new().build_hasher().finish()
+    getrandom::u64().expect("the operating system provides random numbers")
 }
 
 /// The wall-clock time in seconds since the Unix epoch, for display and for token expiry.

@@ -5,6 +5,8 @@
 use std::path::Path;
 use std::{fs, io};
 
+use procfs_core::{FromBufRead as _, ProcessCGroup, ProcessCGroups};
+
 /// One reading of the limits.
 pub(super) struct Limits {
     /// `u64::MAX` if there is none.
@@ -20,6 +22,7 @@ impl Limits {
         let mut limits = Self { lowest: u64::MAX, failure: None };
         limits.add(flag.filter(|bytes| *bytes > 0));
         let Some(root) = root else { return limits };
+        // The parser of `procfs` requires fields that gVisor omits, so this limit would be lost there.
         let machine = limits.text(&root.join("proc/meminfo")).and_then(|text| field(&text, "MemTotal:"));
         limits.add(machine.map(|kibibytes| kibibytes.saturating_mul(1024)));
         if flag != Some(0) {
@@ -35,20 +38,29 @@ impl Limits {
 
     fn add_cgroups(&mut self, root: &Path) {
         let mount = root.join("sys/fs/cgroup");
-        for line in self.text(&root.join("proc/self/cgroup")).unwrap_or_default().lines() {
-            let mut fields = line.splitn(3, ':').skip(1);
-            let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
+        for ProcessCGroup { controllers, pathname, .. } in self.cgroups(&root.join("proc/self/cgroup")) {
             // In a container, the mount may show only the last of the groups in the path, as its root.
-            let group = Path::new(group.trim_start_matches('/'));
+            let group = Path::new(pathname.trim_start_matches('/'));
             if controllers.is_empty() {
                 self.add_of_ancestors(&mount, group, "memory.max");
                 self.add_of_ancestors(&mount, group, "memory.high");
-            } else if controllers.split(',').any(|name| name == "memory") {
+            } else if controllers.iter().any(|name| name == "memory") {
                 let mount = mount.join("memory");
                 self.add_of_ancestors(&mount, group, "memory.limit_in_bytes");
                 // Version 1 also reports the limit of the ancestors that the mount hides.
                 let nearest = group.ancestors().find_map(|group| self.text(&mount.join(group).join("memory.stat")));
                 self.add(nearest.and_then(|text| field(&text, "hierarchical_memory_limit ")));
+            }
+        }
+    }
+
+    fn cgroups(&mut self, path: &Path) -> Vec<ProcessCGroup> {
+        let text = self.text(path).unwrap_or_default();
+        match ProcessCGroups::from_buf_read(text.as_bytes()) {
+            Ok(groups) => groups.0,
+            Err(error) => {
+                self.failure = Some(format!("{}: {error}", path.display()));
+                Vec::new()
             }
         }
     }
@@ -115,7 +127,6 @@ mod tests {
     fn the_memory_of_the_machine_is_a_limit() {
         assert_eq!(check(None, "0::/a/b", &[("a/b/memory.max", "max")]), MACHINE);
         assert_eq!(check(None, VERSION_1, &[("memory/memory.limit_in_bytes", "9223372036854771712")]), MACHINE);
-        assert_eq!(check(None, "nonsense", &[]), MACHINE);
     }
 
     #[test]
@@ -125,6 +136,7 @@ mod tests {
 
     #[test]
     fn an_unreadable_file_does_not_raise_the_limit() {
+        assert_eq!(check(None, "nonsense", &[]), CURRENT);
         let directory = ("memory.max/file", "");
         assert_eq!(check(None, "0::/", &[directory]), CURRENT);
         assert_eq!(check(None, "0::/", &[directory, ("memory.high", "7")]), 7);

@@ -1,7 +1,5 @@
 //! Builds the parts of requests, and reads those of responses.
 
-use std::hash::{BuildHasher as _, RandomState};
-
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
@@ -9,9 +7,9 @@ use api::etcdserverpb::{Compare, RangeRequest, RequestOp, ResponseHeader, TxnRes
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
 
-/// A random number, for identifiers and jitter.
+/// A random number, for identifiers and jitter. Each comes from the operating system, so forked processes share none.
 pub fn random() -> u64 {
-    RandomState::new().hash_one(0u8)
+    getrandom::u64().expect("the operating system provides random numbers")
 }
 
 /// 32 random hexadecimal digits.
