@@ -4,7 +4,6 @@
 //! rest is read through the block cache. The exception is level 0, which is small and searched by every read.
 //! `internals::writer` sets the format of the tables.
 
-use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -92,7 +91,7 @@ pub(super) fn open_tree(path: &Path, caches: &Caches, seqno: &SequenceNumberCoun
         .use_descriptor_table(Some(Arc::clone(&caches.tables)))
         .index_block_pinning_policy(PinningPolicy::new([true, false]))
         .filter_block_pinning_policy(PinningPolicy::new([true, false]));
-    // The library decodes the end of each table before it verifies its checksum.
+    // The library panics for the same tables as in `open_table`.
     let opened = catch_unwind(AssertUnwindSafe(|| config.open()));
     match opened.unwrap_or(Err(lsm_tree::Error::Unrecoverable)) {
         Ok(AnyTree::Standard(tree)) => Ok(tree),
@@ -109,22 +108,23 @@ fn open_fault(path: &Path, error: &lsm_tree::Error) -> Fault {
     if !is_damage(error) {
         return fault("open", path, error);
     }
-    match unopenable_tables(path).find(|(_, own)| is_unreadable(own) == is_unreadable(error)) {
+    let tables = path.join(TABLES);
+    let numbers = match numbers(&tables) {
+        Ok(numbers) => numbers,
+        Err(error) => return read_fault(&tables, &error),
+    };
+    let mut unopenable = numbers.into_iter().filter_map(|number| damage_of(tables.join(number.to_string())));
+    match unopenable.find(|(_, own)| is_unreadable(own) == is_unreadable(error)) {
         Some((table, lsm_tree::Error::Io(error))) if is_bad_sector(&error) => read_fault(&table, &error),
         Some((table, _)) => damaged(&table, "the end of the table does not match its checksum"),
         None => fault("open", path, error),
     }
 }
 
-/// The files among the tables of the tree at `path` that damage keeps from being opened.
-fn unopenable_tables(path: &Path) -> impl Iterator<Item = (PathBuf, lsm_tree::Error)> {
-    let tables = path.join(TABLES);
-    let numbers: BTreeSet<u64> = numbers(&tables).collect();
-    numbers.into_iter().filter_map(move |number| {
-        let table = tables.join(number.to_string());
-        let error = open_table(&table).err().filter(is_damage)?;
-        Some((table, error))
-    })
+/// The damage that keeps a table from being opened, with its path.
+fn damage_of(table: PathBuf) -> Option<(PathBuf, lsm_tree::Error)> {
+    let error = open_table(&table).err().filter(is_damage)?;
+    Some((table, error))
 }
 
 /// Whether the failure of a read is due to the file, and not to the machine.

@@ -189,7 +189,15 @@ impl DiskFullState {
             return true;
         }
         let known = self.known.lock();
-        for number in numbers(&self.tables).filter(|number| !known.contains(*number)) {
+        let tables = match numbers(&self.tables) {
+            Ok(tables) => tables,
+            Err(error) => {
+                // The next attempt lists them again.
+                debug!(path = %self.tables.display(), %error, "could not list the unfinished tables");
+                return true;
+            }
+        };
+        for number in tables.into_iter().filter(|number| !known.contains(*number)) {
             let path = self.tables.join(number.to_string());
             // A cache of open files may still hold it, so removing the name alone would free nothing. A file that
             // cannot be removed is cleaned up at the next start.
@@ -239,7 +247,7 @@ mod tests {
         let tables = tree.path().join(TABLES);
         std::fs::create_dir(&tables).expect("create");
         let write = |number: u64| std::fs::write(tables.join(number.to_string()), "rows").expect("write");
-        let left = || numbers(&tables).collect::<BTreeSet<_>>();
+        let left = || numbers(&tables).expect("list");
         (1..=4).for_each(write);
         let disk_full = DiskFullState::new(tree.path(), BTreeSet::from([1, 2]));
         // A view may still read table 1 when the tree has replaced it.
@@ -275,6 +283,6 @@ mod tests {
             std::fs::write(tables.join(number.to_string()), "").expect("write");
         }
         disk_full.failed(Work::Flush, &no_space("flush", &tables, 0, 1));
-        assert_eq!(numbers(&tables).count() as u64, COUNT);
+        assert_eq!(numbers(&tables).expect("list").len() as u64, COUNT);
     }
 }

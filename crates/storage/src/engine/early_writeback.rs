@@ -6,7 +6,9 @@
 //! only advice: durability comes from the sync at the end.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::File;
+use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -46,11 +48,11 @@ impl EarlyWriteback {
 
     /// Counts a row of a compaction, which is [paced](pace_compactions). One that does not fit ends before it has
     /// filled the disk: it can wait, the log cannot.
-    pub(super) fn compacted(&mut self, bytes: usize) -> std::io::Result<()> {
+    pub(super) fn compacted(&mut self, bytes: usize) -> io::Result<()> {
         if self.completes_piece(bytes) {
             self.push();
             if free_beyond(&self.table) == Some(0) {
-                return Err(std::io::ErrorKind::StorageFull.into());
+                return Err(io::ErrorKind::StorageFull.into());
             }
             PACER.with_borrow(|pacer| pacer.iter().for_each(|pace| pace(PIECE_BYTES as u64)));
         }
@@ -78,10 +80,17 @@ impl EarlyWriteback {
     }
 }
 
-/// The numbers of the tables in a directory; none if it cannot be read, which the writer of the tables will notice.
-pub(super) fn numbers(tables: &Path) -> impl Iterator<Item = u64> {
-    let entries = std::fs::read_dir(tables).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+/// The numbers of the tables in a directory. Only a directory that does not exist is taken for an empty one.
+pub(super) fn numbers(tables: &Path) -> io::Result<BTreeSet<u64>> {
+    let mut numbers = BTreeSet::new();
+    let entries = match std::fs::read_dir(tables) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(numbers),
+        entries => entries?,
+    };
+    for entry in entries {
+        numbers.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
+    }
+    Ok(numbers)
 }
 
 type Pacer = Box<dyn Fn(u64)>;

@@ -40,7 +40,8 @@ pub(super) fn reconstruct(root: &Path) -> Result<Reconstruction, Fault> {
         Ok(Some(number)) => number,
         Err(fault) if fault.is_corruption() => {
             // A later tree may be a part of a snapshot. If it was current, the log begins after the state of this one.
-            let Some(oldest) = numbers(root).min() else { return Err(fault) };
+            let trees = numbers(root).map_err(|error| io_fault("list", root, &error))?;
+            let Some(&oldest) = trees.first() else { return Err(fault) };
             pointer::write(&disk, oldest)?;
             result.damage.push(fault);
             oldest
@@ -94,7 +95,7 @@ fn rebuild_listed(tree: &Path, list: &Path) -> lsm_tree::Result<BTreeMap<u64, Ke
 fn merge_unlisted(tree: &Path, aside: &Path) -> Result<(), Fault> {
     let directory = tree.join(TABLES);
     let mut finished = Vec::new();
-    for number in numbers(&directory).collect::<Vec<_>>() {
+    for number in numbers(&directory).map_err(|error| io_fault("list", &directory, &error))? {
         let path = directory.join(number.to_string());
         match make_openable(&path, number, &all().start).map_err(|error| fault(OPERATION, &path, &error))? {
             Rebuilt::Whole => finished.push(aside.join(TABLES).join(number.to_string())),
@@ -119,5 +120,23 @@ fn make_openable(table: &Path, number: u64, first_key: &[u8]) -> lsm_tree::Resul
     match open_table(table) {
         Err(error) if is_damage(&error) => rebuild_table(table, number, first_key),
         opened => opened.map(|_| Rebuilt::Whole),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::assert_matches;
+
+    use super::*;
+
+    #[test]
+    fn tables_that_cannot_be_listed_are_not_taken_for_absent_ones() {
+        let root = tempfile::tempdir().expect("a directory");
+        let tree = pointer::tree_path(root.path(), 1);
+        fs::create_dir(&tree).expect("a directory");
+        fs::write(tree.join(TABLES), "not a directory").expect("a file");
+        let aside = root.path().join(UNLISTED);
+        assert_matches!(merge_unlisted(&tree, &aside), Err(Fault::Io { .. }));
+        assert!(!aside.exists());
     }
 }

@@ -8,13 +8,28 @@ use std::path::{Path, PathBuf};
 use base::Fault;
 use bytes::Bytes;
 use mvcc::{Batch, Engine, Space};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use storage::Effort;
 use storage::engine::LsmEngine;
 
 use crate::engine_basic::{TINY, mark_row, rows};
 use crate::wal_basic::mark;
 
+/// The bytes after the table of contents of a table, and the offset of its checksum among them.
+const TRAILER_BYTES: usize = 38;
+const CHECKSUM_OFFSET: usize = 6;
+
+/// Makes an allocation for a damaged length fail, even where memory is overcommitted. Unlike the limit on the whole
+/// address space, this one ignores what the allocator reserves for the threads of other tests.
+pub(crate) fn limit_memory() {
+    const DATA_BYTES_MAX: u64 = 8 << 30;
+    let limit = getrlimit(Resource::Data);
+    let current = Some(limit.current.unwrap_or(u64::MAX).min(DATA_BYTES_MAX));
+    setrlimit(Resource::Data, Rlimit { current, ..limit }).expect("a lower limit");
+}
+
 fn filled(directory: &Path) -> LsmEngine {
+    limit_memory();
     let engine = LsmEngine::open(directory, TINY).expect("open");
     for at in 1..200u64 {
         let row = |sub| (Bytes::from(format!("c{:05}", at * 7 % 300 + sub)), Some(Bytes::from(vec![at as u8; 100])));
@@ -91,7 +106,7 @@ fn a_start_or_a_scrub_finds_every_flipped_byte_in_the_trailer_of_a_table() {
     let table =
         files(origin.path()).into_iter().find(|file| file.iter().any(|part| part == "tables")).expect("a table");
     let (name, good) = (table.strip_prefix(origin.path()).expect("below"), std::fs::read(&table).expect("read"));
-    for at in good.len() - 38..good.len() {
+    for at in good.len() - TRAILER_BYTES..good.len() {
         let (directory, mut bad) = (work.path().join(at.to_string()), good.clone());
         bad[at] = !bad[at];
         copy(origin.path(), &directory);
@@ -101,6 +116,39 @@ fn a_start_or_a_scrub_finds_every_flipped_byte_in_the_trailer_of_a_table() {
         });
         check_refusal(&scrubbed.expect_err("damage"), name);
     }
+}
+
+/// Changes the table of contents of a table, which is then refused by its name.
+fn check_contents(change: impl Fn(&mut [u8], usize)) {
+    let directory = tempfile::tempdir().expect("dir");
+    drop(filled(directory.path()));
+    drop(LsmEngine::open(directory.path(), TINY).expect("a start, which deletes replaced tables"));
+    let table = files(&directory.path().join("00000001/tables")).pop().expect("a table");
+    let mut bytes = std::fs::read(&table).expect("read");
+    let start = bytes.windows(4).rposition(|window| window == b"TOC!").expect("a table of contents");
+    let trailer = bytes.len() - TRAILER_BYTES;
+    change(&mut bytes[start..], trailer - start);
+    std::fs::write(&table, bytes).expect("write");
+    let fault = read_all(directory.path()).expect_err("damage");
+    check_refusal(&fault, &table);
+    assert!(fault.to_string().contains(table.to_str().expect("UTF-8")), "{fault}");
+}
+
+#[test]
+fn a_table_with_a_huge_number_of_sections_is_refused() {
+    check_contents(|contents, _| contents[7] ^= 0x80);
+}
+
+/// Faulty memory can change a table before its checksum is computed.
+#[test]
+fn a_table_with_a_huge_section_and_a_matching_checksum_is_refused() {
+    check_contents(|contents, trailer| {
+        // The length of a section precedes the length of its name, which has two bytes.
+        let name = contents[..trailer].windows(4).rposition(|window| window == b"meta").expect("a section");
+        contents[name - 3] ^= 0x80;
+        let checksum = xxhash_rust::xxh3::xxh3_128(&contents[..trailer]).to_le_bytes();
+        contents[trailer + CHECKSUM_OFFSET..][..checksum.len()].copy_from_slice(&checksum);
+    });
 }
 
 #[test]

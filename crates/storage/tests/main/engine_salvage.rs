@@ -12,7 +12,7 @@ use storage::{Effort, EngineOptions, LsmEngine};
 use tempfile::TempDir;
 
 use crate::engine_basic::mark_row;
-use crate::engine_damage::{copy, files};
+use crate::engine_damage::{copy, files, limit_memory};
 use crate::engine_groups::space;
 use crate::wal_basic::mark;
 
@@ -34,6 +34,7 @@ fn key(group: u64, number: usize) -> Bytes {
 
 /// An engine with several tables in its last level, and some in level 0 that replace and delete rows.
 fn filled() -> (TempDir, Model) {
+    limit_memory();
     let root = tempfile::tempdir().expect("a directory");
     let engine = open(root.path());
     let mut prng = Prng::new(1);

@@ -86,6 +86,7 @@ pub(super) fn rows_of(block: RawBlock) -> Vec<Row> {
 pub(in crate::engine) fn open_table(path: &Path) -> lsm_tree::Result<TableFile> {
     let cache = Arc::new(Cache::with_capacity_bytes(0));
     let open = || Table::recover(path.to_owned(), Checksum::from_raw(0), 0, 0, cache, None, true, true);
-    // The library decodes the end of a table before it verifies its checksum.
+    // The library panics if the checksums match but the contents are invalid: a section is too large, or a property is
+    // missing or has an unknown value.
     catch_unwind(AssertUnwindSafe(open)).map_err(|_| lsm_tree::Error::Unrecoverable)?.map(TableFile)
 }

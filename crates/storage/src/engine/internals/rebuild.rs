@@ -4,7 +4,6 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Seek as _, SeekFrom};
-use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 
 use lsm_tree::coding::Decode as _;
@@ -91,8 +90,8 @@ pub(in crate::engine) fn merge_tables(tree: &Tree, tables: Vec<PathBuf>, table_b
 /// Follows the headers of the data blocks. They end where the file's directory says, or else at the index.
 fn read_rows(path: &Path, rows: &mut Vec<Row>) -> lsm_tree::Result<()> {
     let mut file = File::open(path)?;
-    // The library decodes the directory before it verifies its checksum.
-    let end = catch_unwind(|| Some(sfa::Reader::new(path).ok()?.toc().section(b"data")?.len())).unwrap_or(None);
+    let directory = sfa::Reader::new(path).ok();
+    let end = directory.and_then(|directory| directory.toc().section(b"data").map(|section| section.len()));
     loop {
         let start = file.stream_position()?;
         if Some(start) == end || Header::decode_from(&mut file)?.block_type != BlockType::Data {
