@@ -13,7 +13,7 @@ use test_machine::{BadDisk, SmallDisk};
 
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::damage::{files, find, flip, invert};
+use crate::support::damage::{files, find, flip, invert, limit_address_space};
 use crate::support::repairs::{
     REPAIRED, SMALL_CACHE, engine, fill, flush, flush_all, has_all, has_error, key, reports, started, stop,
     wait_for_repairs,
@@ -59,6 +59,7 @@ fn every_scrub_reads_the_device() {
 /// Three members, of which the last has a small disk.
 async fn with_small_disk() -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::prepare(3, &[SMALL_CACHE, SINGLE].concat());
+    limit_address_space(&mut cluster);
     let disk = SmallDisk::with_size(&cluster.nodes[2].data_dir, "260m")?;
     (0..3).for_each(|at| cluster.restart(at));
     cluster.wait_ready().await;

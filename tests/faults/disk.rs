@@ -9,7 +9,7 @@ use test_machine::SmallDisk;
 
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
-use crate::support::damage::{BLOCK, invert, last_written, segments, written};
+use crate::support::damage::{BLOCK, invert, last_written, limit_address_space, segments, written};
 use crate::support::environment::is_reference;
 use crate::support::scenario::{eventually, run, run_also_on_etcd};
 
@@ -85,6 +85,7 @@ fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
     // etcd takes a half-written record for damage.
     run(async {
         let mut cluster = Cluster::start(1).await;
+        limit_address_space(&mut cluster);
         for at in 0..100 {
             cluster.client(0).put(&format!("torn/{at:03}"), vec![b'v'; 500]).await.expect("a put");
         }
@@ -116,6 +117,7 @@ fn torn_tail_of_the_log_is_dropped_and_the_node_starts() {
 fn garbage_behind_the_end_of_the_log_is_ignored() {
     run(async {
         let mut cluster = Cluster::start(1).await;
+        limit_address_space(&mut cluster);
         for at in 0..50 {
             cluster.client(0).put(&format!("tail/{at:03}"), "v").await.expect("a put");
         }
@@ -140,6 +142,7 @@ mod slow {
     fn damaged_log_is_refused_by_name_and_the_undamaged_one_starts() {
         run_also_on_etcd(async {
             let mut cluster = Cluster::start(1).await;
+            limit_address_space(&mut cluster);
             for at in 0..200 {
                 cluster.client(0).put(&format!("rot/{at:03}"), vec![b'v'; 500]).await.expect("a put");
             }

@@ -10,11 +10,13 @@ use test_machine::BadDisk;
 
 use crate::support::client::get_request;
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::commands::{done, sinew};
-use crate::support::damage::{BLOCK, files, invert, written};
+use crate::support::damage::{BLOCK, files, invert, limit_address_space, limited, written};
 use crate::support::files::copy;
+use crate::support::history_id::history_id;
 use crate::support::members::renew;
-use crate::support::repairs::{Pairs, fill, flush_all, has_all, key, read_all, recover_words, restored, stop};
+use crate::support::repairs::{
+    Pairs, fill, flush_all, has_all, key, read_all, recover_words, restored, stop, wait_for_repairs,
+};
 use crate::support::scenario::{TIMEOUT, eventually, run, say, seed};
 
 const KEYS: usize = 24;
@@ -185,10 +187,10 @@ fn has_data(case: &Case) -> bool {
 async fn recover(cluster: &mut Cluster, pairs: &Pairs, case: &Case, disk: &BadDisk) -> bool {
     let mut report = String::new();
     disk.start(|| {
-        let first = sinew(&recover_words(cluster, &[]));
+        let first = limited(&recover_words(cluster, &[])).run();
         if !first.status.success() {
             assert!(first.output.contains("--allow-missing-data"), "{case:?}: {}", first.output);
-            report = done(&recover_words(cluster, &["--allow-missing-data"]));
+            report = limited(&recover_words(cluster, &["--allow-missing-data"])).succeeds();
         }
     });
     cluster.restart(0);
@@ -203,8 +205,56 @@ async fn recover(cluster: &mut Cluster, pairs: &Pairs, case: &Case, disk: &BadDi
     !report.is_empty()
 }
 
+/// Flips the highest bit of the number of sections in each table.
+fn damage_section_counts(data_dir: &Path) {
+    for table in files(data_dir).into_iter().filter(|file| file.iter().any(|part| part == "tables")) {
+        let mut bytes = fs::read(&table).expect("a table");
+        let contents = bytes.windows(4).rposition(|window| window == b"TOC!").expect("a table of contents");
+        bytes[contents + 7] ^= 0x80;
+        fs::write(&table, bytes).expect("a table");
+    }
+}
+
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_huge_number_of_sections_in_a_table_is_repaired() {
+        run(async {
+            let mut cluster = Cluster::prepare(3, &["--partitions=1"]);
+            limit_address_space(&mut cluster);
+            for at in 0..3 {
+                cluster.restart(at);
+            }
+            cluster.wait_ready().await;
+            // A repair needs a cluster version that is only reached some time after the start.
+            history_id(&cluster.client(2)).await;
+            let pairs = fill(&cluster, 0..KEYS, 2000, &mut seed(857)).await;
+            flush_all(&cluster).await;
+            stop(&mut cluster, 2).await;
+            damage_section_counts(&cluster.nodes[2].data_dir);
+            cluster.restart(2);
+            cluster.wait_ready().await;
+            wait_for_repairs(&cluster, 2, 1).await;
+            has_all(&cluster, 2, &pairs).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_huge_number_of_sections_in_a_table_is_recovered() {
+        run(async {
+            let mut cluster = Cluster::start_with(1, &["--partitions=1"]).await;
+            let pairs = fill(&cluster, 0..KEYS, 2000, &mut seed(858)).await;
+            flush_all(&cluster).await;
+            stop(&mut cluster, 0).await;
+            damage_section_counts(&cluster.nodes[0].data_dir);
+            limited(&recover_words(&cluster, &[])).succeeds();
+            cluster.restart(0);
+            has_all(&cluster, 0, &pairs).await;
+        });
+    }
 
     /// The index, the filter and the properties share the last block of a small table.
     #[test]

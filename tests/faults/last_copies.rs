@@ -6,8 +6,7 @@ use std::time::Duration;
 use tonic::Code;
 
 use crate::support::cluster::Cluster;
-use crate::support::commands::{done, refused, sinew};
-use crate::support::damage::{files, find, flip, invert};
+use crate::support::damage::{files, find, flip, invert, limited};
 use crate::support::repairs::{
     Pairs, REPAIRED, engine, fill, flush, flush_all, has_all, key, read_all, recover_words, reports, restored, started,
     stop,
@@ -33,7 +32,7 @@ async fn recover(cluster: &mut Cluster, flags: &[&str]) -> String {
         paths.filter(|path| !path.ends_with("reserve")).map(|path| (fs::read(&path).expect("a file"), path)).collect()
     };
     let before = contents(cluster);
-    let report = done(&recover_words(cluster, flags));
+    let report = limited(&recover_words(cluster, flags)).succeeds();
     assert!(contents(cluster) == before, "an input has changed");
     cluster.restart(0);
     cluster.wait_ready().await;
@@ -71,7 +70,7 @@ fn a_single_member_loses_only_the_damaged_block_and_never_shows_an_older_value()
         reports(&cluster, 0, "no other member has a copy").await;
         stop(&mut cluster, 0).await;
 
-        let refusal = sinew(&recover_words(&cluster, &[])).output;
+        let refusal = limited(&recover_words(&cluster, &[])).run().output;
         assert!(refusal.contains("keys after \"k005") && refusal.contains("--allow-missing-data"), "{refusal}");
         assert!(recover(&mut cluster, &["--allow-missing-data"]).await.contains("MISSING"));
         pairs.insert(key(60), b"new".to_vec());
@@ -104,7 +103,7 @@ fn the_only_replica_of_a_partition_is_kept() {
         assert!(cluster.exited(holder).is_none() && !cluster.nodes[holder].data_dir.join("damaged").exists());
 
         cluster.running().into_iter().for_each(|at| cluster.kill(at));
-        refused(&recover_words(&cluster, &[]), "partition ");
+        limited(&recover_words(&cluster, &[])).fails(1, "partition ");
         recover(&mut cluster, &["--allow-missing-data"]).await;
         let found = eventually("the keys", || read_all(&cluster, 0)).await;
         assert!(found.len() >= readable && found.iter().all(|(key, value)| pairs[key] == *value));
@@ -150,9 +149,9 @@ fn tables_without_their_list_are_used_only_with_the_flag_and_never_bring_a_delet
         invert(&obsolete.parent().expect("the tables").with_file_name("current"), 10, 1);
 
         fs::write(&obsolete, obsolete_bytes).expect("a table");
-        refused(&recover_words(&cluster, &["--allow-missing-data"]), "no engine can be salvaged");
+        limited(&recover_words(&cluster, &["--allow-missing-data"])).fails(1, "no engine can be salvaged");
         fs::remove_file(&obsolete).expect("a table");
-        refused(&recover_words(&cluster, &[]), "values may be outdated");
+        limited(&recover_words(&cluster, &[])).fails(1, "values may be outdated");
         recover(&mut cluster, &["--allow-missing-data"]).await;
         has_all(&cluster, 0, &pairs).await;
     });
@@ -247,7 +246,7 @@ mod slow {
             );
 
             cluster.running().into_iter().for_each(|at| cluster.kill(at));
-            refused(&recover_words(&cluster, &[])[..2], &key(DAMAGED[0])[..4]);
+            limited(&recover_words(&cluster, &[])[..2]).fails(1, &key(DAMAGED[0])[..4]);
             assert!(recover(&mut cluster, &[]).await.contains("No key is lost"));
             has_all(&cluster, 0, &pairs).await;
         });

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use crate::support::client::put;
 use crate::support::cluster::Cluster;
-use crate::support::commands::{done, refused};
-use crate::support::damage::flip;
+use crate::support::damage::{flip, limited};
 use crate::support::files::copy;
 use crate::support::repairs::{fill, flush, flush_all, has_all, key, recover_words, restored, started, stop};
 use crate::support::scenario::{eventually, run, seed};
@@ -49,8 +48,8 @@ fn recover_names_the_entries_that_a_damaged_log_has_lost() {
         flip_in_log(&cluster, 0, &lost[&key(12)]);
         cluster.restart(0);
         assert!(!cluster.wait_exit(0).await.success() && cluster.output(0).contains("sinew recover"));
-        refused(&recover_words(&cluster, &[]), "the log entries");
-        done(&recover_words(&cluster, &["--allow-missing-data"]));
+        limited(&recover_words(&cluster, &[])).fails(1, "the log entries");
+        limited(&recover_words(&cluster, &["--allow-missing-data"])).succeeds();
         cluster.restart(0);
         has_all(&cluster, 0, &pairs).await;
     });

@@ -5,8 +5,33 @@ use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::support::cli::Cli;
+use crate::support::cluster::Cluster;
+use crate::support::environment::is_reference;
+
 /// The log is written in blocks of this size; damage hits the start of one.
 pub(crate) const BLOCK: u64 = 4096;
+
+/// Makes an allocation for a damaged length fail, even where memory is overcommitted. The C library would reserve
+/// address space for each core.
+const WITH_LIMITED_ADDRESS_SPACE: [&str; 3] =
+    ["sh", "-c", r#"ulimit -c 0 && ulimit -v 8000000 && export MALLOC_ARENA_MAX=2 && exec "$0" "$@""#];
+
+/// Limits the address space of the members that are started from now on.
+pub(crate) fn limit_address_space(cluster: &mut Cluster) {
+    // etcd maps 10 GB at its start.
+    if is_reference() {
+        return;
+    }
+    for node in &mut cluster.nodes {
+        node.wrapper.extend(WITH_LIMITED_ADDRESS_SPACE.map(str::to_owned));
+    }
+}
+
+/// A command that reads damaged files, with a limited address space.
+pub(crate) fn limited(words: &[&str]) -> Cli {
+    Cli::new(words).wrapped_in(&WITH_LIMITED_ADDRESS_SPACE)
+}
 
 /// The log's segments of a node, oldest first.
 pub(crate) fn segments(data_dir: &Path) -> Vec<PathBuf> {

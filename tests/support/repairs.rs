@@ -9,6 +9,7 @@ use crate::support::cli::Cli;
 use crate::support::client::{prefix_request, put, swap_request};
 use crate::support::cluster::Cluster;
 use crate::support::commands::restore_words;
+use crate::support::damage::limit_address_space;
 use crate::support::metrics::{metrics, wait_log_compacted};
 use crate::support::releases::{prepare_with_release, start_with_release};
 use crate::support::scenario::{eventually, random_value};
@@ -36,9 +37,14 @@ pub(crate) async fn fill(cluster: &Cluster, keys: impl Iterator<Item = usize>, b
     pairs
 }
 
-/// A cluster with a small cache, at the last cluster version.
+/// A cluster with a small cache and a limited address space, at the last cluster version.
 pub(crate) async fn started(size: usize, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::start_with(size, &[&SMALL_CACHE, flags].concat()).await;
+    let mut cluster = Cluster::prepare(size, &[&SMALL_CACHE, flags].concat());
+    limit_address_space(&mut cluster);
+    for at in 0..size {
+        cluster.restart(at);
+    }
+    cluster.wait_ready().await;
     wait_for_last_format(&cluster).await;
     cluster
 }
@@ -62,6 +68,7 @@ pub(crate) async fn restored_by(
     let file = file.to_str().expect("UTF-8");
     source.succeeds(0, &["snapshot", "save", file]).await;
     let mut cluster = prepare_with_release(release, size, &[&SMALL_CACHE, flags].concat());
+    limit_address_space(&mut cluster);
     for at in 0..size {
         let words = restore_words(file, &cluster.nodes[at]);
         let restore = match &cluster.nodes[at].program {
