@@ -12,7 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::environment::client_binary;
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, start};
-use crate::support::scenario::{eventually, run, run_also_on_etcd, skip};
+use crate::support::scenario::{eventually, run, run_also_on_etcd, skip_for_lack_of};
 
 /// A cluster, and a directory in which commands run.
 struct Fixture {
@@ -64,7 +64,7 @@ impl Fixture {
 fn has_tools(probe: &str) -> bool {
     let works = Cli::program("sh").args(["-c", probe]).run().status.success();
     if !works {
-        skip(&format!("a tool is missing: `{probe}` fails"));
+        skip_for_lack_of(&format!("the tools with which `{probe}` succeeds"));
     }
     works
 }
