@@ -1,12 +1,16 @@
 //! Host names with several or outdated addresses, and name servers that are slow or fail.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
+use tempfile::TempDir;
+
 use crate::support::archive::TestArchive;
-use crate::support::background::Ended;
+use crate::support::background::{Background, Ended};
 use crate::support::cli::Cli;
 use crate::support::cluster::{Cluster, set_flag};
-use crate::support::name_server::{CLIENTS, NameServer, SILENT};
+use crate::support::history_id::{history_id, replace_data};
+use crate::support::name_server::{CLIENTS, Entry, NameServer, SILENT};
 use crate::support::scenario::{eventually, run};
 
 async fn start(size: usize) -> Option<(NameServer, Cluster)> {
@@ -38,6 +42,105 @@ async fn wait_for_status(cluster: &Cluster, at: usize, holds: impl Fn(&str) -> b
         if holds(&ran.out) { Ok(()) } else { Err(format!("{ran:?}")) }
     })
     .await;
+}
+
+async fn has_key(cluster: &Cluster, key: &str) -> bool {
+    let read = || async { cluster.client(0).get(key).await.map_err(|status| status.to_string()) };
+    !eventually("a read", read).await.kvs.is_empty()
+}
+
+/// `make-mirror` from a member on the clients' machine to `store.test`.
+struct Mirror {
+    process: Background,
+    _source: Background,
+    _folder: TempDir,
+}
+
+impl Mirror {
+    /// Returns when it has copied a key to `cluster`.
+    async fn start(names: &NameServer, cluster: &Cluster, timeouts: &[&str]) -> Self {
+        history_id(&cluster.client(0)).await;
+        names.configure(&[CLIENTS], 30);
+        names.set("store.test", &[0]);
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let line = "serve --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379 \
+                    --listen-peer-urls=http://127.0.0.1:2380 --initial-advertise-peer-urls=http://127.0.0.1:2380";
+        let source = names.command(line).arg("--data-dir").arg(folder.path().join("data")).spawn();
+        succeeds_eventually(names, "put first v --endpoints=127.0.0.1:2379").await;
+        let line = format!("make-mirror store.test:{} --endpoints=127.0.0.1:2379", cluster.nodes[0].client_port);
+        let mirror = Self { process: names.command(&line).args(timeouts).spawn(), _source: source, _folder: folder };
+        mirror.copies(cluster, "first").await;
+        mirror
+    }
+
+    async fn copies(&self, cluster: &Cluster, key: &str) {
+        eventually(key, || async { has_key(cluster, key).await.ok_or_else(|| self.process.output()) }).await;
+    }
+}
+
+/// Changes the name's entry, and replaces the destination by an unrelated cluster. That has the same flags, like a
+/// second container, and so the same cluster ID.
+fn check_unrelated_destination(entry: Entry) {
+    run(async {
+        let Some((names, mut cluster)) = start(1).await else { return };
+        let mut mirror = Mirror::start(&names, &cluster, &[]).await;
+        names.set_entry("store.test", entry);
+        replace_data(&mut cluster, None).await;
+        history_id(&cluster.client(0)).await;
+        succeeds_eventually(&names, "put secret v --endpoints=127.0.0.1:2379").await;
+        loop {
+            let has_ended = mirror.process.exited().is_some();
+            assert!(!has_key(&cluster, "secret").await, "the key was written to the unrelated cluster");
+            if has_ended {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        mirror.process.prints("the lookup of store.test").await;
+    });
+}
+
+#[test]
+fn a_mirror_does_not_follow_a_deleted_name_to_another_cluster() {
+    check_unrelated_destination(Entry::Deleted);
+}
+
+#[test]
+fn a_mirror_does_not_write_to_another_cluster_while_lookups_fail() {
+    check_unrelated_destination(Entry::Addresses(Vec::new()));
+}
+
+#[test]
+fn a_mirror_does_not_write_to_another_cluster_while_a_lookup_hangs() {
+    check_unrelated_destination(Entry::Ignored);
+}
+
+#[test]
+fn a_mirror_reconnects_to_its_cluster_while_lookups_fail_or_hang() {
+    run(async {
+        let Some((names, mut cluster)) = start(1).await else { return };
+        let mirror = Mirror::start(&names, &cluster, &["--dial-timeout=20s", "--command-timeout=25s"]).await;
+        for (key, entry) in [("failed", Entry::Addresses(Vec::new())), ("ignored", Entry::Ignored)] {
+            names.set_entry("store.test", entry);
+            cluster.kill(0);
+            cluster.restart(0);
+            cluster.wait_ready().await;
+            succeeds_eventually(&names, &format!("put {key} v --endpoints=127.0.0.1:2379")).await;
+            mirror.copies(&cluster, key).await;
+        }
+    });
+}
+
+#[test]
+fn a_command_tries_ipv4_after_the_first_silent_ipv6_address() {
+    run(async {
+        let Some((names, cluster)) = start(1).await else { return };
+        let Some(silent) = names.network.silent_ipv6(CLIENTS, 12) else { return };
+        let working: IpAddr = names.network.address(0).parse().expect("an address");
+        let addresses = silent.into_iter().map(IpAddr::V6).chain([working]).collect();
+        names.set_entry("store.test", Entry::Addresses(addresses));
+        succeeds_eventually(&names, &format!("get k --endpoints=store.test:{}", cluster.nodes[0].client_port)).await;
+    });
 }
 
 #[test]
@@ -83,9 +186,10 @@ fn errors_name_a_failed_or_slow_lookup() {
 }
 
 #[test]
-fn an_edge_keeps_the_addresses_of_its_upstream_while_lookups_fail() {
+fn an_edge_keeps_the_addresses_of_its_upstream_while_lookups_fail_but_uses_no_other_cluster() {
     run(async {
         let Some((names, mut cluster)) = start(1).await else { return };
+        history_id(&cluster.client(0)).await;
         names.set("store.test", &[SILENT, 0]);
         let folder = tempfile::tempdir().expect("a temporary folder");
         let port = cluster.nodes[0].client_port;
@@ -100,6 +204,11 @@ fn an_edge_keeps_the_addresses_of_its_upstream_while_lookups_fail() {
         cluster.restart(0);
         succeeds_eventually(&names, "put k second --endpoints=127.0.0.1:2379").await;
         edge.prints_after(offset, "following").await;
+
+        replace_data(&mut cluster, None).await;
+        history_id(&cluster.client(0)).await;
+        check(names.command("put secret v --endpoints=127.0.0.1:2379"), 1, "").await;
+        assert!(!has_key(&cluster, "secret").await);
     });
 }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -24,7 +24,17 @@ pub(crate) const SILENT: usize = 99;
 const WITH_RESOLVER: &str =
     r#"for file in resolv.conf nsswitch.conf; do mount --bind "$0/$file" "/etc/$file" || exit; done; exec "$@""#;
 
-type Zone = BTreeMap<String, Vec<Ipv4Addr>>;
+type Zone = BTreeMap<String, Entry>;
+
+/// What the server does with a query for a name.
+pub(crate) enum Entry {
+    /// Returns these addresses; without any, it reports a server failure.
+    Addresses(Vec<IpAddr>),
+    /// Reports that the name does not exist.
+    Deleted,
+    /// Does not respond.
+    Ignored,
+}
 
 /// Serves until the scenario ends, on its thread, so commands must not block.
 pub(crate) struct NameServer {
@@ -65,7 +75,11 @@ impl NameServer {
     /// Gives `name` the addresses of the machines at these positions.
     pub(crate) fn set(&self, name: &str, machines: &[usize]) {
         let addresses = machines.iter().map(|at| self.network.address(*at).parse().expect("an address"));
-        self.zone.lock().insert(name.to_owned(), addresses.collect());
+        self.set_entry(name, Entry::Addresses(addresses.collect()));
+    }
+
+    pub(crate) fn set_entry(&self, name: &str, entry: Entry) {
+        self.zone.lock().insert(name.to_owned(), entry);
     }
 
     /// Makes all processes, also running ones, query these machines in turn.
@@ -89,28 +103,36 @@ impl NameServer {
 async fn serve(socket: UdpSocket, zone: Arc<Mutex<Zone>>) {
     let mut query = [0; 512];
     while let Ok((length, client)) = socket.recv_from(&mut query).await {
-        let response = respond(&query[..length], &zone.lock());
+        let Some(response) = respond(&query[..length], &zone.lock()) else { continue };
         socket.send_to(&response, client).await.expect("a route to the client");
     }
 }
 
-/// See RFC 1035, section 4.1. A name without addresses gets a server failure.
-fn respond(query: &[u8], zone: &Zone) -> Vec<u8> {
+/// See RFC 1035, section 4.1. An unknown name gets a server failure.
+fn respond(query: &[u8], zone: &Zone) -> Option<Vec<u8>> {
     let mut labels = Vec::new();
     let mut offset = 12;
     while let length @ 1.. = usize::from(query[offset]) {
         labels.push(String::from_utf8_lossy(&query[offset + 1..][..length]));
         offset += 1 + length;
     }
-    let known = zone.get(&labels.join(".")).map(Vec::as_slice).unwrap_or_default();
-    let is_ipv4 = query[offset + 1..].starts_with(&[0, 1]);
-    let addresses = if is_ipv4 { known } else { &[] };
-    let code = if known.is_empty() { 2 } else { 0 };
-    let mut response = vec![query[0], query[1], 0x85, 0x80 | code, 0, 1, 0, addresses.len() as u8, 0, 0, 0, 0];
+    let (code, known) = match zone.get(&labels.join(".")) {
+        Some(Entry::Addresses(known)) if !known.is_empty() => (0, known.as_slice()),
+        Some(Entry::Addresses(_)) | None => (2, &[][..]),
+        Some(Entry::Deleted) => (3, &[][..]),
+        Some(Entry::Ignored) => return None,
+    };
+    let kind = query[offset + 2];
+    let data = |address: &IpAddr| match address {
+        IpAddr::V4(address) => (kind == 1).then(|| address.octets().to_vec()),
+        IpAddr::V6(address) => (kind == 28).then(|| address.octets().to_vec()),
+    };
+    let records: Vec<_> = known.iter().filter_map(data).collect();
+    let mut response = vec![query[0], query[1], 0x85, 0x80 | code, 0, 1, 0, records.len() as u8, 0, 0, 0, 0];
     response.extend(&query[12..offset + 5]);
-    for address in addresses {
-        response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
-        response.extend(address.octets());
+    for data in records {
+        response.extend([0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 0, 0, data.len() as u8]);
+        response.extend(data);
     }
-    response
+    Some(response)
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a cut link drops packets silently. Connections are neither refused nor reset, as with a pulled cable.
 
+use std::net::Ipv6Addr;
 use std::os::fd::AsFd as _;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -96,6 +97,22 @@ impl Namespaces {
         for from in &self.machines {
             ip(&format!("-n {} neigh add {} lladdr 02:00:00:00:00:01 dev eth0", self.name(*from), self.address(at)));
         }
+    }
+
+    /// Gives the machine at this position an IPv6 network, and returns addresses in it that drop all packets. Returns
+    /// `None` if the test must be skipped, which has then been reported.
+    pub(crate) fn silent_ipv6(&self, at: usize, count: u16) -> Option<Vec<Ipv6Addr>> {
+        if !probe(&["unshare", "--net", "ip", "addr", "add", "2001:db8::1/64", "dev", "lo"]) {
+            skip_for_lack_of("a kernel with IPv6");
+            return None;
+        }
+        let name = self.name(at);
+        ip(&format!("-n {name} addr add 2001:db8::1/64 dev eth0 nodad"));
+        let addresses: Vec<_> = (0..count).map(|last| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 1, last)).collect();
+        for address in &addresses {
+            ip(&format!("-n {name} neigh add {address} lladdr 02:00:00:00:00:01 dev eth0"));
+        }
+        Some(addresses)
     }
 
     /// Creates sockets on the machine at this position.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api_server::http::{HttpEndpoints, Probe, Query, health_response, metrics_response, not_found, text};
-use base::Consistency;
+use base::{Consistency, HistoryId};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
@@ -39,6 +39,10 @@ impl EdgeEndpoints {
 impl Probe for EdgeEndpoints {
     fn has_started(&self) -> bool {
         self.0.standing().cursor.is_some()
+    }
+
+    fn history(&self) -> Option<HistoryId> {
+        self.0.status.borrow().history
     }
 
     async fn serves(&self, level: Consistency) -> bool {

@@ -15,7 +15,7 @@ use base::Instant;
 use base::limits::{REQUEST_HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use bytes::Bytes;
 use connect::security::Target;
-use connect::transport::dial;
+use connect::transport::dial_observed;
 use futures_util::future::BoxFuture;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri};
@@ -28,6 +28,7 @@ use member::clock;
 use member::errors::{self, Error};
 use node::Uncertainty;
 use prost::Message;
+use tls::dial::{Origin, Verification};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -183,7 +184,13 @@ impl Forwarder {
 
 impl Connection {
     async fn open(target: &Target) -> Result<Self, String> {
-        let socket = dial(&target.address, target.tls.as_deref(), b"h2").await.map_err(|error| error.to_string())?;
+        let mut origin = Origin::Confirmed;
+        let dialling =
+            dial_observed(&target.address, target.tls.as_deref(), b"h2", Verification::HistoryId, |reached| {
+                origin = reached.origin;
+                Ok(())
+            });
+        let socket = dialling.await.map_err(|error| error.to_string())?;
         let failed = |error: hyper::Error| match target.tls {
             Some(_) => format!("{error} (if it requires client certificates, start the edge with --forward-cert)"),
             None => error.to_string(),
@@ -203,11 +210,12 @@ impl Connection {
         tokio::spawn(async { driver.await.inspect_err(|error| debug!(%error, "a forwarding connection has ended")) });
         let mut connection = Self { sender, origin: target.url().into() };
         // The kernel accepts connections for a suspended process, and TLS 1.3 refuses a client after the handshake. A
-        // write that met either would have an unknown outcome. Any response will do.
+        // write that met either would have an unknown outcome.
         let mut probe = post(Body::new(Full::new(Bytes::from_static(&[0; 5]))));
         *probe.uri_mut() = connection.uri("/grpc.health.v1.Health/Check").map_err(|status| status.to_string())?;
         probe.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        connection.sender.send_request(probe).await.map_err(failed)?;
+        let response = connection.sender.send_request(probe).await.map_err(failed)?;
+        target.address.check_history(origin, response.headers()).map_err(|error| error.to_string())?;
         Ok(connection)
     }
 

@@ -9,7 +9,7 @@ use crate::standing::Caller;
 /// In a response from a copy: see [`Standing::staleness_ms`](super::standing::Standing::staleness_ms).
 pub(crate) static STALENESS: HeaderName = HeaderName::from_static("sinew-staleness-ms");
 /// In a response from a copy to a following edge: the history ID of that copy, if it has one.
-pub(crate) static HISTORY: HeaderName = HeaderName::from_static("sinew-history");
+pub(crate) static HISTORY: HeaderName = HeaderName::from_static(api::HISTORY_METADATA);
 /// In a request: the id of each edge that it has passed.
 pub(crate) static VIA: HeaderName = HeaderName::from_static("sinew-via");
 /// Marks the requests with which an edge follows its upstream.

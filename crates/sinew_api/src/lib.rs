@@ -20,6 +20,9 @@ pub use error_code::ErrorCode;
 /// The metadata key with which a call claims the exemption from an operator's limits. Its value is `true`.
 pub const EXEMPT_METADATA: &str = "sinew-exempt";
 
+/// The metadata key with which a server reports the history ID of the data that it serves.
+pub const HISTORY_METADATA: &str = "sinew-history";
+
 /// The metadata key with which a transaction lifts etcd's default limit on its operations. Its value is `true`.
 pub const LARGE_TXN_METADATA: &str = "sinew-large-txn";
 

@@ -1,7 +1,8 @@
 //! The standard gRPC health service, for load balancers and service meshes.
 //!
 //! The empty service name reports whether startup is complete. `sinew.consistency.LEVEL` reports whether reads at that
-//! level succeed now, like `/readyz?consistency=LEVEL`.
+//! level succeed now, like `/readyz?consistency=LEVEL`. A check also returns the history ID, by which a client
+//! recognizes its cluster before it sends credentials (decision 0061).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -58,7 +59,12 @@ impl<P: Probe> Health for HealthService<P> {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-        Ok(Response::new(Subject::parse(&request.get_ref().service)?.check(&*self.0).await))
+        let mut response = Response::new(Subject::parse(&request.get_ref().service)?.check(&*self.0).await);
+        if let Some(history) = self.0.history() {
+            let text = history.to_string().parse().expect("digits are valid in metadata");
+            response.metadata_mut().insert(api::HISTORY_METADATA, text);
+        }
+        Ok(response)
     }
 
     /// Sends the current status, and then each change.

@@ -66,10 +66,10 @@ impl Bucket {
         Ok(Self {
             retry_observer: Box::new(|_| ()),
             stall_timeout: variables.stall_timeout().map_err(invalid)?,
+            has_sorted_listings: !variables.is_express().map_err(invalid)?,
             client: variables.client(name).map_err(invalid)?,
             location,
             prefix: prefix.clone(),
-            has_sorted_listings: !name.ends_with("--x-s3"),
             variables,
             has_responded: AtomicBool::new(false),
         })

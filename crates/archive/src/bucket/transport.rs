@@ -16,6 +16,7 @@ use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt as _;
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use tls::dial::Verification;
 
 use super::failure::Failure;
 
@@ -35,9 +36,10 @@ tokio::task_local! {
     static PROGRESS: Arc<Progress>;
 }
 
-/// Gives the HTTP client the last known addresses while lookups are slow or fail.
+/// Gives the HTTP client the last known addresses while lookups are slow or fail, if it can recognize its server.
 pub(super) struct Resolver {
     pub(super) connect_timeout: Duration,
+    pub(super) verification: Verification,
 }
 
 impl Resolve for Resolver {
@@ -46,8 +48,9 @@ impl Resolve for Resolver {
         let limit = self.connect_timeout - self.connect_timeout / 10;
         // The client replaces the port.
         let authority = format!("{}:0", name.as_str());
+        let verification = self.verification;
         Box::pin(async move {
-            let addresses = tls::dial::resolve_within(&authority, limit).await?;
+            let addresses = tls::dial::resolve_within(&authority, verification, limit).await?.addresses;
             // The client does not report which address has failed, so they take turns.
             if let Some(first) = addresses.first() {
                 tls::dial::demote(&authority, *first);

@@ -12,6 +12,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{ClientConfigKey, ClientOptions, RetryConfig};
 use reqwest::{Certificate, NoProxy, Proxy, Url};
+use tls::dial::Verification;
 
 use super::failure::{describe, find};
 use super::transport::{Resolver, Transport};
@@ -28,6 +29,8 @@ const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 const PROXY_CA: &str = "AWS_PROXY_CA_CERTIFICATE";
 /// In the order of their precedence.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+/// The variables from which `reqwest` takes a proxy for `https://`.
+const SYSTEM_PROXIES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"];
 /// The variables whose values are removed from errors.
 const SECRETS: [&str; 4] = [SECRET_KEY, "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_SSE_CUSTOMER_KEY_BASE64"];
 
@@ -63,6 +66,11 @@ impl Variables {
 
     pub(super) fn has_keys(&self) -> bool {
         self.0.contains_key(KEY_ID)
+    }
+
+    /// Whether the library treats the bucket as a directory bucket of S3 Express.
+    pub(super) fn is_express(&self) -> Result<bool, String> {
+        Ok(self.get("AWS_S3_EXPRESS", "true or false", boolean)?.unwrap_or_default())
     }
 
     pub(super) fn stall_timeout(&self) -> Result<Duration, String> {
@@ -125,12 +133,17 @@ impl Variables {
         let timeout = options.get_config_value(&ClientConfigKey::ConnectTimeout).and_then(|text| duration(&text));
         let connect_timeout = timeout.ok_or("AWS_CONNECT_TIMEOUT must be a duration such as 5s")?;
         let agent = self.0.get("AWS_USER_AGENT").map_or(concat!("sinew/", env!("CARGO_PKG_VERSION")), String::as_str);
+        let allows_http = allows_http.ok_or("AWS_ALLOW_HTTP must be true or false")?;
+        let accepts_any_certificate = flag("AWS_ALLOW_INVALID_CERTIFICATES")?;
+        // Only a certificate identifies the server. A proxy may have none, and receives its credentials first.
+        let is_anonymous = allows_http || accepts_any_certificate || self.has_proxy();
+        let verification = if is_anonymous { Verification::None } else { Verification::Handshake };
         let mut builder = reqwest::Client::builder()
             .user_agent(agent)
-            .https_only(!allows_http.ok_or("AWS_ALLOW_HTTP must be true or false")?)
+            .https_only(!allows_http)
             .connect_timeout(connect_timeout)
-            .dns_resolver(Resolver { connect_timeout })
-            .danger_accept_invalid_certs(flag("AWS_ALLOW_INVALID_CERTIFICATES")?);
+            .dns_resolver(Resolver { connect_timeout, verification })
+            .danger_accept_invalid_certs(accepts_any_certificate);
         // Only the kernel sees whether its buffer drains, so it detects a dead link sooner than the transport.
         #[cfg(target_os = "linux")]
         {
@@ -154,6 +167,11 @@ impl Variables {
         builder.build().map_err(|error| {
             format!("{}; install the system's CA certificates, or set {CA_BUNDLE} to valid ones", describe(&error))
         })
+    }
+
+    fn has_proxy(&self) -> bool {
+        let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        self.0.contains_key("AWS_PROXY_URL") || SYSTEM_PROXIES.iter().any(is_set)
     }
 
     fn authorities(&self) -> Result<Vec<Certificate>, String> {
@@ -212,6 +230,13 @@ mod tests {
         let seconds = ["0", "2000ms", "5 seconds", "10m", "10min", "1h 30m", "1d"].map(|text| duration(text).unwrap());
         assert_eq!(seconds, [0, 2, 5, 600, 600, 5400, 86_400].map(Duration::from_secs));
         assert_eq!(["30", "-1s", "soon"].map(duration), [None; 3]);
+    }
+
+    #[test]
+    fn the_setting_of_the_library_selects_s3_express() {
+        let check = |value: &str| Variables::parse([("AWS_S3_EXPRESS".into(), value.into())].into_iter())?.is_express();
+        assert_eq!(["true", "false", ""].map(check), [Ok(true), Ok(false), Ok(false)]);
+        assert_eq!(check("perhaps"), Err(String::from("AWS_S3_EXPRESS must be true or false")));
     }
 
     #[test]

@@ -349,9 +349,11 @@ fn connect(url: &PeerUrl) -> io::Result<Socket> {
     }
 }
 
+/// A node that joins cannot recognize its cluster yet, and may be about to send a token.
 async fn connect_tcp(authority: &str) -> io::Result<Socket> {
-    dial::resolve_within(authority, lookups::TIMEOUT).await.map_err(io::Error::other)?;
-    let Ok(connected) = tokio::time::timeout(ATTEMPT_TIMEOUT, dial::connect(authority)).await else {
+    dial::resolve_within(authority, dial::Verification::None, lookups::TIMEOUT).await.map_err(io::Error::other)?;
+    let connecting = dial::connect(authority, dial::Verification::None);
+    let Ok(connected) = tokio::time::timeout(ATTEMPT_TIMEOUT, connecting).await else {
         return Err(io::Error::new(io::ErrorKind::TimedOut, dial::describe_timeout(authority, ATTEMPT_TIMEOUT)));
     };
     let (stream, _) = connected.map_err(io::Error::other)?;

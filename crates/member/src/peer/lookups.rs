@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tls::dial::{self, LookupError};
+use tls::dial::{self, LookupError, Verification};
 
 use crate::shared::peer_url::PeerUrl;
 
@@ -23,9 +23,10 @@ pub(crate) async fn resolve(urls: &[String], limit: Duration) -> Vec<String> {
     let authorities: Vec<_> = urls.iter().filter_map(|url| authority(url)).collect();
     let mut lookups = Vec::new();
     for authority in &authorities {
-        lookups.push(dial::resolve_within(authority, limit));
+        lookups.push(dial::resolve_within(authority, Verification::Handshake, limit));
     }
-    join_all(lookups).await.into_iter().flatten().flatten().map(|address| format!("http://{address}")).collect()
+    let addresses = join_all(lookups).await.into_iter().flatten().flat_map(|resolved| resolved.addresses);
+    addresses.map(|address| format!("http://{address}")).collect()
 }
 
 /// The first problem with the lookups of these URLs.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tls::dial::ConnectError;
+use tls::dial::{ConnectError, Verification};
 use tls::{Socket, Stream, UnixUrl};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -105,8 +105,9 @@ pub(crate) async fn dial(
 async fn connect(url: &PeerUrl) -> Result<(Stream, Destination), DialError> {
     match url {
         PeerUrl::Tcp(url) => {
-            let (stream, address) = tls::dial::connect(&url.authority()).await?;
-            Ok((stream.into(), Destination::Tcp(address)))
+            // The first frames identify the cluster.
+            let (stream, reached) = tls::dial::connect(&url.authority(), Verification::Handshake).await?;
+            Ok((stream.into(), Destination::Tcp(reached.address)))
         }
         PeerUrl::Unix(url) => {
             let destination = Destination::Unix(url.clone());

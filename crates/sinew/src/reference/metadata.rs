@@ -83,6 +83,12 @@ const RESPONSES: &[Key] = &[
         "From an [edge](../edge.md) that read its copy: the response reflects every write that was acknowledged more \
          than this long ago",
     ],
+    [
+        "sinew-history",
+        "a history ID",
+        "From a gRPC health check, and from an edge to one that follows it: the history of the data that is served. \
+         Clients use it to [recognize their cluster](../production.md#host-names)",
+    ],
     ["sinew-error", "an [error code](#error-codes)", "From a failed call: identifies an error that etcd does not have"],
     ["sinew-limit", "the name of a limit", "From a call that a [rate limit or a quota](../quotas.md) has refused"],
     ["grpc-retry-pushback-ms", "milliseconds", "After `too many requests`: the time to wait before a retry"],
@@ -102,7 +108,6 @@ const INTERNAL: &[Key] = &[
     ],
     ["sinew-via", "the ID of an edge", "Added by each edge that a request passes through, to detect loops"],
     ["sinew-follower", "`true`", "Marks the requests with which an edge updates its copy"],
-    ["sinew-history", "a history ID", "In the response of an edge to such a request: the history of its own copy"],
 ];
 
 /// Literals that only resemble keys: the names of threads and of a role.

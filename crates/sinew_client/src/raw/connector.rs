@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::HeaderMap;
 use tokio::time::timeout;
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
@@ -183,6 +184,7 @@ impl Connector {
     /// The addresses of the only endpoint count as several endpoints: a server that accepts and then fails is skipped.
     pub(super) async fn try_connect(&self, endpoint: &str) -> Result<(Channel, Dialler), AttemptError> {
         let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
+        let dialler = dialler.with_history_check();
         let mut attempts = 0;
         loop {
             let error = match self.connect_once(&target, &dialler).await {
@@ -199,18 +201,20 @@ impl Connector {
 
     async fn connect_once(&self, target: &Endpoint, dialler: &Dialler) -> Result<Channel, AttemptError> {
         let channel = target.connect_with_connector(dialler.clone()).await.map_err(|error| not_connected(&error))?;
-        if self.config.endpoints.len() > 1 || dialler.address_count() > 1 || self.config.failover.is_some() {
-            self.probe(&channel).await?;
+        if self.config.endpoints.len() > 1 || dialler.has_name() || self.config.failover.is_some() {
+            let headers = self.probe(&channel).await?;
+            dialler.check_history(&headers).map_err(|error| AttemptError::Unreachable(error.to_string()))?;
         }
+        dialler.begin_use();
         if self.config.failover.is_some() {
             dialler.disable();
         }
         Ok(channel)
     }
 
-    /// Waits for any response to a health check, including `Unimplemented`. The kernel accepts connections even for a
-    /// process that is suspended or stopping.
-    async fn probe(&self, channel: &Channel) -> Result<(), AttemptError> {
+    /// Waits for any response to a health check, including `Unimplemented`, and returns its headers. The kernel accepts
+    /// connections even for a process that is suspended or stopping.
+    async fn probe(&self, channel: &Channel) -> Result<HeaderMap, AttemptError> {
         let check = Request::new(Bytes::new());
         let response = encoded::send(channel.clone(), "/grpc.health.v1.Health/Check", check, RECEIVE_BYTES_DEFAULT);
         match timeout(self.config.dial_timeout, response).await {
@@ -220,7 +224,8 @@ impl Connector {
                 AttemptError::Refused(status) => not_connected(&status),
                 error @ (AttemptError::Unreachable(_) | AttemptError::Tls(_)) => error,
             }),
-            Ok(_) => Ok(()),
+            Ok(Err(_)) => Ok(HeaderMap::new()),
+            Ok(Ok(response)) => Ok(response.into_parts().0.into_headers()),
         }
     }
 

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http::Uri;
+use http::{HeaderMap, HeaderValue, Uri};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tls::dial::{Origin, Reached, UnknownServer, Verification};
 use tls::{Refreshed, Socket, Stream, Tls, UnixUrl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
@@ -78,6 +79,15 @@ impl Address {
     pub fn rotate(&self) {
         tls::dial::rotate(self.authority());
     }
+
+    /// Decides from the `headers` of its first health check whether a connection may be used.
+    ///
+    /// # Errors
+    /// A remembered address has not led to the cluster that the name had before.
+    pub fn check_history(&self, origin: Origin, headers: &HeaderMap) -> Result<(), UnknownServer> {
+        let reported = headers.get(api::HISTORY_METADATA).map(HeaderValue::as_bytes);
+        tls::dial::check_history(self.authority(), origin, reported)
+    }
 }
 
 impl fmt::Display for Address {
@@ -95,21 +105,25 @@ impl fmt::Display for Address {
 /// # Errors
 /// The connection or the TLS handshake failed. The message is suitable for the user.
 pub async fn dial(address: &Address, tls: Option<&Tls>, protocol: &[u8]) -> io::Result<Socket> {
-    dial_observed(address, tls, protocol, |_| {}).await
+    dial_observed(address, tls, protocol, Verification::None, |_| Ok(())).await
 }
 
 /// Like [`dial`], and passes the IP address that has accepted to `on_accepted`, before the TLS handshake.
-async fn dial_observed(
+///
+/// # Errors
+/// Also those of `on_accepted`.
+pub async fn dial_observed(
     address: &Address,
     tls: Option<&Tls>,
     protocol: &[u8],
-    on_accepted: impl FnOnce(SocketAddr),
+    verification: Verification,
+    on_accepted: impl FnOnce(Reached) -> io::Result<()>,
 ) -> io::Result<Socket> {
     let (stream, host): (Stream, _) = match address {
         Address::Tcp(authority) => {
             let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
-            let (stream, accepted) = tls::dial::connect(authority).await.map_err(io::Error::other)?;
-            on_accepted(accepted);
+            let (stream, accepted) = tls::dial::connect(authority, verification).await.map_err(io::Error::other)?;
+            on_accepted(accepted)?;
             #[cfg(target_os = "linux")]
             limit_unsent_bytes(&stream);
             (stream.into(), host)
@@ -224,14 +238,48 @@ pub struct Dialler {
     rejection: TlsRejection,
     timeout: Duration,
     /// The IP address that has accepted the last connection.
-    accepted: Arc<Mutex<Option<SocketAddr>>>,
+    accepted: Arc<Mutex<Option<Reached>>>,
+    verification: Verification,
+    /// Whether the channel has been passed on, after which its owner checks no further connection.
+    is_in_use: Arc<AtomicBool>,
     is_disabled: Arc<AtomicBool>,
 }
 
 impl Dialler {
     /// Creates a connector to `address` that uses TLS if `tls` is given. The timeout includes the lookup.
     pub fn new(address: Address, tls: Option<Arc<Tls>>, rejection: TlsRejection, timeout: Duration) -> Self {
-        Self { address, tls, rejection, timeout, accepted: Arc::default(), is_disabled: Arc::default() }
+        Self {
+            address,
+            tls,
+            rejection,
+            timeout,
+            accepted: Arc::default(),
+            verification: Verification::None,
+            is_in_use: Arc::default(),
+            is_disabled: Arc::default(),
+        }
+    }
+
+    /// Lets it use remembered addresses. The caller must pass [`Self::check_history`] before it uses the channel.
+    pub(crate) fn with_history_check(self) -> Self {
+        Self { verification: Verification::HistoryId, ..self }
+    }
+
+    /// Applies [`Address::check_history`] to the last connection.
+    pub(crate) fn check_history(&self, headers: &HeaderMap) -> Result<(), UnknownServer> {
+        let accepted = *self.accepted.lock();
+        accepted.map_or(Ok(()), |accepted| self.address.check_history(accepted.origin, headers))
+    }
+
+    /// From now on, the channel reconnects only to confirmed addresses. At a remembered one its call fails without
+    /// being sent, so that its owner opens a new channel, which is checked.
+    pub(crate) fn begin_use(&self) {
+        self.is_in_use.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the host is a name, and not an IP address or a Unix socket.
+    pub(crate) fn has_name(&self) -> bool {
+        matches!(&self.address, Address::Tcp(authority) if authority.parse::<SocketAddr>().is_err())
     }
 
     /// The number of known addresses, if the host is a name.
@@ -242,7 +290,7 @@ impl Dialler {
     /// Makes later connections avoid the address that has accepted the last one. Returns false if none has.
     pub(crate) fn demote_accepted(&self) -> bool {
         let Some(accepted) = self.accepted.lock().take() else { return false };
-        tls::dial::demote(self.address.authority(), accepted);
+        tls::dial::demote(self.address.authority(), accepted.address);
         true
     }
 
@@ -262,18 +310,29 @@ impl Service<Uri> for Dialler {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, tls, rejection, timeout, accepted, is_disabled } = self.clone();
+        let Self { address, tls, rejection, timeout, accepted, verification, is_in_use, is_disabled } = self.clone();
         Box::pin(async move {
             if is_disabled.load(Ordering::Relaxed) {
-                return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection was lost"));
+                return Err(connection_lost());
             }
-            let dialling = dial_observed(&address, tls.as_deref(), b"h2", |found| *accepted.lock() = Some(found));
+            let on_accepted = |reached: Reached| {
+                if reached.origin == Origin::Remembered && is_in_use.load(Ordering::Relaxed) {
+                    return Err(connection_lost());
+                }
+                *accepted.lock() = Some(reached);
+                Ok(())
+            };
+            let dialling = dial_observed(&address, tls.as_deref(), b"h2", verification, on_accepted);
             let dialled = tokio::time::timeout(timeout, dialling).await;
             let socket =
                 dialled.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, address.describe_timeout(timeout)))??;
             Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection }))
         })
     }
+}
+
+fn connection_lost() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "the connection was lost")
 }
 
 #[cfg(test)]

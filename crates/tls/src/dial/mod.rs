@@ -1,25 +1,40 @@
 //! Opens the TCP connections of members, edges and clients. An `authority` is `host:port`.
 //!
-//! Invariant: neither a silent address nor a slow lookup fails every attempt, because what an attempt has learned
-//! outlasts its timeout. `names` performs the lookups, and `record` decides which addresses are tried in which order.
+//! Invariants: neither a silent address nor a slow lookup fails every attempt, because what an attempt has learned
+//! outlasts its timeout. A remembered address is used only with a [`Verification`] of its server.
+//!
+//! `names` performs the lookups, and `record` decides which addresses are tried in which order.
 
 mod names;
 mod record;
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::net::TcpStream;
 
-pub use names::{LookupError, address_count, demote, lookup_problem, resolve, resolve_within, rotate};
+pub use names::{
+    LookupError, Resolved, UnknownServer, address_count, check_history, demote, lookup_problem, resolve,
+    resolve_within, rotate,
+};
+pub use record::{Origin, Verification};
 
 /// How long an address is tried alone, before the next is tried beside it (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// The address that has accepted a connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Reached {
+    /// The IP address and the port.
+    pub address: SocketAddr,
+    /// Whether a current lookup has confirmed it.
+    pub origin: Origin,
+}
 
 /// Why no connection was established.
 #[derive(Debug)]
@@ -30,7 +45,7 @@ pub struct ConnectError {
 }
 
 type Failures = BTreeMap<SocketAddr, io::Error>;
-type Connecting<'a> = Pin<Box<dyn Future<Output = Result<(TcpStream, SocketAddr), ConnectError>> + Send + 'a>>;
+type Connecting<'a> = Pin<Box<dyn Future<Output = Result<(TcpStream, Reached), ConnectError>> + Send + 'a>>;
 
 impl ConnectError {
     /// The addresses at which nothing listens.
@@ -56,15 +71,15 @@ impl std::error::Error for ConnectError {}
 
 /// Connects to the first address of `authority` that accepts, and returns that address too. The caller sets the
 /// timeout, and reports it with [`describe_timeout`].
-pub fn connect(authority: &str) -> Connecting<'_> {
+pub fn connect(authority: &str, verification: Verification) -> Connecting<'_> {
     Box::pin(async move {
         let unresolved = |error| ConnectError { failures: Failures::new(), lookup: Some(error) };
-        let addresses = resolve(authority).await.map_err(unresolved)?;
+        let Resolved { addresses, origin } = resolve(authority, verification).await.map_err(unresolved)?;
         let raced = race(&addresses, ATTEMPT_DELAY, TcpStream::connect, |address| demote(authority, address)).await;
         let (stream, address) =
             raced.map_err(|failures| ConnectError { failures, lookup: lookup_problem(authority) })?;
         names::update(authority, |record| record.on_connected(address));
-        Ok((stream, address))
+        Ok((stream, Reached { address, origin }))
     })
 }
 
@@ -86,38 +101,24 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
     mut on_passed: impl FnMut(SocketAddr),
 ) -> Result<(T, SocketAddr), Failures> {
     let mut waiting = addresses.iter().copied();
-    let mut running = Vec::new();
+    let mut running = FuturesUnordered::new();
     let mut failures = Failures::new();
     loop {
         let newest = waiting.next();
-        match newest {
-            Some(address) => running.push((address, Box::pin(attempt(address)))),
-            None if running.is_empty() => return Err(failures),
-            None => {}
+        if let Some(address) = newest {
+            running.push(attempt(address).map(move |result| (address, result)));
         }
         let limit = if newest.is_some() { delay } else { Duration::MAX };
-        match tokio::time::timeout(limit, poll_fn(|context| poll_any(&mut running, context))).await {
-            Ok((address, Ok(stream))) => return Ok((stream, address)),
-            Ok((address, Err(error))) => drop(failures.insert(address, error)),
+        match tokio::time::timeout(limit, running.next()).await {
+            Ok(Some((address, Ok(stream)))) => return Ok((stream, address)),
+            Ok(Some((address, Err(error)))) => drop(failures.insert(address, error)),
+            Ok(None) => return Err(failures),
             Err(_) => {}
         }
         if let Some(address) = newest {
             on_passed(address);
         }
     }
-}
-
-/// Removes an attempt that has ended, and returns its result.
-fn poll_any<F: Future + Unpin>(
-    running: &mut Vec<(SocketAddr, F)>,
-    context: &mut Context<'_>,
-) -> Poll<(SocketAddr, F::Output)> {
-    for (index, (_, attempt)) in running.iter_mut().enumerate() {
-        if let Poll::Ready(result) = Pin::new(attempt).poll(context) {
-            return Poll::Ready((running.remove(index).0, result));
-        }
-    }
-    Poll::Pending
 }
 
 #[cfg(test)]

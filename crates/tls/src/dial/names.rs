@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::record::{Problem, Record};
+use super::record::{Failure, Origin, Problem, Record, Verification};
 
-/// A lookup has this long before the last known addresses are used.
+/// A lookup has this long before known addresses are used.
 const LOOKUP_GRACE: Duration = Duration::from_millis(250);
 /// Beyond this number of names, the least recently used one is forgotten.
 const NAMES_MAX: usize = 4096;
@@ -47,37 +48,77 @@ impl fmt::Display for LookupError {
 
 impl std::error::Error for LookupError {}
 
-/// The addresses of `authority`, in the order in which to try them. If the lookup fails or is late, they are the last
-/// known ones.
+/// The addresses of a name.
+#[derive(Debug)]
+pub struct Resolved {
+    /// In the order in which to try them.
+    pub addresses: Vec<SocketAddr>,
+    /// Whether a current lookup has confirmed them.
+    pub origin: Origin,
+}
+
+/// A remembered address has led to a server that is not known to be the right one.
+#[derive(Debug)]
+pub struct UnknownServer(LookupError);
+
+impl fmt::Display for UnknownServer {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "the last known address does not lead to the same cluster, and {}", self.0)
+    }
+}
+
+impl std::error::Error for UnknownServer {}
+
+/// The addresses of `authority`. If the resolver fails or is late, they are the last known ones, provided that
+/// `verification` can recognize the server.
 ///
 /// # Errors
-/// No lookup of the name has succeeded yet.
-pub async fn resolve(authority: &str) -> Result<Vec<SocketAddr>, LookupError> {
+/// The name does not exist, or the resolver has failed and no address may be used.
+pub async fn resolve(authority: &str, verification: Verification) -> Result<Resolved, LookupError> {
     if let Ok(address) = authority.parse() {
-        return Ok(vec![address]);
+        return Ok(Resolved { addresses: vec![address], origin: Origin::Confirmed });
     }
+    let requested_at = Instant::now();
     let mut updates = look_up(authority)?;
     let running_since = updates.borrow().running_since();
     if let Some(since) = running_since {
-        let is_known = !updates.borrow().addresses().is_empty();
+        let is_known = updates.borrow().origin(verification, requested_at).is_some();
         let limit = if is_known { LOOKUP_GRACE.saturating_sub(since.elapsed()) } else { Duration::MAX };
         // However the wait ends, the record has the outcome.
         drop(tokio::time::timeout(limit, updates.wait_for(|record| record.running_since() != Some(since))).await);
     }
     let record = updates.borrow();
-    match record.problem(Instant::now()) {
-        Some(problem) if record.addresses().is_empty() => Err(LookupError::new(authority, problem)),
-        _ => Ok(record.addresses().to_vec()),
+    match record.origin(verification, requested_at) {
+        Some(origin) => Ok(Resolved { addresses: record.addresses(), origin }),
+        None => Err(LookupError::new(authority, record.problem(Instant::now()).unwrap_or(Problem::Slow))),
     }
 }
 
 /// Like [`resolve`], with a timeout.
 ///
 /// # Errors
-/// No lookup of the name has succeeded by then.
-pub async fn resolve_within(authority: &str, limit: Duration) -> Result<Vec<SocketAddr>, LookupError> {
-    let resolved = tokio::time::timeout(limit, resolve(authority)).await;
+/// The same, or no address may be used by then.
+pub async fn resolve_within(
+    authority: &str,
+    verification: Verification,
+    limit: Duration,
+) -> Result<Resolved, LookupError> {
+    let resolved = tokio::time::timeout(limit, resolve(authority, verification)).await;
     resolved.unwrap_or_else(|_| Err(LookupError::new(authority, Problem::Slow)))
+}
+
+/// Takes the history ID that a server has `reported` on a new connection to `authority`. At a confirmed address it is
+/// stored, and at a remembered one it must be the stored one.
+///
+/// # Errors
+/// The connection must not be used.
+pub fn check_history(authority: &str, origin: Origin, reported: Option<&[u8]>) -> Result<(), UnknownServer> {
+    let mut is_usable = origin == Origin::Confirmed;
+    update(authority, |record| is_usable = record.on_history(origin, reported));
+    if is_usable {
+        return Ok(());
+    }
+    Err(UnknownServer(lookup_problem(authority).unwrap_or_else(|| LookupError::new(authority, Problem::Slow))))
 }
 
 /// What is wrong with the current or the last lookup of `authority`.
@@ -121,14 +162,33 @@ fn look_up(authority: &str) -> Result<watch::Receiver<Record>, LookupError> {
         let authority = authority.to_owned();
         let shared = record.clone();
         let spawned = std::thread::Builder::new().name(String::from("sinew-lookup")).spawn(move || {
-            let result = authority.to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string());
+            let result = query_resolver(&authority);
             shared.send_modify(|record| record.on_lookup(Instant::now(), result));
         });
         if let Err(error) = spawned {
-            record.send_modify(|record| record.on_lookup(now, Err(format!("cannot start a thread: {error}"))));
+            let failure = Failure::Unavailable(format!("cannot start a thread: {error}"));
+            record.send_modify(|record| record.on_lookup(now, Err(failure)));
         }
     }
     Ok(record.subscribe())
+}
+
+/// The standard library makes the same call, but does not report which error it has returned.
+fn query_resolver(authority: &str) -> Result<Vec<SocketAddr>, Failure> {
+    let split = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
+    let (host, port) = split.ok_or_else(|| Failure::Absent(String::from("expected a host and a port")))?;
+    let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
+    let entries = getaddrinfo(Some(host), None, Some(hints)).map_err(|error| match error.kind() {
+        LookupErrorKind::NoName | LookupErrorKind::NoData => Failure::Absent(error.to_string()),
+        _ => Failure::Unavailable(error.to_string()),
+    })?;
+    let mut addresses = Vec::new();
+    for entry in entries {
+        let mut address = entry.map_err(|error| Failure::Unavailable(error.to_string()))?.sockaddr;
+        address.set_port(port);
+        addresses.push(address);
+    }
+    Ok(addresses)
 }
 
 struct Names(BTreeMap<String, Entry>);
