@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::Consistency;
+use base::{Consistency, HistoryId};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::Full;
@@ -223,6 +223,11 @@ impl Health {
 impl Probe for Health {
     fn has_started(&self) -> bool {
         self.state.readiness.borrow().is_reached()
+    }
+
+    fn history(&self) -> Option<HistoryId> {
+        // A row that cannot be read is reported as damage. Meanwhile the history is unknown.
+        HistoryId::new(member::request::replication_status(&self.state).ok()?.history_id)
     }
 
     async fn serves(&self, level: Consistency) -> bool {

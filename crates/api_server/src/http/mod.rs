@@ -5,7 +5,7 @@ mod guard;
 mod health;
 mod metrics;
 
-use base::Consistency;
+use base::{Consistency, HistoryId};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -22,6 +22,9 @@ pub(crate) use health::Health;
 pub trait Probe: Send + Sync + 'static {
     /// Whether startup is complete.
     fn has_started(&self) -> bool;
+
+    /// The history of the data that is served, if it is known.
+    fn history(&self) -> Option<HistoryId>;
 
     /// Whether reads at this level succeed now.
     fn serves(&self, level: Consistency) -> impl Future<Output = bool> + Send;
