@@ -64,6 +64,8 @@ pub struct Config {
     pub listen_http: Vec<Listen>,
     /// Addresses to bind for peers.
     pub listen_peer: Vec<Listen>,
+    /// The listeners whose URLs the operator has not chosen. They must be as protected as those of the other members.
+    pub default_listeners: Vec<PortKind>,
     /// The permission bits of Unix socket files.
     pub socket_mode: u32,
     /// How plain HTTP requests of clients are treated.
@@ -153,6 +155,15 @@ impl Config {
         let default = if is_large_txn { usize::MAX } else { mvcc::Limits::default().txn_ops_max };
         mvcc::Limits { txn_ops_max: self.max_txn_ops.unwrap_or(default) }
     }
+}
+
+/// The two kinds of port that serve data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortKind {
+    /// `--listen-client-urls`.
+    Client,
+    /// `--listen-peer-urls`.
+    Peer,
 }
 
 /// An address to bind.

@@ -239,6 +239,7 @@ impl Blueprint {
             socket_mode: member::config::PRIVATE_SOCKET_MODE,
             http: member::config::HttpConfig::default(),
             listen_peer: listen(ports.peer),
+            default_listeners: Vec::new(),
             client_tls: certificates.map(tls_settings),
             peer_tls: certificates.map(tls_settings),
             initial_advertise_peer_urls: vec![self.url(ports.peer)],

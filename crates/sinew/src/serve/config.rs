@@ -3,7 +3,7 @@
 //! Each error names the flag, the problem and the fix.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use base::limits;
@@ -11,13 +11,13 @@ use connect::flags::duration;
 use connect::rlimit;
 use member::access::{AccessConfig, TokenKind};
 use member::config::INSTANCE_ID_BYTES_MAX;
-use member::config::{AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen};
+use member::config::{AutoCompaction, ClientPing, ClusterState, Config, InitialMember, Listen, PortKind};
 
 use super::flags::ServeFlags;
-use super::http_flags;
 use super::join::{self, ThisMachine};
 use super::tls_flags::{self, Urls};
 use super::urls::{self, Addresses, CLIENT_PORT, PEER_PORT, Url};
+use super::{data_dir, http_flags};
 
 /// The value of `--initial-cluster-state` for [`ClusterState::Auto`].
 const AUTO: &str = "auto";
@@ -39,7 +39,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
     check_placement(flags)?;
     let initial_cluster_state = cluster_state(flags)?;
 
-    let data_dir = flags.data_dir.clone().unwrap_or_else(|| PathBuf::from(format!("{}.sinew", flags.name)));
+    let data_dir = flags.data_dir.clone().unwrap_or_else(|| data_dir::default_for(&flags.name));
     let (addresses, cluster) = match flags.join.as_deref().filter(|text| !text.is_empty()) {
         Some(join) => (joining_addresses(flags, join, &data_dir)?, Cluster::new()),
         None => founding_addresses(flags, &data_dir)?,
@@ -78,6 +78,7 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         socket_mode: member::config::PRIVATE_SOCKET_MODE,
         http: http.config,
         listen_peer,
+        default_listeners: default_listeners(flags),
         initial_advertise_peer_urls: texts(&advertise_peer),
         wal_dir: flags.wal_dir.clone().filter(|path| !path.as_os_str().is_empty()),
         initial_cluster: cluster
@@ -121,6 +122,12 @@ pub(super) fn from_flags(flags: &ServeFlags) -> Result<Config, String> {
         access: access(flags)?,
         unsafe_no_fsync: flags.unsafe_no_fsync,
     })
+}
+
+fn default_listeners(flags: &ServeFlags) -> Vec<PortKind> {
+    let client = flags.listen_client_urls.is_none().then_some(PortKind::Client);
+    let peer = flags.listen_peer_urls.is_none().then_some(PortKind::Peer);
+    client.into_iter().chain(peer).collect()
 }
 
 /// The addresses of a member without `--join`, and the initial members.
@@ -477,7 +484,7 @@ mod tests {
     fn defaults_are_those_of_etcd() {
         let config = convert(&[]).expect("fine");
         assert_eq!(config.name, "default");
-        assert_eq!(config.data_dir, PathBuf::from("default.sinew"));
+        assert_eq!(config.data_dir, Path::new("default.sinew"));
         assert_eq!(config.listen_client, [plain("127.0.0.1:2379")]);
         assert_eq!(config.listen_peer, [plain("127.0.0.1:2380")]);
         assert!(config.client_tls.is_none() && config.peer_tls.is_none());

@@ -5,10 +5,11 @@
 //! ```
 //!
 //! `flags` declares the flags, `file` reads them from a configuration file, and `config` validates them.
-//! `compatibility` has the flags of etcd that are ignored.
+//! `compatibility` has the flags of etcd that are ignored. `data_dir` keeps a member from overlooking its data.
 
 mod compatibility;
 mod config;
+mod data_dir;
 mod edge;
 mod file;
 mod flags;
@@ -76,6 +77,11 @@ fn serve(flags: &ServeFlags, sources: &Sources) -> Result<(), Failure> {
     warn_about_ignored_settings(sources);
     rlimit::raise_for_members()?;
     let mut config = config::from_flags(flags).map_err(Failure::Usage)?;
+    // A working directory that has been deleted has no data.
+    if let Ok(working_dir) = std::env::current_dir() {
+        data_dir::refuse_overlooked_data(&working_dir, &flags.name, flags.data_dir.as_deref())
+            .map_err(Failure::Request)?;
+    }
     limit_memory(flags.memory_limit)?;
     // As in etcd, the umask with which the member is started decides who may connect to its Unix sockets.
     config.socket_mode = inherited_mode;

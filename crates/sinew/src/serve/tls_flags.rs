@@ -1,12 +1,13 @@
 //! The TLS flags and the settings derived from them. Names, meanings and defaults are etcd's.
 //!
-//! Invariant: the URL alone determines whether a port uses TLS. Certificates can therefore be installed before the URLs
-//! change from `http://` to `https://`.
+//! Invariant: the URL alone determines whether a port uses TLS. Flags that restrict the callers of a port are refused
+//! unless at least one of its URLs enforces them.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use connect::flags::{any_file, list_item};
+use member::config::PortKind;
 use tls::{Allowed, Certificate, Pair, Settings, Suites};
 
 use super::urls::Url;
@@ -101,6 +102,7 @@ impl TlsFlags {
 
 /// The flags of one kind of port, without their prefix.
 struct Group<'a> {
+    kind: PortKind,
     /// `--` and the prefix of the flags.
     flag: &'static str,
     pair: (&'a Option<PathBuf>, &'a Option<PathBuf>),
@@ -149,6 +151,7 @@ pub(super) fn settings(
         tracing::warn!("--cipher-suites: ignoring weak cipher suites: {}", weak.join(", "));
     }
     let client = Group {
+        kind: PortKind::Client,
         flag: "--",
         pair: (&flags.cert_file, &flags.key_file),
         // Members connect only to each other's peer ports.
@@ -161,6 +164,7 @@ pub(super) fn settings(
         folder: "fixtures/client",
     };
     let peer = Group {
+        kind: PortKind::Peer,
         flag: "--peer-",
         pair: (&flags.peer_cert_file, &flags.peer_key_file),
         client_certificate: (&flags.peer_client_cert_file, &flags.peer_client_key_file),
@@ -203,12 +207,8 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
     if group.is_automatic && own.is_some() {
         tracing::warn!("{flag}auto-tls has no effect because {flag}cert-file is set");
     }
-    if is_automatic && (group.requires_certificate || group.trusted.is_some()) {
-        tracing::warn!(
-            "{flag}auto-tls accepts any client: {flag}client-cert-auth and {flag}trusted-ca-file require {flag}cert-file"
-        );
-    }
-    if let (Some(url), true) = (plain, own.is_some() || is_automatic || group.requires_certificate) {
+    check_enforced(group, urls, is_automatic)?;
+    if let (Some(url), true) = (plain, own.is_some() || is_automatic) {
         let scheme = if url.is_unix() { "unixs" } else { "https" };
         tracing::warn!("{url} is served without TLS despite the certificate flags: only {scheme}:// URLs use TLS");
     }
@@ -236,6 +236,43 @@ fn group_settings(group: &Group<'_>, urls: &[Url], made: Certificate, suites: &S
         skip_verify: is_automatic,
         suites: suites.clone(),
     })
+}
+
+/// Refuses flags that restrict the callers of a port, if none of its URLs would check their certificates.
+fn check_enforced(group: &Group<'_>, urls: &[Url], is_automatic: bool) -> Result<(), String> {
+    let flag = group.flag;
+    let (port, names_flag) = match (group.kind, &group.allowed) {
+        (PortKind::Client, _) => ("client", "--client-cert-allowed-hostname"),
+        (PortKind::Peer, Allowed::CommonNames(_)) => ("peer", "--peer-cert-allowed-cn"),
+        (PortKind::Peer, Allowed::All | Allowed::Hosts(_)) => ("peer", "--peer-cert-allowed-hostname"),
+    };
+    let is_given = |file: &Option<PathBuf>| file.as_ref().is_some_and(|file| !file.as_os_str().is_empty());
+    let restrictions = [
+        group.requires_certificate.then(|| format!("{flag}client-cert-auth")),
+        is_given(group.trusted).then(|| format!("{flag}trusted-ca-file")),
+        is_given(group.revoked).then(|| format!("--{port}-crl-file")),
+        (group.allowed != Allowed::All).then(|| names_flag.to_owned()),
+    ];
+    let restrictions = restrictions.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    if restrictions.is_empty() || urls.is_empty() {
+        return Ok(());
+    }
+    let cause = if !urls.iter().any(Url::is_secure) {
+        format!("no {port} URL uses TLS: use https:// in --listen-{port}-urls")
+    } else if is_automatic {
+        format!("{flag}auto-tls verifies no certificate: set {flag}cert-file and {flag}key-file instead")
+    } else if !group.requires_certificate && !is_given(group.trusted) {
+        format!("no certificate is required: set {flag}trusted-ca-file")
+    } else {
+        return Ok(());
+    };
+    let problem = format!("the {port} port would admit every caller despite {restrictions}, because {cause}");
+    // A single member often has the flags for peers together with the default peer URL.
+    if group.kind == PortKind::Peer && urls.iter().all(Url::is_loopback) {
+        tracing::warn!("{problem}");
+        return Ok(());
+    }
+    Err(format!("{problem}, or remove {restrictions}"))
 }
 
 /// A certificate and its key: both or none.
@@ -316,7 +353,7 @@ mod tests {
             (secure, plain, &own, "files", "nothing"),
             (plain, plain, &peer, "nothing", "files"),
             (plain, plain, &["--peer-trusted-ca-file=c"], "nothing", "no certificate, asks"),
-            (secure, plain, &["--auto-tls", "--client-cert-auth"], "made, believes all", "nothing"),
+            (secure, plain, &["--auto-tls", "--trusted-ca-file="], "made, believes all", "nothing"),
             (secure, secure, &["--auto-tls", "--peer-auto-tls"], "made, believes all", "made, believes all"),
             (secure, plain, &["--auto-tls", own[0], own[1]], "files", "nothing"),
             (secure, plain, &[own[0], own[1], "--trusted-ca-file="], "files", "nothing"),
@@ -333,6 +370,32 @@ mod tests {
         ] {
             let error = served(client_url, plain, args).expect_err(expected);
             assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn restrictions_need_a_url_that_enforces_them() {
+        let (plain, secure, both) = ("http://10.0.0.1:1", "https://10.0.0.1:1", "http://10.0.0.1:1,https://10.0.0.1:1");
+        let (local, own) = ("http://127.0.0.1:1", "--peer-cert-file=a --peer-key-file=b");
+        for (client_url, peer_url, args, refusal) in [
+            (local, plain, "--client-cert-auth", Some("no client URL uses TLS")),
+            (plain, plain, "--trusted-ca-file=c", Some("or remove --trusted-ca-file")),
+            (secure, plain, "--auto-tls --client-cert-auth", Some("--auto-tls verifies no certificate")),
+            (secure, plain, "--cert-file=a --key-file=b --client-crl-file=c", Some("set --trusted-ca-file")),
+            (secure, plain, "--cert-file=a --key-file=b --client-cert-allowed-hostname=c", Some("is required")),
+            (both, plain, "--cert-file=a --key-file=b --client-cert-auth", None),
+            (plain, plain, "--peer-client-cert-auth", Some("no peer URL uses TLS")),
+            (plain, "http://0.0.0.0:1,http://127.0.0.1:2", "--peer-trusted-ca-file=c", Some("no peer URL uses TLS")),
+            (plain, secure, "--peer-auto-tls --peer-trusted-ca-file=c", Some("--peer-auto-tls verifies no")),
+            (plain, secure, &format!("{own} --peer-cert-allowed-cn=c"), Some("despite --peer-cert-allowed-cn")),
+            (plain, both, &format!("{own} --peer-trusted-ca-file=c"), None),
+            (plain, local, "--peer-client-cert-auth --peer-trusted-ca-file=c", None),
+        ] {
+            match (served(client_url, peer_url, &args.split(' ').collect::<Vec<_>>()), refusal) {
+                (Ok(_), None) => {}
+                (Err(error), Some(expected)) if error.contains(expected) => {}
+                (result, _) => panic!("{client_url} {peer_url} {args}: {result:?}"),
+            }
         }
     }
 }
