@@ -49,3 +49,23 @@ fn one_node_grows_and_a_removed_one_returns_only_as_a_new_instance() {
         pods.check_keys("k", &["k"]).await;
     });
 }
+
+#[test]
+fn a_node_joins_while_the_members_change_their_token_one_by_one() {
+    run(async {
+        let mut pods = Pods::new(2);
+        pods.start(&[0, 1]);
+        pods.wait_ready().await;
+        pods.flags = vec!["--join-token=new".into()];
+        pods.start(&[1]);
+        pods.wait_ready().await;
+        pods.run(0, "put k v").await;
+        pods.start(&[2]);
+        pods.check_keys("k", &["k"]).await;
+
+        pods.flags = vec!["--join-token=wrong".into()];
+        pods.start(&[3]);
+        let ended = pods.running.remove(&3).expect("a node").ended().await;
+        assert!(ended.output.contains("the join token is invalid"), "{}", ended.output);
+    });
+}

@@ -226,6 +226,20 @@ fn a_node_with_a_skewed_clock_or_a_small_disk_requests_no_admission() {
 }
 
 #[test]
+fn a_node_uses_no_default_client_port_if_the_member_does_not_describe_its_own() {
+    run(async {
+        let mut cluster = Cluster::prepare(0, &[]);
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let new = prepare_with_defaults(&mut cluster, &["--join", &address]);
+        tokio::select! {
+            () = describe_as(&listener, 0, None) => {}
+            () = is_refused(&mut cluster, new, "with --listen-client-urls, or upgrade the members first") => {}
+        }
+    });
+}
+
+#[test]
 fn settings_and_dry_runs_leave_an_unmanaged_cluster_alone() {
     run(async {
         let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;

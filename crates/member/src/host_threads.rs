@@ -13,6 +13,7 @@ use storage::{DataDir, DirWatch, KnownPeers, Starts, Wal};
 use tokio::sync::mpsc;
 
 use crate::clock::{self, random};
+use crate::config::PortKind;
 use crate::host::applied_events::AppliedEvents;
 use crate::host::applier::{self, Applier};
 use crate::host::apply_dispatcher::ApplyDispatcher;
@@ -36,6 +37,7 @@ use crate::peer::context::{Dependencies, OwnData, PeerRecords};
 use crate::peer::inbox::Inbox;
 use crate::peer::introduction;
 use crate::peer::link_meter::LinkMeter;
+use crate::peer::protection::Protection;
 use crate::peer::remote::handover::NodeSide;
 use crate::peer::transport::Transport;
 use crate::shared::failure::Failure;
@@ -107,6 +109,8 @@ impl HostThreads<'_> {
             protocol: groups[0].config.protocol.id(),
             incarnation: data.identity().incarnation,
             partitioning: stores.routing.founded().agreement(),
+            client_protection: Protection::of(config, PortKind::Client),
+            peer_protection: Protection::of(config, PortKind::Peer),
         };
         let data_format = data.format();
         let known = KnownPeers::open(data.disk())?;

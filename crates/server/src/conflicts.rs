@@ -1,11 +1,11 @@
-//! Compares this node's identity with what running nodes report, before it takes part in any cluster.
+//! Compares this node's identity and listeners with what running nodes report, before it takes part in any cluster.
 //!
-//! Invariant: only a response prevents a start. A member starts even if no other node responds.
+//! Invariant: a member that has its data starts even if no other node responds.
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use member::config::Config;
+use member::config::{Config, PortKind};
 use member::peer::survey::{self, Request, Response};
 use member::peer::{lookups, preflight};
 use member::shared::certificates::Certificates;
@@ -49,6 +49,46 @@ pub(crate) fn refuse_other_cluster(
         identity.cluster.0,
         cluster.0
     )))
+}
+
+/// Refuses to restart a joined node whose default client port needs no certificate, while a member at `--join` requires
+/// one. The members may have begun to require it after the node joined.
+pub(crate) fn refuse_open_client_port(config: &Config, certificates: &Certificates) -> Result<(), StartError> {
+    if config.initial_cluster_state.is_auto() || !config.default_listeners.contains(&PortKind::Client) {
+        return Ok(());
+    }
+    let responses = block_on(join_all(config.join.iter().map(|url| preflight::fetch_description(certificates, url))))?;
+    for (url, response) in config.join.iter().zip(responses) {
+        let Ok(description) = response else { continue };
+        description.check_client_certificates(config).map_err(|reason| {
+            StartError::Config(format!("the member at {url} requires certificates from clients, and {reason}"))
+        })?;
+    }
+    Ok(())
+}
+
+/// Refuses to start an added member whose default listeners are less protected than those of the others. At least one
+/// of `members` must respond.
+pub(crate) fn refuse_weaker_listeners(
+    config: &Config,
+    certificates: &Certificates,
+    members: &[&Member],
+) -> Result<(), StartError> {
+    if config.default_listeners.is_empty() {
+        return Ok(());
+    }
+    let refuse = |text| StartError::Config(format!("cannot join the cluster {text}"));
+    let mut failure = String::from("because it has no other member");
+    for url in members.iter().flat_map(|member| &member.peer_urls) {
+        match block_on(preflight::fetch_description(certificates, url))? {
+            Ok(description) => {
+                let checked = description.check_listeners(config, url);
+                return checked.map_err(|reason| refuse(format!("at {url}: {reason}")));
+            }
+            Err(reason) => failure = format!("at {url}: {reason}; start this node again once a member responds"),
+        }
+    }
+    Err(refuse(failure))
 }
 
 /// Refuses a copy of the data directory while its original responds at the member's registered address. The others

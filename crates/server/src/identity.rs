@@ -62,6 +62,7 @@ pub fn first_peer_url(data_dir: &Path) -> Result<Option<String>, StartError> {
 pub(crate) fn identify(config: &Arc<Config>, certificates: &Arc<Certificates>) -> Result<MemberIdentity, StartError> {
     if let Some(identity) = DataDir::identity_of(&config.data_dir)? {
         conflicts::refuse_other_cluster(config, certificates, &identity)?;
+        conflicts::refuse_open_client_port(config, certificates)?;
         return identify_from_data_dir(config, &identity);
     }
     // This comes first, because the peers of a directory of etcd would only time out.
@@ -78,6 +79,8 @@ pub(crate) fn identify(config: &Arc<Config>, certificates: &Arc<Certificates>) -
     };
     if config.initial_cluster_state == ClusterState::Existing {
         let joined = join::request_admission(config, certificates, incarnation).map_err(StartError::Config)?;
+        let others: Vec<_> = joined.members.iter().filter(|member| member.id != joined.node).collect();
+        conflicts::refuse_weaker_listeners(config, certificates, &others)?;
         return identify_from_cluster(config, incarnation, joined);
     }
     let member_list = MemberList::founding(config).map_err(StartError::Config)?;

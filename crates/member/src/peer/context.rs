@@ -16,6 +16,7 @@ use crate::peer::call::Incoming;
 use crate::peer::hello::Hello;
 use crate::peer::inbox::Inbox;
 use crate::peer::outgoing::Outgoing;
+use crate::peer::protection::Protection;
 use crate::peer::remote::handover::{Distributor, NodeSide};
 use crate::shared::certificates::Certificates;
 use crate::shared::failure::Failure;
@@ -23,7 +24,7 @@ use crate::shared::member_list::{Member, MemberList};
 use crate::shared::node_status::NodeStatus;
 use crate::shared::topology::SharedTopology;
 
-/// The properties of this node's data that it sends in the handshake.
+/// The properties of this node that it sends in the handshake and in its description.
 #[derive(Clone)]
 pub(crate) struct OwnData {
     /// The ID of the meta group's consensus protocol.
@@ -32,6 +33,8 @@ pub(crate) struct OwnData {
     pub(crate) incarnation: u64,
     /// The partition layout, if there are several partitions.
     pub(crate) partitioning: Option<String>,
+    pub(crate) client_protection: Protection,
+    pub(crate) peer_protection: Protection,
 }
 
 /// The parts of the server that peer connections use.

@@ -94,11 +94,16 @@ fn request_admission(
     }
     let deadline = Instant::now() + ENROLMENT_TIMEOUT;
     let suspect_timeout = if config.initial_cluster_state.is_auto() { ENROLMENT_TIMEOUT } else { SUSPECT_TIMEOUT };
+    // While a rolling update changes the shared token, only some members have that of this node.
+    let refusals_max = if config.initial_cluster_state.is_auto() { urls.len() } else { 1 };
     let (mut failures, mut suspect_since) = (BTreeMap::new(), None);
     while Instant::now() < deadline {
+        let mut refusals = 0;
         for url in &urls {
-            let checked =
-                describe(certificates, url).and_then(|cluster| check(config, &cluster).map_err(Failure::Final));
+            let checked = describe(certificates, url).and_then(|cluster| {
+                check(config, &cluster).map_err(Failure::Final)?;
+                cluster.check_listeners(config, url).map_err(Failure::Final)
+            });
             let (reason, is_final) = match checked.and_then(|()| attempt(certificates, url, &request)) {
                 Ok(joined) => return Ok(joined),
                 Err(Failure::Transient(reason)) => (reason, false),
@@ -107,7 +112,8 @@ fn request_admission(
                 }
                 Err(Failure::Final(reason)) => (reason, true),
             };
-            if is_final {
+            refusals += usize::from(is_final);
+            if refusals >= refusals_max {
                 return Err(format!("cannot join the cluster at {url}: {reason}"));
             }
             lookups::rotate(url);

@@ -7,6 +7,7 @@
 //! - `remote`: the HTTP/2 connection for calls between members.
 //! - `vetting`: who may connect. `referral`: introduces members that were added while a peer was down.
 //! - `preflight`, `enrolment`, `join`, `survey`: the calls of a node that has no data yet.
+//! - `protection`: compares a node's default listeners with those of a member.
 //! - `seed`: transfers the snapshot from which a new cluster is restored.
 
 pub mod call;
@@ -24,6 +25,7 @@ pub(crate) mod link_meter;
 pub mod lookups;
 mod outgoing;
 pub mod preflight;
+pub mod protection;
 mod referral;
 pub mod remote;
 mod renewal;

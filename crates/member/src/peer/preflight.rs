@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use base::{GroupId, NodeId};
+use base::{ClusterId, GroupId, NodeId};
 use bytes::Bytes;
 use placement::admin::disk_bytes_needed;
 use prost::Message as _;
@@ -16,20 +16,23 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::clock;
+use crate::config::{Config, PortKind};
 use crate::peer::call::{self, Request};
 use crate::peer::context::Shared;
+use crate::peer::protection::Protection;
 use crate::peer::{lookups, vetting};
 use crate::shared::certificates::Certificates;
 use crate::shared::disk_space::low_bytes;
 use crate::shared::member_list::{Member, MemberList};
+use crate::shared::peer_url::PeerUrl;
 use crate::startup::has_grown;
 
 /// The call with which a joining node fetches a [`Description`]. It needs no cluster ID.
 pub(super) const DESCRIBE: &str = "/sinew.v1.Members/Describe";
 /// The call with which a founding member without data checks that it has not run before.
 pub(super) const CHECK_FOUNDER: &str = "/sinew.v1.Members/CheckFounder";
-/// A founding member waits this long for another, which may not have started yet.
-const FOUNDER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a starting node waits for a member that need not respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The largest difference between the wall clocks of a joining node and a member: a tenth of an auth token's default
 /// lifetime.
 const CLOCK_SKEW_MS_MAX: u64 = 30_000;
@@ -67,9 +70,42 @@ pub struct Description {
     /// The wall clock of the responding member.
     #[prost(uint64, tag = "5")]
     pub unix_ms: u64,
+    /// How the responding member protects its client port; absent before release 0.7.
+    #[prost(message, optional, tag = "6")]
+    pub client_protection: Option<Protection>,
+    /// The same for its peer port.
+    #[prost(message, optional, tag = "7")]
+    pub peer_protection: Option<Protection>,
 }
 
 impl Description {
+    /// Refuses default listeners that are less protected than those of the member, which has responded at `url`.
+    pub fn check_listeners(&self, config: &Config, url: &str) -> Result<(), String> {
+        // A response without TLS shows enough about the peer port, even if the member reports nothing.
+        let observed = PeerUrl::of(url).is_some_and(|url| !url.is_secure()).then(Protection::none);
+        for &kind in &config.default_listeners {
+            let member = match kind {
+                PortKind::Client => self.client_protection.as_ref(),
+                PortKind::Peer => self.peer_protection.as_ref().or(observed.as_ref()),
+            };
+            Protection::of(config, kind).check_against(member, kind)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a default client listener that needs no certificate where the member requires one. A node that already
+    /// has data checks only this, so that the members can change their other settings one at a time.
+    pub fn check_client_certificates(&self, config: &Config) -> Result<(), String> {
+        let own = Protection::of(config, PortKind::Client);
+        let is_default = config.default_listeners.contains(&PortKind::Client);
+        match &self.client_protection {
+            Some(member) if is_default && own.bypasses_certificates_of(member) => {
+                own.check_against(Some(member), PortKind::Client)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses a skewed clock, with which this node and the members would reject each other's tokens as expired.
     /// `own_unix_ms` spans the call, so that a slow response does not count as skew.
     pub(super) fn check_clock(&self, own_unix_ms: RangeInclusive<u64>) -> Result<(), String> {
@@ -107,6 +143,14 @@ impl Description {
     }
 }
 
+/// Fetches the description from the member at `url`, in a single attempt.
+pub async fn fetch_description(certificates: &Certificates, url: &str) -> Result<Description, String> {
+    let request = Request { cluster: ClusterId(0), method: DESCRIBE.to_owned(), message: Bytes::new() };
+    lookups::wait(&[url.to_owned()]).await;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call::single(certificates, url, &request)).await;
+    response.map_err(|_| lookups::describe_timeout(url, RESPONSE_TIMEOUT))?
+}
+
 /// The reason why `other` would reject this node, which is about to found the cluster of `member_list`. The handshake
 /// has the last word, so a member that does not respond has no objection.
 pub async fn objection(certificates: &Certificates, member_list: &MemberList, other: &Member) -> Option<String> {
@@ -124,7 +168,8 @@ pub async fn objection(certificates: &Certificates, member_list: &MemberList, ot
         response
     };
     lookups::wait(&other.peer_urls).await;
-    let response = tokio::time::timeout(FOUNDER_TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
+    let response =
+        tokio::time::timeout(RESPONSE_TIMEOUT, call).await.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
     let log = |reason: &String| debug!(peer = %other.name, %reason, "a founding member did not check this node");
     Some(response.inspect_err(log).ok()?.refusal).filter(|refusal| !refusal.is_empty())
 }
@@ -154,6 +199,8 @@ pub(super) fn describe(shared: &Shared) -> Bytes {
         partitioning: shared.own.partitioning.clone(),
         has_grown: has_grown(&shared.topology.get()),
         unix_ms: clock::unix_ms(),
+        client_protection: Some(shared.own.client_protection.clone()),
+        peer_protection: Some(shared.own.peer_protection.clone()),
     };
     description.encode_to_vec().into()
 }
@@ -170,8 +217,16 @@ mod tests {
             has_grown: true,
             single_partition_bytes: Some(9),
             unix_ms: 7,
+            client_protection: None,
+            peer_protection: None,
         };
         assert_eq!(description.encode_to_vec(), b"\x08\x01\x12\x034 1\x18\x01\x20\x09\x28\x07");
+        let protections = Description {
+            client_protection: Some(Protection::default()),
+            peer_protection: Some(Protection::none()),
+            ..Description::default()
+        };
+        assert_eq!(protections.encode_to_vec(), b"\x32\x00\x3a\x04\x08\x02\x10\x02");
         assert_eq!(FounderRequest { member_id: 7, name: "n".into() }.encode_to_vec(), b"\x08\x07\x12\x01n");
         assert_eq!(FounderResponse { refusal: "no".into() }.encode_to_vec(), b"\x0a\x02no");
     }

@@ -54,7 +54,8 @@ pub(crate) struct ServeFlags {
     /// Name of this member; must be unique in the cluster. With --join, the default is its peer address
     #[arg(long, default_value = DEFAULT_NAME)]
     pub(crate) name: String,
-    /// Path to the data directory [default: ./NAME.sinew]
+    /// Path to the data directory. The default is not created if the working directory has NAME.etcd or a store in
+    /// ./data, or is a data directory itself [default: ./NAME.sinew]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Path to the write-ahead log directory, to keep the log on a dedicated disk [default: wal in the data directory]
@@ -130,7 +131,7 @@ pub(crate) struct ServeFlags {
     #[arg(long, value_name = "TEXT", help_heading = "Scaling")]
     pub(crate) instance_id: Option<String>,
     /// URL of `sinew backup serve`. Where --initial-cluster-state auto would create an empty cluster, the nodes restore
-    /// its snapshot instead. It has no effect while any node has data
+    /// its snapshot instead, with their --join-token. It has no effect while any node has data
     #[arg(long, value_name = "URL", help_heading = "Scaling")]
     pub(crate) restore_from: Option<String>,
     /// Number of replicas of each partition in a new cluster: 1, 3, 5 or all. Must be the same on all initial members;

@@ -4,6 +4,7 @@
 //! which this machine reaches the cluster instead.
 //!
 //! Invariant: the same flags yield the same addresses at every start, as long as the machine keeps its IP address.
+//! A default that is less protected than the members' ports is therefore refused, not narrowed (decision 0070).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
