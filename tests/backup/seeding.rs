@@ -34,17 +34,22 @@ impl Release {
         Self { pods, url, archive }
     }
 
-    fn spawn(&self, line: &str) -> Background {
+    fn command(&self, line: &str) -> Cli {
         let folder = self.archive.folder.path();
-        Cli::new(line.split(' ')).arg("--receipt=receipt").current_dir(folder).env("TMPDIR", folder).spawn()
+        Cli::new(line.split(' ')).arg("--receipt=receipt").current_dir(folder).env("TMPDIR", folder)
     }
 
     fn serve(&self, source: &str, id: u64) -> Background {
-        self.spawn(&format!("backup serve {source} --restore-id={id:016x} --listen-peer-urls={}", self.url))
+        self.source(source, id).env("SINEW_JOIN_TOKEN", "t").spawn()
+    }
+
+    /// The command without a token.
+    fn source(&self, source: &str, id: u64) -> Cli {
+        self.command(&format!("backup serve {source} --restore-id={id:016x} --listen-peer-urls={}", self.url))
     }
 
     fn back_up(&self, pods: &Pods) -> Background {
-        self.spawn(&format!("backup run {} --flush-every=100ms {}", self.archive.url, pods.endpoint(0)))
+        self.command(&format!("backup run {} --flush-every=100ms {}", self.archive.url, pods.endpoint(0))).spawn()
     }
 
     async fn check_refusal(&self, pods: &Pods, reason: &str) {
@@ -134,7 +139,7 @@ fn a_snapshot_file_is_sent_only_to_a_node_with_a_peer_certificate() {
         release.archive.check(0, "backup extract ARCHIVE file.snap --to-revision=3", "Extracted").await;
         (release.url, release.pods.peer_scheme) = (release.url.replace("http:", "https:"), "https");
         let flags = ours.flags("peer-");
-        let source = release.serve(&format!("file.snap {}", flags.join(" ")), 1);
+        let source = release.source(&format!("file.snap {}", flags.join(" ")), 1).spawn();
         source.prints("waiting for nodes").await;
         let restore_from = [format!("--restore-from={}", release.url)];
         release.pods.flags = [&foreign.flags("peer-")[..2], &flags[2..], &restore_from].concat();
@@ -147,6 +152,38 @@ fn a_snapshot_file_is_sent_only_to_a_node_with_a_peer_certificate() {
         release.pods.start(&[0]);
         release.pods.check_keys("a", &["a"]).await;
     });
+}
+
+#[test]
+fn a_snapshot_is_sent_only_to_a_node_with_the_same_token() {
+    run(async {
+        let mut release = Release::new(1);
+        let source = release.serve("archive --to-revision=3", 1);
+        release.pods.flags.push("--join-token=another".into());
+        release.pods.start(&[0]);
+        release.pods.all_print("the join tokens differ").await;
+        source.prints("refused a node").await;
+        assert!(!source.output().contains("reading"), "{}", source.output());
+
+        release.pods.flags.pop();
+        release.pods.start(&[0]);
+        release.pods.check_keys("a", &["a"]).await;
+    });
+}
+
+#[test]
+fn a_source_needs_a_token_unless_every_url_verifies_certificates() {
+    let (mut release, certificates) = (Release::new(1), Certificates::new());
+    let flags = certificates.flags("peer-");
+    let refusal = "set --join-token (SINEW_JOIN_TOKEN)";
+    release.source("archive", 1).fails(2, refusal);
+    release.source("archive", 1).env("SINEW_JOIN_TOKEN", " ").fails(2, refusal);
+    release.source("archive", 1).args(&flags).fails(2, refusal);
+    let plain = release.url.clone();
+    release.url = plain.replace("http:", "https:");
+    release.source("archive", 1).args(&flags[..2]).fails(2, refusal);
+    release.url = format!("{},{plain}", release.url);
+    release.source("archive", 1).args(&flags).fails(2, refusal);
 }
 
 mod slow {

@@ -21,8 +21,8 @@ use crate::times::parse_time;
 
 pub(super) const HELP: &str =
     "The Helm chart runs this command. It reads SOURCE only when all nodes of a cluster have no data,
-and sends them the same snapshot. $TMPDIR needs disk space for three snapshots. As with a peer
-port, anyone who can connect can read all data, unless --peer-trusted-ca-file is set.";
+and sends them the same snapshot. $TMPDIR needs disk space for three snapshots. It serves only
+nodes that have its --join-token, and a trusted certificate if it verifies them.";
 
 #[derive(Debug, Args)]
 pub(super) struct ServeArgs {
@@ -43,6 +43,9 @@ pub(super) struct ServeArgs {
     /// URLs to listen on for nodes
     #[arg(long, value_name = "URL,...")]
     listen_peer_urls: String,
+    /// Serve only nodes with this --join-token. Required unless --peer-trusted-ca-file verifies them at every URL
+    #[arg(long, value_name = "TOKEN", env = "SINEW_JOIN_TOKEN", hide_env_values = true)]
+    join_token: Option<String>,
     /// Certificate for connections from nodes. It must be valid for the peer host of the first node by name
     #[arg(long, value_name = "FILE")]
     peer_cert_file: Option<String>,
@@ -132,6 +135,7 @@ pub(super) async fn run(arguments: &ServeArgs, snapshots: &'static dyn SnapshotF
     let location = Location::parse(&arguments.source).map_err(Failure::Usage)?;
     let given = [
         ("listen-peer-urls", Some(&arguments.listen_peer_urls)),
+        ("join-token", arguments.join_token.as_ref()),
         ("peer-cert-file", arguments.peer_cert_file.as_ref()),
         ("peer-key-file", arguments.peer_key_file.as_ref()),
         ("peer-trusted-ca-file", arguments.peer_trusted_ca_file.as_ref()),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use connect::Failure;
 use ctl::{Seed, SeedSource};
 use member::clock::random;
-use member::peer::seed::{Listener, Offer, Upload};
+use member::peer::seed::{Credential, Listener, Offer, Upload};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
@@ -30,9 +30,18 @@ struct Prepared {
 
 /// Serves until it is dropped.
 pub(super) async fn run(serve_flags: &[String], source: &dyn SeedSource) -> Result<(), Failure> {
-    // Nothing is advertised. Without this flag, a wildcard address would cause a warning.
-    let flags = [serve_flags, &["--initial-advertise-peer-urls=http://localhost:2380".to_owned()]].concat();
-    let listener = Listener::bind(&serve::config_of(&flags)?).map_err(super::failure)?;
+    // Nothing is advertised or founded. Without these flags, a wildcard address would cause a warning, and a token
+    // would need --join.
+    let unused =
+        ["--initial-advertise-peer-urls=http://localhost:2380", "--initial-cluster=default=http://localhost:2380"];
+    let config = serve::config_of(&[serve_flags, &unused.map(String::from)].concat())?;
+    let credential = Credential::of(&config).ok_or_else(|| {
+        Failure::Usage(String::from(
+            "any node could download all keys and password hashes: set --join-token (SINEW_JOIN_TOKEN) to the token of \
+             the nodes, or verify their certificates with --peer-trusted-ca-file and only https:// URLs",
+        ))
+    })?;
+    let listener = Listener::bind(&config, credential).map_err(super::failure)?;
     info!("waiting for nodes without data");
     let mut prepared = None::<Prepared>;
     loop {
@@ -48,7 +57,7 @@ pub(super) async fn run(serve_flags: &[String], source: &dyn SeedSource) -> Resu
             }
             // Nodes that have timed out during an extraction leave such connections.
             Ok(Err(reason)) => {
-                debug!(reason, "a connection had no request");
+                debug!(reason, "a connection had no acceptable request");
                 sleep(ACCEPT_BACKOFF).await;
             }
             Err(_) => prepared = None,
