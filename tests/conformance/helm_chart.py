@@ -1,6 +1,7 @@
 """Checks the objects that the Helm chart renders, with the programs in HELM and SINEW.
 
-tests/containers/chart.sh runs the chart in a cluster, and covers what depends on existing objects.
+tests/containers/chart.sh runs the chart in a cluster, and covers what depends on existing objects. Only the join token
+is checked here, against a mock of the API server.
 """
 
 import base64
@@ -14,6 +15,7 @@ from typing import Any
 
 import yaml
 
+from kubernetes_mock import api_server
 from transcript import TIMEOUT_SECONDS, same
 
 Object = dict[str, Any]
@@ -71,6 +73,7 @@ def lint() -> None:
         "tls.generate=true,tls.secretName=tls",
         "quota=4Gi,extraArgs={--quota-backend-bytes=1}",
         "scratch.className=fast",
+        "restore.from=/backups,extraArgs={--join-token=a}",
         "restore.toTime=10m",
         "restore.toTime=10m,restore.toRevision=5,restore.from=/backups",
     ):
@@ -228,6 +231,48 @@ def backups() -> None:
     same("the ID that archives remember", "a7339bea87e67304", ids[0])
 
 
+def join_token() -> None:
+    def upgrade(existing: list[Object], *values: str) -> dict[str, Object]:
+        with api_server(existing) as kubeconfig:
+            options = f"--is-upgrade --dry-run=server --disable-openapi-validation --kubeconfig={kubeconfig}"
+            return render("restore.from=/backups", *values, command=f"template sinew {options}")
+
+    def token(objects: dict[str, Object]) -> str:
+        """The token of the nodes, which must also be that of the source of a restore."""
+        nodes, source = (
+            [each for each in pod(objects, owner)["containers"][0]["env"] if each["name"] == "SINEW_JOIN_TOKEN"]
+            for owner in ("StatefulSet/sinew", "Deployment/sinew-backup")
+        )
+        same("the token of the source", nodes, source)
+        if "value" in nodes[0]:
+            return str(nodes[0]["value"])
+        reference = nodes[0]["valueFrom"]["secretKeyRef"]
+        secret = objects.get(f"Secret/{reference['name']}")
+        return base64.b64decode(secret["data"][reference["key"]]).decode() if secret else f"in {reference['name']}"
+
+    def running(objects: dict[str, Object], ready: int) -> list[Object]:
+        """As in Kubernetes, a count of zero is omitted."""
+        return [{**each, "status": {"readyReplicas": ready} if ready else {}} for each in objects.values()]
+
+    first = upgrade([])
+    same("the length of a generated token", 32, len(token(first)))
+    same("the token of another installation", False, token(upgrade([])) == token(first))
+    for ready in (0, 3):
+        same(f"an upgrade with {ready} ready pods", first, upgrade(running(first, ready)))
+    same("the token of added pods", token(first), token(upgrade(running(first, 3), "replicas=5")))
+    own = upgrade([], "joinTokenSecret=own")
+    same("the operator's token", ("in own", False), (token(own), "Secret/sinew-join-token" in own))
+
+    # Release 0.6 has the same token as a rendering without a cluster.
+    fixed = render("restore.from=/backups")
+    same("the token without a cluster", ("store/sinew", False), (token(fixed), "Secret/sinew-join-token" in fixed))
+    same("the length of the token that replaces it", 32, len(token(upgrade(running(fixed, 3)))))
+    for ready, replicas in ((0, 3), (2, 3), (3, 5)):
+        kept = upgrade(running(fixed, ready), f"replicas={replicas}")
+        same(f"the token with {ready} of {replicas} pods", "store/sinew", token(kept))
+    same("its length at the next upgrade", 32, len(token(upgrade(running(kept, 5), "replicas=5"))))
+
+
 def subchart(parent: Path) -> None:
     shutil.copytree(CHART, parent / "charts/sinew")
     dependency = {"name": "sinew", "version": "*", "condition": "sinew.enabled"}
@@ -264,6 +309,8 @@ def main() -> None:
     for check in (update_guard, pods, access, monitoring):
         check(everything)
     with tempfile.TemporaryDirectory() as directory:
+        os.environ["KUBECACHEDIR"] = directory
+        join_token()
         chart_label(Path(directory))
         subchart(Path(directory) / "app")
         reused_values(Path(directory) / "sinew", everything)

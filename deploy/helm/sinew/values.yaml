@@ -93,7 +93,8 @@ prometheusRule:
   job: ""
   labels: {}
 
-# A Secret whose key `token` admits new nodes. The default token is NAMESPACE/NAME, which is not secret.
+# A Secret whose key `token` admits new nodes, and lets them download the snapshot of restore.from. By default, the
+# chart generates a random token. `helm template` cannot keep one, and uses NAMESPACE/NAME, which is not secret.
 joinTokenSecret: ""
 # Let only the nodes of this release connect to the peer port.
 networkPolicy: true

@@ -29,6 +29,9 @@
   {{- end }}
 {{- end }}
 {{- with .Values.restore }}
+  {{- if and .from (include "sinew.hasFlag" (list $ "join-token")) }}
+    {{- fail "restore.from needs the nodes' join token: move it from extraArgs or extraEnv to joinTokenSecret" }}
+  {{- end }}
   {{- if and .toTime .toRevision }}
     {{- fail "restore.toTime and restore.toRevision exclude each other: remove one of them" }}
   {{- end }}

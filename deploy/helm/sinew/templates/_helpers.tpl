@@ -195,6 +195,35 @@ storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* The Secret with the generated join token. It is empty under `helm template`, where `lookup` returns no list, not
+even an empty one: each rendering would generate another token, which the running pods would refuse. */}}
+{{- define "sinew.generatedTokenSecret" -}}
+{{- if and (not .Values.joinTokenSecret) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "") }}
+  {{- include "sinew.name" . }}-join-token
+{{- end }}
+{{- end }}
+
+{{/* The variable with the join token. Running pods that have the token NAMESPACE/NAME keep it while a pod is missing or
+unready: that pod may have to join them, and the rolling update would wait for it before it changes their token. */}}
+{{- define "sinew.joinTokenEnv" -}}
+{{- $name := include "sinew.name" . }}
+{{- $fixed := dict "name" "SINEW_JOIN_TOKEN" "value" (printf "%s/%s" .Release.Namespace $name) }}
+{{- $generated := include "sinew.generatedTokenSecret" . }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+  {{- $isIncomplete := lt (dig "status" "readyReplicas" 0 . | int) (int $.Values.replicas) }}
+  {{- range .spec.template.spec.containers }}
+    {{- if and $isIncomplete (has $fixed (.env | default list)) }}{{ $generated = "" }}{{ end }}
+  {{- end }}
+{{- end -}}
+- name: SINEW_JOIN_TOKEN
+  {{- with .Values.joinTokenSecret | default $generated }}
+  valueFrom:
+    secretKeyRef: {name: {{ quote . }}, key: token}
+  {{- else }}
+  value: {{ $fixed.value }}
+  {{- end }}
+{{- end }}
+
 {{/* The source of a variable with root's password. */}}
 {{- define "sinew.rootPassword" -}}
 secretKeyRef:

@@ -102,6 +102,7 @@ spec:
             {{- include "sinew.peerArgs" . | nindent 12 }}
           ports:
             - {name: peer, containerPort: 2380}
+          env: {{- include "sinew.joinTokenEnv" . | nindent 12 }}
           {{- with $backup.envSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}

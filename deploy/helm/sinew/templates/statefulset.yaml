@@ -130,13 +130,7 @@ spec:
             - name: NODES
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: nodes}
-            - name: SINEW_JOIN_TOKEN
-              {{- with .Values.joinTokenSecret }}
-              valueFrom:
-                secretKeyRef: {name: {{ quote . }}, key: token}
-              {{- else }}
-              value: {{ .Release.Namespace }}/{{ $name }}
-              {{- end }}
+            {{- include "sinew.joinTokenEnv" . | nindent 12 }}
             {{- if .Values.zones.enabled }}
             - name: SINEW_ZONE
               valueFrom:
