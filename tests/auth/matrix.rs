@@ -115,7 +115,7 @@ const OPEN: &str = "yyyyyy";
 
 /// What etcd 3.5.1 does otherwise. It lets in more, as later releases do not; only the state of users is open to all
 /// since then. The last two calls it does not have.
-const LAXER: [(&str, &str); 55] = [
+const LAXER: [(&str, &str); 56] = [
     ("etcdserverpb.KV/Compact", "ybyyyy"),
     ("etcdserverpb.Watch/Watch", "dddydy"),
     ("etcdserverpb.Lease/LeaseGrant", "ybyyyy"),
@@ -151,6 +151,7 @@ const LAXER: [(&str, &str); 55] = [
     ("sinew.v1.Replication/Report", "uuuuuu"),
     ("sinew.v1.Replication/Forget", "uuuuuu"),
     ("sinew.v1.Replication/Fence", "uuuuuu"),
+    ("sinew.v1.Replication/Readers", "uuuuuu"),
     ("sinew.v1.Nodes/Advise", "uuuuuu"),
     ("sinew.v1.Nodes/Availability", "uuuuuu"),
     ("sinew.v1.Nodes/Configure", "uuuuuu"),
@@ -281,6 +282,7 @@ fn of_members() -> Vec<Row> {
         row("sinew.v1.Replication/Report", sinew::ReportProgressRequest::default(), ROOT),
         row("sinew.v1.Replication/Forget", sinew::ForgetBackupRequest::default(), ROOT),
         row("sinew.v1.Replication/Fence", sinew::FenceRequest::default(), ROOT),
+        row("sinew.v1.Replication/Readers", sinew::ReadersRequest { key: "k".into(), ..Default::default() }, READ),
         row("sinew.v1.Nodes/Advise", sinew::AdviseRequest {}, ROOT),
         row("sinew.v1.Nodes/Availability", sinew::AvailabilityRequest {}, USER),
         row("sinew.v1.Nodes/Configure", sinew::ConfigureNodesRequest::default(), ROOT),

@@ -39,7 +39,7 @@ const READS: [(&str, &[&str]); 17] = [
     ("Nodes", &["List", "Availability", "Advise"]),
     ("Partitions", &["List", "Locate", "Transactions"]),
     ("Queues", &["Open", "Backlog", "GetTask", "ListFailed"]),
-    ("Replication", &["Status"]),
+    ("Replication", &["Status", "Readers"]),
 ];
 
 /// A read of a key outside the edge's prefix, or else the method's default request.

@@ -230,6 +230,7 @@ methods! {
     ReplicationReport => { access: Root, effect: Write },
     ReplicationForget => { access: Root, effect: Write },
     ReplicationFence => { access: Root, effect: Write },
+    ReplicationReaders => { access: Request, effect: Read },
     // The response reveals key counts.
     PartitionsList => { access: Root, effect: Read },
     PartitionsLocate => { access: User, effect: Read },

@@ -1,4 +1,5 @@
 //! The `sinew.v1.Replication` service: the history ID, the progress of backups and of a standby, and the fence.
+//! `readers` serves the method for edges.
 
 use std::sync::Arc;
 
@@ -8,11 +9,14 @@ use member::request::{Authorizer, ReplicationEditor, RequestPath, replication_st
 use member::state::MemberState;
 use tonic::{Request, Response, Status};
 
+use super::readers::Readers;
+
 /// Serves `sinew.v1.Replication`.
 pub(crate) struct ReplicationService {
     state: Arc<MemberState>,
     authorizer: Arc<Authorizer>,
     editor: Arc<ReplicationEditor>,
+    readers: Readers,
 }
 
 impl ReplicationService {
@@ -21,6 +25,7 @@ impl ReplicationService {
             state: Arc::clone(&path.state),
             authorizer: Arc::clone(&path.authorizer),
             editor: Arc::clone(&path.replication_editor),
+            readers: Readers::new(path),
         }
     }
 }
@@ -45,6 +50,10 @@ impl pb::replication_server::Replication for ReplicationService {
         let missing = || Status::invalid_argument("sinew: the report has no progress");
         self.editor.report(&context, request.into_inner().progress.ok_or_else(missing)?).await?;
         Ok(Response::new(pb::ReportProgressResponse {}))
+    }
+
+    async fn readers(&self, request: Request<pb::ReadersRequest>) -> Result<Response<pb::ReadersResponse>, Status> {
+        Ok(Response::new(self.readers.report(request).await?))
     }
 
     async fn forget(

@@ -95,6 +95,7 @@ impl Method {
             Self::ReplicationReport => &Declaration { path: "/sinew.v1.Replication/Report", service: "sinew.v1.Replication", name: "Report", kind: Kind::Unary },
             Self::ReplicationForget => &Declaration { path: "/sinew.v1.Replication/Forget", service: "sinew.v1.Replication", name: "Forget", kind: Kind::Unary },
             Self::ReplicationFence => &Declaration { path: "/sinew.v1.Replication/Fence", service: "sinew.v1.Replication", name: "Fence", kind: Kind::Unary },
+            Self::ReplicationReaders => &Declaration { path: "/sinew.v1.Replication/Readers", service: "sinew.v1.Replication", name: "Readers", kind: Kind::Unary },
             Self::ElectionCampaign => &Declaration { path: "/v3electionpb.Election/Campaign", service: "v3electionpb.Election", name: "Campaign", kind: Kind::Unary },
             Self::ElectionProclaim => &Declaration { path: "/v3electionpb.Election/Proclaim", service: "v3electionpb.Election", name: "Proclaim", kind: Kind::Unary },
             Self::ElectionLeader => &Declaration { path: "/v3electionpb.Election/Leader", service: "v3electionpb.Election", name: "Leader", kind: Kind::Unary },
@@ -432,6 +433,10 @@ impl UnaryRequest for crate::sinew::v1::ForgetBackupRequest {
 impl UnaryRequest for crate::sinew::v1::FenceRequest {
     const PATH: &'static str = Method::ReplicationFence.declaration().path;
     type Response = crate::sinew::v1::FenceResponse;
+}
+impl UnaryRequest for crate::sinew::v1::ReadersRequest {
+    const PATH: &'static str = Method::ReplicationReaders.declaration().path;
+    type Response = crate::sinew::v1::ReadersResponse;
 }
 impl UnaryRequest for crate::v3electionpb::CampaignRequest {
     const PATH: &'static str = Method::ElectionCampaign.declaration().path;

@@ -148,6 +148,7 @@ pub mod commits_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -300,6 +301,7 @@ pub mod commits_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with CommitsServer.
@@ -625,6 +627,7 @@ pub mod events_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -742,6 +745,7 @@ pub mod events_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with EventsServer.
@@ -1032,6 +1036,7 @@ pub mod import_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -1255,6 +1260,7 @@ pub mod import_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ImportServer.
@@ -1873,6 +1879,7 @@ pub mod insight_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -2005,6 +2012,7 @@ pub mod insight_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with InsightServer.
@@ -2641,6 +2649,7 @@ pub mod jobs_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -2880,6 +2889,7 @@ pub mod jobs_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with JobsServer.
@@ -3484,6 +3494,7 @@ pub mod limits_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -3644,6 +3655,7 @@ pub mod limits_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LimitsServer.
@@ -4687,6 +4699,7 @@ pub mod nodes_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -5008,6 +5021,7 @@ pub mod nodes_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with NodesServer.
@@ -5991,6 +6005,7 @@ pub mod partitions_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -6205,6 +6220,7 @@ pub mod partitions_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PartitionsServer.
@@ -6775,6 +6791,7 @@ pub mod queues_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
@@ -7007,6 +7024,7 @@ pub mod queues_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with QueuesServer.
@@ -7545,6 +7563,72 @@ pub struct FenceResponse {
     #[prost(uint64, tag = "2")]
     pub fence_number: u64,
 }
+/// Names a range, and the clients whose permissions for it are requested. At most 128 readers and tokens in all.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadersRequest {
+    /// The first key of the range.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The end of the range, as in `RangeRequest`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    /// Users that are already identified.
+    #[prost(message, repeated, tag = "3")]
+    pub readers: ::prost::alloc::vec::Vec<Reader>,
+    /// Tokens to verify, as their clients sent them. Verifying a token counts as a use of it.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub tokens: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// What the clients may read. Only `auth_enabled` is set while authentication is disabled.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadersResponse {
+    /// Whether authentication is enabled.
+    #[prost(bool, tag = "1")]
+    pub auth_enabled: bool,
+    /// It changes whenever users or roles do.
+    #[prost(uint64, tag = "2")]
+    pub auth_revision: u64,
+    /// Whether the responding member identifies a client by the common name of its certificate.
+    #[prost(bool, tag = "3")]
+    pub certificates_name_users: bool,
+    /// One for each reader of the request, in the same order.
+    #[prost(message, repeated, tag = "4")]
+    pub readers: ::prost::alloc::vec::Vec<ReaderAccess>,
+    /// One for each token of the request, in the same order.
+    #[prost(message, repeated, tag = "5")]
+    pub tokens: ::prost::alloc::vec::Vec<ReaderAccess>,
+}
+/// An identified client.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reader {
+    /// The name of the user.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// For the holder of a token, the auth revision at which its user's password was set: it may read nothing once the
+    /// user has another password. 0 for the holder of a certificate.
+    #[prost(uint64, tag = "2")]
+    pub password_revision: u64,
+}
+/// What one client may read.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReaderAccess {
+    /// The client; absent for an invalid token.
+    #[prost(message, optional, tag = "1")]
+    pub reader: ::core::option::Option<Reader>,
+    /// The parts of the requested range that it may read, in ascending order. None if the user does not exist.
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<ReadableRange>,
+}
+/// A range of keys that may be read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadableRange {
+    /// The first key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The first key after the range, or a single zero byte if there is none.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+}
 /// Generated client implementations.
 pub mod replication_client {
     #![allow(
@@ -7553,11 +7637,12 @@ pub mod replication_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Tracks the copies of a cluster that `sinew backup run` and `sinew migrate` maintain. No call uses a revision, and
-    /// each can be repeated after an unknown outcome. Snapshots contain none of this state.
+    /// Supports the copies of a cluster that `sinew backup run`, `sinew migrate` and `sinew edge` maintain. No call uses a
+    /// revision, and each can be repeated after an unknown outcome. Snapshots contain neither progress nor the fence.
     #[derive(Debug, Clone)]
     pub struct ReplicationClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7736,6 +7821,32 @@ pub mod replication_client {
                 .insert(GrpcMethod::new("sinew.v1.Replication", "Fence"));
             self.inner.unary(req, path, codec).await
         }
+        /// Reports which parts of a range the clients of an edge may read. It is linearizable, and requires the permission to
+        /// read the whole range.
+        pub async fn readers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/sinew.v1.Replication/Readers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("sinew.v1.Replication", "Readers"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -7746,6 +7857,7 @@ pub mod replication_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ReplicationServer.
@@ -7781,9 +7893,15 @@ pub mod replication_server {
             &self,
             request: tonic::Request<super::FenceRequest>,
         ) -> std::result::Result<tonic::Response<super::FenceResponse>, tonic::Status>;
+        /// Reports which parts of a range the clients of an edge may read. It is linearizable, and requires the permission to
+        /// read the whole range.
+        async fn readers(
+            &self,
+            request: tonic::Request<super::ReadersRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadersResponse>, tonic::Status>;
     }
-    /// Tracks the copies of a cluster that `sinew backup run` and `sinew migrate` maintain. No call uses a revision, and
-    /// each can be repeated after an unknown outcome. Snapshots contain none of this state.
+    /// Supports the copies of a cluster that `sinew backup run`, `sinew migrate` and `sinew edge` maintain. No call uses a
+    /// revision, and each can be repeated after an unknown outcome. Snapshots contain neither progress nor the fence.
     #[derive(Debug)]
     pub struct ReplicationServer<T> {
         inner: Arc<T>,
@@ -8023,6 +8141,51 @@ pub mod replication_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FenceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/sinew.v1.Replication/Readers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadersSvc<T: Replication>(pub Arc<T>);
+                    impl<
+                        T: Replication,
+                    > tonic::server::UnaryService<super::ReadersRequest>
+                    for ReadersSvc<T> {
+                        type Response = super::ReadersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Replication>::readers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadersSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
