@@ -92,6 +92,7 @@ fn a_certificate_admits_to_the_copy_and_is_never_lent() {
         cluster.restart(0);
         let upstream = cluster.nodes[0].endpoint();
         certificates.issue("root", 1);
+        certificates.issue("alice", 1);
         let direct = eventually("a connection", || certificates.client_as("root", &upstream)).await;
         eventually("a write", || async { direct.put("k", "public").await.map_err(|status| status.to_string()) }).await;
         let mut admin = Admin::new(direct.channel());
@@ -127,12 +128,15 @@ fn a_certificate_admits_to_the_copy_and_is_never_lent() {
 
         admin.enable().await;
         put(&direct, "k", "secret").await;
-        let (plain, certified) = (edge.client(), certificates.client_as("client", &secure).await.expect("connected"));
+        let (plain, certified) = (edge.client(), certificates.client_as("alice", &secure).await.expect("connected"));
         assert_eq!(read(&certified, "strong", "k").await.expect("a certificate").value, "secret");
         assert_eq!(metric(edge.port, AUTHENTICATION).await, Ok(1.0));
         assert_eq!(read(&plain, "eventual", "k").await.expect_err("no certificate").message(), NO_USER);
         for client in [&plain, &certified] {
-            assert_eq!(client.put("k", "x").await.expect_err("neither certificate is a user").message(), NO_USER);
+            assert_eq!(
+                client.put("k", "x").await.expect_err("no certificate identifies a forwarded request").message(),
+                NO_USER
+            );
         }
         says(ctl(&edge.endpoint(), "alice:alice", &["put", "k", "hers"]), true, "OK");
     });

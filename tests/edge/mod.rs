@@ -3,4 +3,5 @@
 mod authentication;
 mod histories;
 mod lost_calls;
+mod permissions;
 mod serving;

@@ -18,8 +18,10 @@ pub struct EdgeConfig {
     pub following: connect::Settings,
     /// The same upstreams in the same order, without that identity.
     pub forwarding: Vec<Target>,
-    /// Whether clients without a certificate may read the copy while the cluster has authentication enabled.
+    /// Whether every client may read the whole copy while the cluster has authentication enabled.
     pub allows_unauthenticated_reads: bool,
+    /// Whether a certificate identifies a user even if it does not at the upstream.
+    pub certificates_name_users: bool,
     /// Addresses to bind for clients.
     pub listen_client: Vec<Listen>,
     /// If there are any, they replace the client URLs in member lists.

@@ -11,8 +11,11 @@ use serde::{Deserialize, Serialize};
 use storage::disk::{SyncMode, create_directories, io_fault, read_file, replace_file};
 use storage::{DataDir, Disk as _, OsDisk, is_unrelated};
 
+use crate::saved_permissions::SavedPermissions;
+
 const FILE: &str = "EDGE";
 const FILE_BYTES_MAX: usize = 1024 * 1024;
+const PERMISSIONS_FILE: &str = "PERMISSIONS";
 const FORMAT: u32 = 1;
 /// What precedes the number in the name of a copy's directory.
 const COPY: &str = "copy-";
@@ -20,7 +23,7 @@ const COPY: &str = "copy-";
 const BEFORE_CREATION: [&str; 3] = ["LOCK", "EDGE.tmp", "fixtures"];
 
 /// The contents of `EDGE`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct Record {
     format: u32,
     /// With other bytes than printable ASCII escaped.
@@ -30,6 +33,9 @@ struct Record {
     /// The history ID of the copy. Release 0.4 ignores and removes it, so it never describes a copy of that release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<u64>,
+    /// Whether `PERMISSIONS` is as recent as the copy. Release 0.6 updates only the copy, and removes this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    permissions: bool,
 }
 
 /// Identifies a copy.
@@ -62,9 +68,7 @@ impl Directory {
         let prefix = prefix.escape_ascii().to_string();
         let record = match disk.exists(FILE)? {
             true => read(&disk)?,
-            false => {
-                Record { format: FORMAT, prefix: prefix.clone(), authentication: false, copy: None, history: None }
-            }
+            false => Record { format: FORMAT, prefix: prefix.clone(), ..Record::default() },
         };
         if record.prefix != prefix {
             return Err(Fault::Refused(format!(
@@ -86,9 +90,30 @@ impl Directory {
         self.record.authentication
     }
 
-    /// Durably records whether the cluster has authentication enabled.
+    /// Durably records whether the cluster has authentication enabled, and discards the saved permissions.
     pub(crate) fn set_auth(&mut self, authentication: bool) -> Result<(), Fault> {
-        self.store(Record { authentication, ..self.record.clone() })
+        self.store(Record { authentication, permissions: false, ..self.record.clone() })
+    }
+
+    /// The permissions that were last saved.
+    pub(crate) fn permissions(&self) -> Result<SavedPermissions, Fault> {
+        if !self.record.permissions {
+            return Ok(SavedPermissions::default());
+        }
+        // The number of users is bounded, but not the number of ranges that an administrator grants to one.
+        let contents = read_file(&self.disk, PERMISSIONS_FILE, usize::MAX)?;
+        serde_json::from_slice(&contents)
+            .map_err(|error| Fault::corrupt(self.disk.describe(PERMISSIONS_FILE), error.to_string()))
+    }
+
+    /// Durably replaces the saved permissions.
+    pub(crate) fn set_permissions(&mut self, permissions: &SavedPermissions) -> Result<(), Fault> {
+        let text = serde_json::to_string(permissions).expect("the keys of its map are strings");
+        replace_file(&self.disk, "", PERMISSIONS_FILE, format!("{text}\n").as_bytes())?;
+        if self.record.permissions {
+            return Ok(());
+        }
+        self.store(Record { permissions: true, ..self.record.clone() })
     }
 
     /// The current copy.
@@ -190,5 +215,18 @@ mod tests {
         directory.set_history(HistoryId::new(9)).expect("stored");
         let golden = golden.replace("}}", r#"},"history":9}"#);
         assert_eq!(std::fs::read_to_string(folder.path().join(FILE)).expect("read").trim_end(), golden);
+    }
+
+    #[test]
+    fn saved_permissions_count_only_while_the_record_names_them() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let open = || Directory::open(folder.path(), b"").expect("opened");
+        let saved = serde_json::from_str(r#"{"certificates_name_users":true,"users":{}}"#).expect("JSON");
+        open().set_permissions(&saved).expect("stored");
+        let golden = r#"{"format":1,"prefix":"","authentication":false,"copy":null,"permissions":true}"#;
+        assert_eq!(std::fs::read_to_string(folder.path().join(FILE)).expect("read").trim_end(), golden);
+        assert_eq!(open().permissions().expect("read"), saved);
+        open().set_auth(true).expect("stored");
+        assert_eq!(open().permissions().expect("read"), SavedPermissions::default());
     }
 }

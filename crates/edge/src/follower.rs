@@ -5,7 +5,8 @@
 //! or a watch is opened, so the changes of one history are never applied to the copy of another.
 //!
 //! Invariant: authentication is recorded before any change that followed its enabling is applied, and the record is
-//! cleared only after an anonymous watch has been accepted.
+//! cleared only after an anonymous watch has been accepted. The permissions of clients are looked up after the revision
+//! of a new copy has been chosen, and before that copy is served.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,13 +27,13 @@ use tracing::{info, warn};
 
 use crate::copy::{LocalCopy, Store};
 use crate::directory::Directory;
+use crate::interruption::{COMPACTED, Interruption};
 use crate::link::{Confirmation, Link, STALL_TIMEOUT, is_auth_refusal, within};
+use crate::lookups::{self, Scope};
 use crate::standing::LinkState;
 use crate::state::EdgeState;
-use crate::tail::{COMPACTED, Interruption, Tail, put, unix_ms_of};
+use crate::tail::{Tail, put, unix_ms_of};
 
-/// While authentication is enabled, the edge checks this often whether it still is.
-const AUTH_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The initial and the maximum backoff between two links.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -141,7 +142,11 @@ impl Follower {
             link.identify().await?;
         }
         let history = link.history().await?;
-        let confirmation = link.confirm().await?;
+        let confirmation = link.confirm(edge.begin_confirmation()).await?;
+        if has_auth {
+            let report = lookups::run_round(edge, &link, Scope::All).await?;
+            lookups::record(edge, &mut self.directory, report)?;
+        }
         if let (Some(copy), None) = (edge.copy(), &self.outdated) {
             self.outdated = divergence(edge, &link, &copy, confirmation, history).await?.map(str::to_owned);
         }
@@ -158,10 +163,7 @@ impl Follower {
         self.following_since = Some(clock::now());
         self.warnings.fill(String::new());
         info!(upstream, revision = %copy.store.state().revision, "following");
-        tokio::select! {
-            ended = Tail::new(edge, &copy, feed).run(&link, confirmation) => ended,
-            ended = wait_until_auth_disabled(&link), if has_auth => ended,
-        }
+        Tail::new(edge, &copy, &mut self.directory, feed).run(&link, confirmation).await
     }
 
     /// Lists the prefix into a new copy, and replaces the current one.
@@ -195,6 +197,7 @@ impl Follower {
             (status.copy, status.history, status.raft_term) = (Some(Arc::clone(&copy)), history, at.raft_term);
             (status.standing.cursor, status.standing.confirmed) = (Some(at.revision), Some(at.sent));
             status.standing.link = LinkState::Connecting;
+            status.permissions.clear_tokens();
         });
         if let Some(old) = old {
             old.store.set_kept(false);
@@ -219,10 +222,13 @@ impl Follower {
         if self.directory.has_auth() == has_auth {
             return Ok(());
         }
-        self.edge.status.send_modify(|status| status.standing.has_auth = has_auth);
+        self.edge.status.send_modify(|status| {
+            status.standing.has_auth = has_auth;
+            status.permissions.clear();
+        });
         self.edge.copy().inspect(|copy| copy.publisher.wake_all());
         match (has_auth, self.edge.config.allows_unauthenticated_reads) {
-            (true, false) => info!("authentication is enabled: only clients with a certificate read the copy"),
+            (true, false) => info!("authentication is enabled: clients read only the keys that their users may read"),
             (true, true) => {
                 warn!("authentication is enabled, but --allow-unauthenticated-reads lets every client read")
             }
@@ -356,15 +362,6 @@ async fn fill(
         return Err(Status::internal("the list of keys is incomplete").into());
     }
     Ok(())
-}
-
-async fn wait_until_auth_disabled(link: &Link<'_>) -> Result<Infallible, Interruption> {
-    loop {
-        sleep(AUTH_POLL_INTERVAL).await;
-        if !link.has_auth().await? {
-            return Err(Interruption::AuthDisabled);
-        }
-    }
 }
 
 #[cfg(test)]

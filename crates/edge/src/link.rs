@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::kv_client::KvClient;
-use api::sinew::v1::ReplicationStatusRequest;
+use api::sinew::v1::{ReadersRequest, ReadersResponse, ReplicationStatusRequest};
 use base::{HistoryId, Instant, Revision};
 use connect::client::{UnaryRequest, unary};
 use connect::follow::{Follow, Position};
@@ -68,9 +68,13 @@ impl<'a> Link<'a> {
         self.in_time(self.session.authenticate()).await
     }
 
-    /// Reads the current revision of the cluster.
-    pub(crate) async fn confirm(&self) -> Result<Confirmation, Status> {
-        let sent = self.edge.begin_confirmation();
+    /// Looks up the permissions of clients, by a linearizable read.
+    pub(crate) async fn readers(&self, request: ReadersRequest) -> Result<ReadersResponse, Status> {
+        self.call(request).await.map(Response::into_inner)
+    }
+
+    /// Reads the current revision of the cluster, for the confirmation that has begun at `sent`.
+    pub(crate) async fn confirm(&self, sent: Instant) -> Result<Confirmation, Status> {
         let header = self.probe().await?.into_inner().header.filter(|header| header.revision > 0);
         let header = header.ok_or_else(|| Status::internal("the response has no revision"))?;
         let (revision, cluster, raft_term) = (Revision(header.revision), header.cluster_id, header.raft_term);

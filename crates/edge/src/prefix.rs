@@ -24,6 +24,12 @@ impl Prefix {
         (if self.bytes.is_empty() { ZERO } else { self.bytes.clone() }, self.end.clone().unwrap_or(ZERO))
     }
 
+    /// Exactly these keys.
+    pub(crate) fn span(&self) -> Span {
+        let (key, range_end) = self.range();
+        Span::new(&key, &range_end)
+    }
+
     /// Whether no key of `span` is outside the prefix.
     pub(crate) fn covers(&self, span: &Span) -> bool {
         match span {
@@ -69,8 +75,7 @@ mod tests {
     fn its_own_range_is_covered() {
         for bytes in [&b""[..], b"\0", b"a/", b"a\xff", b"\xff\xff"] {
             let prefix = Prefix::new(bytes.into());
-            let (key, range_end) = prefix.range();
-            assert!(prefix.covers(&Span::new(&key, &range_end)), "{prefix:?}");
+            assert!(prefix.covers(&prefix.span()), "{prefix:?}");
         }
     }
 }

@@ -40,6 +40,8 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
 
+use crate::admission::Sender;
+use crate::chained_lookups;
 use crate::endpoints::EdgeEndpoints;
 use crate::forwarder::{self, Forwarder};
 use crate::metadata::{self, VIA};
@@ -81,6 +83,10 @@ struct Single {
 impl Single {
     fn caller(&self) -> Caller {
         metadata::caller(&self.head.headers, &self.head.extensions)
+    }
+
+    fn sender(&self) -> Sender {
+        Sender::of(&self.head.headers, &self.head.extensions)
     }
 
     fn with_metadata<T>(&mut self, read: impl FnOnce(&MetadataMap) -> T) -> T {
@@ -209,9 +215,25 @@ impl EdgeService {
                 self.member_list(self.receive(request).await?).await
             }
             Some(Method::AuthStatus) if is_follower => self.auth_status(self.receive(request).await?).await,
-            Some(Method::AuthEnable) => {
+            Some(Method::ReplicationReaders) => {
+                let call = self.receive(request).await?;
+                match chained_lookups::serve(&self.edge, call.sender(), &call.decode()?).await? {
+                    Some(response) => call.respond(tonic::Response::new(response)).await,
+                    None => self.forward(call, Effect::Read).await,
+                }
+            }
+            // Granting a permission replaces one for the same range.
+            Some(
+                Method::AuthEnable
+                | Method::AuthUserDelete
+                | Method::AuthUserChangePassword
+                | Method::AuthUserRevokeRole
+                | Method::AuthRoleDelete
+                | Method::AuthRoleGrantPermission
+                | Method::AuthRoleRevokePermission,
+            ) => {
                 let response = self.forward(self.receive(request).await?, Effect::Write).await;
-                // The upstream refuses the confirmation, so the copy is closed before the client continues.
+                // A confirmation reveals the change, so it applies to the copy before the client continues.
                 self.catch_up(Consistency::Strong).await;
                 response
             }
@@ -250,7 +272,7 @@ impl EdgeService {
 
     async fn range(&self, mut call: Single) -> Outcome {
         let (level, request) = (call.level()?, convert::range_request(call.decode()?));
-        match reads::range(&self.edge, call.caller(), level, request).await? {
+        match reads::range(&self.edge, &call.sender(), level, request).await? {
             Some(response) => call.respond(response).await,
             None => Box::pin(self.forward(call, Effect::Read)).await,
         }
@@ -258,7 +280,7 @@ impl EdgeService {
 
     async fn range_stream(&self, mut call: Single) -> Outcome {
         let (level, request) = (call.level()?, convert::range_request(call.decode()?));
-        let Some(response) = reads::range_stream(&self.edge, call.caller(), level, request).await? else {
+        let Some(response) = reads::range_stream(&self.edge, &call.sender(), level, request).await? else {
             return self.forward(call, Effect::Read).await;
         };
         Ok(streaming::respond(response).map(ResponseBody::from))
@@ -272,7 +294,7 @@ impl EdgeService {
         // A fence is never checked against a copy.
         if call.with_metadata(Fences::read)?.is_empty() {
             let level = call.level()?;
-            if let Some(response) = reads::txn(&self.edge, call.caller(), level, txn).await? {
+            if let Some(response) = reads::txn(&self.edge, &call.sender(), level, txn).await? {
                 return call.respond(response).await;
             }
         }
@@ -307,10 +329,10 @@ impl EdgeService {
 
     async fn watch(&self, connection: ConnectionId, request: Incoming) -> Outcome {
         let (Parts { mut headers, extensions, .. }, body) = request.into_parts();
-        let caller = metadata::caller(&headers, &extensions);
+        let sender = Sender::of(&headers, &extensions);
         let encoding = gzip::is_used(&headers)?.then_some(CompressionEncoding::Gzip);
         gzip::unmark(&mut headers);
-        if caller.needs_leader || self.edge.copy().is_none() {
+        if sender.caller.needs_leader || self.edge.copy().is_none() {
             // An edge that has just started is given time for its first link. Each watch checks the result.
             self.edge.leadership.begins(ELECTION_TIMEOUT).await;
         }
@@ -321,7 +343,7 @@ impl EdgeService {
             thread: self.thread,
             connection,
             requester: Requester::current(),
-            caller,
+            sender,
             headers,
         };
         let open = |requests| Ok(WatchStream::new(origin, requests));

@@ -81,12 +81,19 @@ pub(crate) struct Standing {
     pub(crate) has_auth: bool,
     /// The operator's waiver.
     pub(crate) allows_unauthenticated_reads: bool,
+    /// Whether the edge has `--client-cert-auth`.
+    pub(crate) certificates_name_users: bool,
 }
 
 impl Standing {
-    /// Whether the caller may read the copy, which knows no users.
+    /// Whether the copy serves callers with such credentials at all. `admission` decides which keys one may read.
     pub(crate) const fn admits(&self, caller: Caller) -> bool {
-        !self.has_auth || !caller.is_proxied && (caller.has_certificate || self.allows_unauthenticated_reads)
+        !self.has_auth || self.is_waived(caller) || caller.has_token || caller.has_certificate && !caller.is_proxied
+    }
+
+    /// Whether the operator lets the caller read the whole copy.
+    pub(crate) const fn is_waived(&self, caller: Caller) -> bool {
+        self.allows_unauthenticated_reads && !caller.is_proxied
     }
 
     /// Whether history that the copy lacks is requested upstream for an admitted caller, or reported as compacted. The
@@ -227,13 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn authentication_needs_a_certificate_or_the_waiver_and_neither_covers_proxied_requests() {
+    fn authentication_needs_credentials_or_the_waiver_and_only_a_token_covers_proxied_requests() {
         let open = standing(LinkState::Following);
         let closed = Standing { has_auth: true, ..open };
         let waived = Standing { allows_unauthenticated_reads: true, ..closed };
         let callers = [Caller::default(), Caller::EDGE, Caller { is_proxied: true, ..Caller::EDGE }];
         let admitted = |standing: Standing| callers.map(|caller| standing.admits(caller));
         assert_eq!([open, closed, waived].map(admitted), [[true; 3], [false, true, false], [true, true, false]]);
+        assert!(closed.admits(Caller { has_token: true, is_proxied: true, ..Caller::default() }));
         assert_eq!(plan(&closed, "eventual", 999), Plan::Forward);
     }
 

@@ -158,6 +158,7 @@ fn open(config: &EdgeConfig, threads: usize) -> Result<(Directory, Status), Faul
     let mut standing = Standing {
         has_auth: directory.has_auth(),
         allows_unauthenticated_reads: config.allows_unauthenticated_reads,
+        certificates_name_users: config.certificates_name_users,
         ..Standing::default()
     };
     let mut copy = None;
@@ -167,7 +168,8 @@ fn open(config: &EdgeConfig, threads: usize) -> Result<(Directory, Status), Faul
         copy = Some(LocalCopy::new(store, name.cluster, threads, config.watch_progress_interval));
     }
     let history = directory.history();
-    Ok((directory, Status { standing, copy, history, ..Status::default() }))
+    let permissions = directory.permissions()?.restore();
+    Ok((directory, Status { standing, copy, permissions, history, ..Status::default() }))
 }
 
 /// Adds what to do about damaged files, which differs from a member.

@@ -16,6 +16,8 @@ use tokio::sync::{Notify, watch};
 
 use crate::config::EdgeConfig;
 use crate::copy::LocalCopy;
+use crate::lookup_queue::Lookups;
+use crate::permissions::Permissions;
 use crate::prefix::Prefix;
 use crate::standing::Standing;
 
@@ -24,6 +26,8 @@ use crate::standing::Standing;
 pub(crate) struct Status {
     pub(crate) standing: Standing,
     pub(crate) copy: Option<Arc<LocalCopy>>,
+    /// Empty while authentication is disabled.
+    pub(crate) permissions: Permissions,
     /// The history of the copy, if its upstream has reported one.
     pub(crate) history: Option<HistoryId>,
     /// The upstream's, at the last confirmation.
@@ -58,6 +62,7 @@ pub(crate) struct EdgeState {
     /// When the last confirmation began.
     confirming_since: AtomicU64,
     pub(crate) confirmation_wanted: Notify,
+    pub(crate) lookups: Lookups,
 }
 
 impl EdgeState {
@@ -82,6 +87,7 @@ impl EdgeState {
             loads: Counter::default(),
             confirming_since: AtomicU64::new(0),
             confirmation_wanted: Notify::new(),
+            lookups: Lookups::default(),
         })
     }
 

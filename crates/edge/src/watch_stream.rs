@@ -1,8 +1,8 @@
 //! One client's watch stream at an edge. Watches that the copy can serve go to its hub, and all others to one upstream
 //! stream with the client's metadata. [`WatchTable`] merges the responses.
 //!
-//! Invariant: the stream makes progress only when its client can receive. The caller is admitted again after each
-//! response is taken from the hub, so it receives no change that followed the enabling of authentication.
+//! Invariant: the stream makes progress only when its client can receive. [`WatchAdmission`] checks the permissions
+//! of its local watches before each response is taken from the hub.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -38,10 +38,11 @@ use tonic::Status;
 use tonic::body::Body;
 use watch_hub::{NO_WATCH, Next, PageRead, Refused, Response, ResponseKind, StreamId, WatcherId};
 
+use crate::admission::{self, Sender};
 use crate::copy::LocalCopy;
 use crate::forwarder::{self, Forwarder};
-use crate::standing::Caller;
 use crate::state::EdgeState;
+use crate::watch_admission::{Admitted, WatchAdmission};
 use crate::watch_table::{Side, WatchTable};
 
 /// The path of the method.
@@ -65,7 +66,7 @@ pub(crate) struct Origin {
     pub(crate) thread: usize,
     pub(crate) connection: ConnectionId,
     pub(crate) requester: Requester,
-    pub(crate) caller: Caller,
+    pub(crate) sender: Sender,
     /// The client's metadata.
     pub(crate) headers: HeaderMap,
 }
@@ -78,6 +79,7 @@ pub(crate) struct WatchStream {
     input: InputReadiness,
     /// A request that must wait for the responses to earlier ones.
     held: Option<RequestUnion>,
+    admission: WatchAdmission,
     table: WatchTable,
     local: Option<Local>,
     upstream: Option<Upstream>,
@@ -118,6 +120,7 @@ impl WatchStream {
             requests: Some(requests),
             input: InputReadiness::new(),
             held: None,
+            admission: WatchAdmission::default(),
             table: WatchTable::default(),
             local: None,
             upstream: None,
@@ -164,7 +167,9 @@ impl WatchStream {
         let Some(request) = self.held.take() else { return Ok(true) };
         let has_capacity =
             self.upstream.as_mut().is_none_or(|upstream| upstream.requests.poll_reserve(task).is_ready());
-        if !has_capacity || !self.try_handle(&request, task)? {
+        if has_capacity && self.try_handle(&request, task)? {
+            self.admission.finish();
+        } else {
             self.held = Some(request);
         }
         Ok(self.held.is_none())
@@ -199,7 +204,16 @@ impl WatchStream {
     }
 
     fn try_create(&mut self, create: &pb::WatchCreateRequest, task: &mut Context<'_>) -> Result<bool, Status> {
-        let local = self.copy_for(create)?;
+        let local = match self.poll_admit(create, task)? {
+            Poll::Ready(Admitted::Local) => self.copy_for(create)?,
+            Poll::Ready(Admitted::Forwarded) => None,
+            Poll::Ready(Admitted::Denied) if self.table.is_settled() => {
+                let refusal = convert::watch_refused(Some(self.header()), &admission::denied());
+                self.table.ready.push_back(refusal);
+                return Ok(true);
+            }
+            Poll::Ready(Admitted::Denied) | Poll::Pending => return Ok(false),
+        };
         let side = if local.is_some() { Side::Local } else { Side::Upstream };
         if !self.table.may_add(side) {
             return Ok(false);
@@ -235,12 +249,19 @@ impl WatchStream {
         Ok(true)
     }
 
-    /// The copy that serves a watch, and its compaction floor; `None` if it must be forwarded.
-    fn copy_for(&self, create: &pb::WatchCreateRequest) -> Result<Option<(Arc<LocalCopy>, Revision)>, Error> {
-        let Origin { edge, caller, .. } = &self.origin;
-        if !edge.prefix.covers(&Span::new(&create.key, &create.range_end)) || !edge.standing().admits(*caller) {
-            return Ok(None);
+    /// Polls for the verdict on the keys of a watch.
+    fn poll_admit(&mut self, create: &pb::WatchCreateRequest, task: &mut Context<'_>) -> Poll<Result<Admitted, Error>> {
+        let Origin { edge, sender, .. } = &self.origin;
+        let span = Span::new(&create.key, &create.range_end);
+        if !edge.prefix.covers(&span) {
+            return Poll::Ready(Ok(Admitted::Forwarded));
         }
+        self.admission.poll_admit(edge, sender, span, task)
+    }
+
+    /// The copy that serves an admitted watch, and its compaction floor; `None` if it must be forwarded.
+    fn copy_for(&self, create: &pb::WatchCreateRequest) -> Result<Option<(Arc<LocalCopy>, Revision)>, Error> {
+        let Origin { edge, sender: Sender { caller, .. }, .. } = &self.origin;
         // Forwarding instead of these errors would burden the cluster for as long as the watch lasts.
         let copy = edge.copy().ok_or_else(|| Error::unavailable("sinew: the edge has not loaded its copy yet"))?;
         if caller.needs_leader && !edge.leadership.is_known() {
@@ -261,16 +282,16 @@ impl WatchStream {
             local.page_permit = permit;
             local.hub.page(local.stream, watcher, page);
         }
-        let (next, edge) = (local.hub.next(local.stream, task.waker()), &self.origin.edge);
+        let Origin { edge, sender, .. } = &self.origin;
+        let (next, header) = {
+            let status = edge.status.borrow();
+            self.admission.cancel_forbidden(&status, sender, &local.hub, local.stream)?;
+            (local.hub.next(local.stream, task.waker()), edge.header(&status))
+        };
         if !matches!(next, Ok(Next::Response(_))) {
             local.page_permit = None;
         }
-        let (is_admitted, header) = {
-            let status = edge.status.borrow();
-            (status.standing.admits(self.origin.caller), edge.header(&status))
-        };
         match next {
-            _ if !is_admitted => self.end_local(ResponseKind::Forbidden),
             Err(Stopping) => self.end_replaced()?,
             Ok(Next::Response(response)) => {
                 let may_split = matches!(response.kind, ResponseKind::Events { fragment: true, .. });
@@ -368,7 +389,8 @@ impl Local {
     fn open(origin: &Origin, copy: Arc<LocalCopy>) -> Result<Self, Error> {
         let hub = copy.hub(origin.thread);
         let stream = hub.open(origin.connection).ok_or_else(errors::too_many_watch_streams)?;
-        let cut_off = origin.caller.needs_leader.then(|| origin.edge.leadership.is_missed(ELECTION_TIMEOUT).boxed());
+        let cut_off =
+            origin.sender.caller.needs_leader.then(|| origin.edge.leadership.is_missed(ELECTION_TIMEOUT).boxed());
         Ok(Self { copy, hub, stream, requester: origin.requester.clone(), read: None, page_permit: None, cut_off })
     }
 

@@ -188,6 +188,7 @@ fn checked(flags: &EdgeFlags, socket_mode: u32, defaults: Settings) -> Result<Ed
         following,
         forwarding,
         allows_unauthenticated_reads: flags.allow_unauthenticated_reads,
+        certificates_name_users: flags.tls.client_cert_auth,
         listen_client,
         advertise_client_urls: advertised.iter().map(ToString::to_string).collect(),
         listen_client_http: http.listen_gateway,
