@@ -9,7 +9,9 @@ use tonic::Code;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::auth::Admin;
-use crate::support::client::{Client, compact, prefix_request, put, put_op, put_request, revision};
+use crate::support::client::{
+    Client, compact, get_request, prefix_request, put, put_op, put_request, revision, with_metadata,
+};
 use crate::support::cluster::Cluster;
 use crate::support::commands::{check, exits};
 use crate::support::metrics::metrics;
@@ -69,7 +71,8 @@ mod slow {
             let refused =
                 [old.client(1).put("k", "v").await.map(drop), old.client(1).keep_alive(lease).await.map(drop)];
             assert!(refused.iter().all(|it| it.as_ref().is_err_and(|status| status.message().contains("fenced"))));
-            let seen = revision(old.client(1).get("k").await.expect("a get").header.as_ref());
+            let probe = with_metadata(api::EXEMPT_METADATA, "true", get_request("k"));
+            let seen = revision(old.client(1).kv().range(probe).await.expect("a get").get_ref().header.as_ref());
             assert!(put(&new.client(0), "k", "v").await > seen);
             check(1, &format!("status {}", endpoints(&old)), "this cluster is fenced for a switch to cluster").await;
             assert_eq!(metrics(&old, 1).await.values("sinew_fenced", ""), [1.0]);

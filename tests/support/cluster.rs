@@ -152,7 +152,10 @@ impl Cluster {
         for at in self.running() {
             let client = self.client(at);
             let deadline = Instant::now() + TIMEOUT;
-            while let Err(status) = client.get("ready").await {
+            // After a switch, the refusal shows that the read has passed the quorum.
+            while let Err(status) = client.get("ready").await
+                && api::ErrorCode::of(&status) != Some(api::ErrorCode::Fenced)
+            {
                 if let Some(exit) = self.exited(at) {
                     panic!("node {at} stopped ({exit}) instead of becoming ready");
                 }

@@ -81,7 +81,7 @@ struct Destination {
 pub(crate) async fn run(arguments: &MirrorArgs, settings: Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let destination = Destination::new(arguments, &settings)?;
     let range = span(arguments.prefix.as_slice(), true, false)?;
-    let source = Store::new("the source", "--user", settings).with_probe_of(range.0.clone());
+    let source = Store::new("the source", "--user", settings).with_probe_of(range.0.clone()).without_exemption();
     let mut copying = std::pin::pin!(copy(&source, range, arguments.rev, &destination));
     loop {
         tokio::select! {

@@ -129,6 +129,12 @@ pub enum Denial {
     /// Not all of these fences hold.
     #[error("sinew: fence does not hold, nothing was done: {0}")]
     FenceLost(String),
+    /// The cluster is fenced, and the switch is committed.
+    #[error(
+        "sinew: this cluster is fenced, and its standby has taken over: use the endpoints of that cluster, or read the \
+         old data with a serializable read (--consistency s)"
+    )]
+    Superseded,
     /// The request is not supported.
     #[error("{0}")]
     Unsupported(Text),
@@ -262,6 +268,9 @@ impl Error {
         {
             status.metadata_mut().insert(ErrorCode::LIMIT_METADATA, name);
         }
+        if matches!(self, Self::Denied(Denial::Superseded)) {
+            status.metadata_mut().insert(ErrorCode::SUPERSEDED_METADATA, MetadataValue::from_static("true"));
+        }
         status
     }
 
@@ -271,6 +280,7 @@ impl Error {
             Self::Denied(Denial::ResponseTooLarge) => Some(ErrorCode::ResponseTooLarge),
             Self::Denied(Denial::DeleteTooLarge(_) | Denial::NoSpaceToDelete(_)) => Some(ErrorCode::DeleteTooLarge),
             Self::Denied(Denial::FenceLost(_)) => Some(ErrorCode::FenceLost),
+            Self::Denied(Denial::Superseded) => Some(ErrorCode::Fenced),
             Self::Denied(Denial::RateLimited(_)) => Some(ErrorCode::RateLimited),
             Self::Denied(Denial::QuotaExceeded(_)) => Some(ErrorCode::QuotaExceeded),
             Self::Denied(Denial::QueueFull(_)) => Some(ErrorCode::QueueFull),
@@ -290,7 +300,7 @@ impl Error {
                 Code::InvalidArgument
             }
             Self::Denied(Denial::Precondition(_) | Denial::FenceLost(_) | Denial::Learner) => Code::FailedPrecondition,
-            Self::Denied(Denial::QueuesUnsupported) => Code::FailedPrecondition,
+            Self::Denied(Denial::QueuesUnsupported | Denial::Superseded) => Code::FailedPrecondition,
             Self::Denied(Denial::QueueFull(_)) => Code::ResourceExhausted,
             Self::Denied(Denial::NotFound(_)) => Code::NotFound,
             Self::Denied(Denial::Exists(_)) => Code::AlreadyExists,

@@ -83,7 +83,7 @@ error_codes! {
     RateLimited = "rate-limited",
     /// The write exceeds the quota of a prefix, which `sinew-limit` names.
     QuotaExceeded = "quota-exceeded",
-    /// The cluster is fenced for a switch to its standby, and accepts no writes.
+    /// The cluster is fenced for a switch, and refuses writes. With `sinew-superseded`, it also refuses reads.
     Fenced = "fenced",
     /// The transaction adds a task to a queue that is at its capacity.
     QueueFull = "queue-full",
@@ -96,6 +96,8 @@ impl ErrorCode {
     pub const METADATA: &str = "sinew-error";
     /// The metadata key with the name of the limit that has refused a request.
     pub const LIMIT_METADATA: &str = "sinew-limit";
+    /// The metadata key that accompanies [`Self::Fenced`] once the switch is committed. Its value is `true`.
+    pub const SUPERSEDED_METADATA: &str = "sinew-superseded";
 
     /// The start of each text that a client needs to recognize from releases 0.1 to 0.3, which send no code. Their
     /// tools match these texts too, so servers must keep them. A new error never gets a row.

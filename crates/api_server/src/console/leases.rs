@@ -79,7 +79,7 @@ impl LeasePages {
     async fn lease(&self, context: &Context, lease: u64) -> Result<Option<(Value, Vec<Bytes>)>, Error> {
         let lease_id = LeaseId(lease.cast_signed());
         let (_, keys) = self.leases.attached(context, lease_id).await?;
-        let Some((keys, times)) = keys.zip(self.leases.time_to_live(lease_id).await?) else { return Ok(None) };
+        let Some((keys, times)) = keys.zip(self.leases.time_to_live(context, lease_id).await?) else { return Ok(None) };
         let described = json!({
             "id": id(lease),
             "granted_s": times.ttl_s,

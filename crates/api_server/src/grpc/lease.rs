@@ -123,7 +123,7 @@ impl pb::lease_server::Lease for LeaseService {
         if want_keys {
             self.authorizer.allow(&context, || vec![Need::User]).await?;
         }
-        let Some(times) = self.leases.time_to_live(LeaseId(id)).await? else {
+        let Some(times) = self.leases.time_to_live(&context, LeaseId(id)).await? else {
             return Ok(Response::new(unknown(self.state.current_header()?)));
         };
         let (header, keys) = if want_keys {

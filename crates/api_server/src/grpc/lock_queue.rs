@@ -72,7 +72,8 @@ impl QueueBackend {
     /// Whether the key that was created at this revision is deleted. The client's permission is checked by the query
     /// for its position, which follows.
     async fn is_gone(&self, key: &Bytes, created: Revision, wakeup: Wakeup) -> Result<bool, Error> {
-        if wakeup == Wakeup::Change && !self.state.key_waits.has_feed() {
+        // After a switch, the linearizable read fails, and so ends the wait.
+        if wakeup == Wakeup::Change && !self.state.key_waits.has_feed() && !self.state.access.state.is_superseded() {
             match self.state.stores.open(&self.state.stores.routing.get().map().partitions_of(key, b""), None) {
                 Err(StoreError::NotHere(_) | StoreError::Moved) => {}
                 view => match recipe::is_gone(&*view?, key, created) {

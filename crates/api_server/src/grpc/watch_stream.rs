@@ -257,6 +257,8 @@ impl WatchStream {
             // Checked after the page of history, which may contain changes that the client may not receive any more.
             self.check_access_again()?;
             let next = self.hub.next(self.stream, task.waker()).map_err(|Stopping| errors::stopped())?;
+            // Checked after the stream has registered for a wakeup, so that it cannot miss the commit of a switch.
+            self.service.authorizer.check_switch(&self.context)?;
             if !matches!(next, Next::Response(_)) {
                 self.page_permit = None;
             }

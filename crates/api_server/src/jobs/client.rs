@@ -157,10 +157,12 @@ impl Client {
     }
 
     /// Why the jobs of this cluster run on another one, if it is a standby or fenced.
-    pub(super) fn refusal(&self) -> Option<Reject> {
+    pub(super) fn refusal(&self) -> Option<Error> {
         let state = &self.backend.state;
-        let fenced = state.access.state.is_fenced().then_some(Reject::Fenced);
-        fenced.or(state.stores.is_importing().then_some(Reject::Importing))
+        if state.access.state.is_fenced() {
+            return Some(state.access.state.fence_error());
+        }
+        state.stores.is_importing().then(|| Reject::Importing.into())
     }
 
     /// See [`Space::usage`].

@@ -130,7 +130,7 @@ impl pb::jobs_server::Jobs for JobsService {
         self.clocks.current().await;
         // After a linearizable read, so that this member knows of a finished import.
         if let Some(refusal) = client.refusal() {
-            return Err(Error::from(refusal).into());
+            return Err(refusal.into());
         }
         let run_statuses = hello::run_statuses(&client, &jobs, &hello.held).await?;
         let pool = self.pool(&client, &jobs, fences)?;

@@ -396,7 +396,7 @@ impl WorkerPoolHost {
             self.dismiss(Status::permission_denied(format!("{error}: {}", self.permissions())));
         } else if let Some(refusal) = self.client().refusal() {
             // The idle workers of a queue would otherwise wait here for tasks that go to another cluster.
-            self.failure = Some(Error::from(refusal).into());
+            self.failure = Some(refusal.into());
         } else if self.client().leader().is_none() {
             self.failure = Some(Status::unavailable("this member has no leader: use another member"));
         }

@@ -90,8 +90,9 @@ pub fn lost_partition_remedy(placement: &ListNodesResponse) -> &'static str {
 /// What a fence for the cluster `standby` means, and what to do.
 pub fn fence_advice(standby: u64) -> String {
     format!(
-        "fenced for a switch to cluster {standby:x}; if that has taken over, stop this one, because its reads are \
-         stale; otherwise repeat `sinew migrate --finish --fence-source`, or give up the switch with `sinew migrate --unfence-source`"
+        "fenced for a switch to cluster {standby:x}; if that has taken over, this one serves only serializable \
+         reads, and can be stopped; otherwise repeat `sinew migrate --finish --fence-source`, or give up the switch \
+         with `sinew migrate --unfence-source`"
     )
 }
 

@@ -105,9 +105,9 @@ const CASES: &[Case] = &[
     (
         |it| replication(it).fenced_for = 0xd,
         "is fenced for a switch to cluster d",
-        "Trouble         this cluster is fenced for a switch to cluster d; if that has taken over, stop this one, \
-         because its reads are stale; otherwise repeat `sinew migrate --finish --fence-source`, or give up the switch \
-         with `sinew migrate --unfence-source`",
+        "Trouble         this cluster is fenced for a switch to cluster d; if that has taken over, this one serves \
+         only serializable reads, and can be stopped; otherwise repeat `sinew migrate --finish --fence-source`, or \
+         give up the switch with `sinew migrate --unfence-source`",
     ),
     (
         |it| replication(it).backups.push(copy("/a", "cannot prune\u{1b}", "")),

@@ -17,6 +17,7 @@ mod zones;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api::ErrorCode;
 use api::etcdserverpb::{Member, StatusResponse};
 use api::sinew::v1::partition_placement::Health;
 use api::sinew::v1::{
@@ -25,7 +26,7 @@ use api::sinew::v1::{
 };
 use base::HistoryId;
 use connect::assessment::{Assessment, Availability, Diagnosis, Observed, ZoneLoss};
-use connect::client::{AttemptError, Kind};
+use connect::client::{AttemptError, Kind, RECEIVE_BYTES_DEFAULT};
 use connect::server_error::ServerError;
 use connect::{Client, Failure, Settings, for_each};
 use tokio::time::Instant;
@@ -117,11 +118,12 @@ impl Report {
         let read = async {
             let started = Instant::now();
             let request = crate::store::probe();
-            match client.range(request).await {
+            match client.try_call(Kind::Read, request, RECEIVE_BYTES_DEFAULT).await {
                 Ok(_) => Ok(started.elapsed()),
-                // Permissions are checked through the quorum, so a denial also proves availability.
-                Err(failure) if failure.server_error() == Some(ServerError::PermissionDenied) => Ok(started.elapsed()),
-                Err(failure) => Err(failure.reason()),
+                // Permissions and the fence are checked through the quorum, so a refusal also proves availability.
+                Err(error) if error.server_error() == Some(ServerError::PermissionDenied) => Ok(started.elapsed()),
+                Err(error) if error.has_code(ErrorCode::Fenced) => Ok(started.elapsed()),
+                Err(error) => Err(error.to_string()),
             }
         };
         let (statuses, read, placement, import_cursor, advice, limits, replication) = tokio::join!(

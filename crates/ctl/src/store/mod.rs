@@ -124,6 +124,8 @@ pub(crate) struct Store {
     settings: Settings,
     /// The read that finds the revision.
     probe: RangeRequest,
+    /// Whether its requests claim the exemption from limits, and from the refusal of reads after a switch.
+    is_exempt: bool,
     cluster: Cell<Option<u64>>,
     links: Failover<Link>,
 }
@@ -141,12 +143,25 @@ impl Store {
     /// Connects lazily.
     pub(crate) fn new(name: &'static str, user_flag: &'static str, settings: Settings) -> Self {
         let links = Failover::new(settings.endpoints.len(), 0);
-        Self { name, user_flag: Some(user_flag), settings, probe: probe(), cluster: Cell::default(), links }
+        Self {
+            name,
+            user_flag: Some(user_flag),
+            settings,
+            probe: probe(),
+            is_exempt: true,
+            cluster: Cell::default(),
+            links,
+        }
     }
 
     /// For a user who may read only some keys, among them this one.
     pub(crate) fn with_probe_of(self, key: Bytes) -> Self {
         Self { probe: RangeRequest { key, count_only: true, ..RangeRequest::default() }, user_flag: None, ..self }
+    }
+
+    /// For a command that must not keep reading a cluster after a switch to its standby.
+    pub(crate) fn without_exemption(self) -> Self {
+        Self { is_exempt: false, ..self }
     }
 
     /// What messages call this cluster.
@@ -274,10 +289,11 @@ impl Store {
         let session = Client::new(&self.settings).open(endpoint).await;
         let unreachable =
             |reason| Error::Unavailable(format!("cannot connect to {} at {endpoint}: {reason}", self.name));
+        let session = session.map_err(unreachable)?;
         let link = Link {
             name: self.name,
             user_flag: self.user_flag,
-            session: session.map_err(unreachable)?.claiming_exemption(),
+            session: if self.is_exempt { session.claiming_exemption() } else { session },
             has_password: matches!(self.settings.identity, Identity::Password { .. }),
             timeout: self.settings.command_timeout,
         };

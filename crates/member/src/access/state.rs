@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base::Index;
-use mvcc::Auth;
+use mvcc::{Auth, Reject};
 use parking_lot::Mutex;
+
+use crate::errors::{Denial, Error};
 
 /// The current users and roles.
 #[derive(Debug, Default)]
@@ -17,6 +19,7 @@ pub struct AuthState {
     /// Kept outside the mutex, because every request reads it.
     is_enabled: AtomicBool,
     is_fenced: AtomicBool,
+    is_superseded: AtomicBool,
     generation: AtomicU64,
     applied: AtomicU64,
     auth: Mutex<Arc<Auth>>,
@@ -34,6 +37,13 @@ impl AuthState {
         self.is_enabled.store(auth.is_enabled(), Ordering::SeqCst);
         self.generation.fetch_add(1, Ordering::SeqCst);
         true
+    }
+
+    /// Publishes whether the switch is committed; returns whether it has just been. Unlike other changes, this is
+    /// published after the engine shows it, but before a read barrier includes it.
+    pub(crate) fn publish_switch(&self, is_committed: bool) -> bool {
+        let was_committed = self.is_superseded.swap(is_committed, Ordering::SeqCst);
+        is_committed && !was_committed
     }
 
     /// Records that the published state is that of the meta group at `index`.
@@ -54,6 +64,16 @@ impl AuthState {
     /// Whether the cluster is fenced for a switch.
     pub fn is_fenced(&self) -> bool {
         self.is_fenced.load(Ordering::SeqCst)
+    }
+
+    /// Whether the switch is committed, so that the standby may have newer data.
+    pub fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::SeqCst)
+    }
+
+    /// The error for a write that the fence has refused.
+    pub fn fence_error(&self) -> Error {
+        if self.is_superseded() { Denial::Superseded.into() } else { Reject::Fenced.into() }
     }
 
     /// Increases with every change, including the enabling of authentication.

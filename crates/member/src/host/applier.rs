@@ -172,6 +172,7 @@ impl Applier {
             dependencies.limits.publish(machine.limits());
             dependencies.quota.alarmed(machine.alarms());
             dependencies.auth.publish(machine.auth(), machine.is_fenced());
+            self.publish_switch(&machine)?;
             dependencies.auth.reached(node::applied_index(machine.mark())?);
             self.publish_import(&machine);
         }
@@ -380,6 +381,7 @@ impl Applier {
         // Watches read the changes up to here from the history that came with the snapshot.
         self.dependencies.publisher.applied(group, Revision::default(), &machine, None);
         if group == GroupId::META {
+            self.publish_switch(&machine)?;
             self.publish_import(&machine);
         }
         self.dependencies.key_waits.anything();
@@ -519,6 +521,9 @@ impl Applier {
             machines.by_group.remove(&group);
             return Ok(Batch::Abandoned);
         }
+        if group == GroupId::META {
+            self.publish_switch(machine)?;
+        }
         meters.applied(group, index, machine.state().newest(), usage_changes.as_deref());
         if let Some(first_stamp) = revisions.first().filter(|_| is_stamped) {
             self.dependencies.publisher.stamped(group, &machine.state(), *first_stamp);
@@ -612,6 +617,19 @@ impl Applier {
         stores.freshness.with(|freshness| freshness.imported(cursor));
         publisher.imported(cursor);
         key_waits.anything();
+    }
+
+    /// Publishes whether a switch is committed. Watches and waiting requests are woken, so that they end.
+    fn publish_switch(&self, meta: &Machine) -> Result<(), Fault> {
+        let Dependencies { stores, auth, publisher, key_waits, .. } = &self.dependencies;
+        let is_committed =
+            meta.is_fenced() && mvcc::Replication::load(&*stores.of(GroupId::META)?.view())?.is_committed;
+        if auth.publish_switch(is_committed) {
+            info!("the switch is committed: watches and linearizable reads are refused");
+            publisher.wake_all();
+            key_waits.anything();
+        }
+        Ok(())
     }
 
     /// Publishes users and roles. Watches that have lost their permission are cancelled before they receive later

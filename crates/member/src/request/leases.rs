@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use base::{LeaseId, Revision};
+use base::{Consistency, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
+use node::consistency::Recency;
 use node::member::retry_moved;
 use node::procedure::AttachedKeys;
 use node::read::ReadView;
@@ -71,7 +72,7 @@ impl Leases {
     /// Renews a lease at the leader; `None` if there is no such lease.
     pub async fn renew(&self, context: &Context, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
         if self.state.access.state.is_fenced() {
-            return Err(Reject::Fenced.into());
+            return Err(self.state.access.state.fence_error());
         }
         // A renewal keeps the lease's keys alive, so it counts as a write to them.
         let verdict = self.authorizer.allow(context, || vec![Need::User, Need::Attached(Right::Write, id)]).await?;
@@ -81,8 +82,9 @@ impl Leases {
     }
 
     /// Reads the remaining time of a lease at the leader. As in etcd, this needs no permission.
-    pub async fn time_to_live(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
-        self.node.lease_times(id, LeaseRequestKind::TimeToLive).await
+    pub async fn time_to_live(&self, context: &Context, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+        let times = self.node.lease_times(id, LeaseRequestKind::TimeToLive).await;
+        self.authorizer.unless_superseded(context, Recency::at(Consistency::Strong), times).await
     }
 
     /// The keys attached to a lease, if it exists, and the revision at which they were read.

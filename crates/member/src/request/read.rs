@@ -1,4 +1,5 @@
-//! The path of a read: validate, throttle, open the state, authorize, read, and confirm the authorization.
+//! The path of a read: validate, throttle, open the state, authorize, read, confirm the authorization, and check that
+//! no switch has superseded the cluster.
 //!
 //! [`node::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do not
 //! enlarge those of local reads. A read that a split interrupts starts again.
@@ -153,7 +154,8 @@ impl Reader {
             let result = read(source).await;
             self.confirm(context, subject, &verdict).await.and(result)
         };
-        retry_moved(&self.host(None), attempt).await
+        let result = retry_moved(&self.host(None), attempt).await;
+        self.authorizer.unless_superseded(context, recency, result).await
     }
 
     /// Opens the state for a read, and then authorizes it, so that users and roles are as recent as that state. For a
@@ -196,8 +198,9 @@ impl Reader {
         }
         let charges = self.throttle.admit_read(&context, Subject::Range(&request)).await?;
         self.count(&request);
-        let open = || self.open_source(&context, &request, Subject::Range(&request).recency(context.consistency));
-        let (verdict, source, opened_at) = retry_moved(&self.host(None), open).await?;
+        let recency = Subject::Range(&request).recency(context.consistency);
+        let opened = retry_moved(&self.host(None), || self.open_source(&context, &request, recency)).await;
+        let (verdict, source, opened_at) = self.authorizer.unless_superseded(&context, recency, opened).await?;
         let revision = if request.revision.0 > 0 { request.revision } else { opened_at };
         let rest = RangeRequest { revision, ..request };
         let progress = Progress { rest, returned: 0, skipped: 0, opened_at, charges, pause: None };
@@ -298,12 +301,16 @@ impl Reader {
         let verdict = self.authorizer.allow(context, || vec![Need::Keys(Right::Read, query.span.clone())]).await?;
         let page = retry_moved(&self.host(None), || self.history(&query, budget)).await?;
         self.authorizer.confirm(context, &verdict)?;
+        self.authorizer.check_switch(context)?;
         Ok(page)
     }
 
     /// Waits until a read of all keys could be served at `level`.
     pub fn wait_until_readable(&self, level: Consistency) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { retry_moved(&self.host(None), || self.try_readable(level)).await })
+        Box::pin(async move {
+            let readable = retry_moved(&self.host(None), || self.try_readable(level)).await;
+            self.authorizer.unless_superseded(&Context::MEMBER, Recency::at(level), readable).await
+        })
     }
 
     async fn try_readable(&self, level: Consistency) -> Result<(), Error> {

@@ -1,18 +1,20 @@
-//! The progress of backups and of a standby, and the fence of a planned switch (decision 0046).
+//! The progress of backups and of a standby, and the fence of a planned switch (decisions 0046 and 0072).
 //!
-//! Invariant: a lag is computed from the time of the last report, so it grows while none arrives.
+//! Invariants: a lag is computed from the time of the last report, so it grows while none arrives. A linearizable read
+//! that begins after the commit of a switch is refused, unless its caller is exempt.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, HistoryId, Revision};
+use base::{ClusterVersion, Consistency, HistoryId, Revision};
 use mvcc::{Command, CopyProgress, OutcomeResult, Replication, ReplicationChange};
+use node::consistency::Recency;
 use node::read::ReadView;
 
-use super::{BlockingReads, Context, NodeClient, OnLearner, Writer, history_id, reaches_version};
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Writer, history_id, reaches_version};
 use crate::clock;
-use crate::errors::{self, Error};
+use crate::errors::{self, Denial, Error};
 use crate::state::MemberState;
 
 /// The longest name of an archive.
@@ -168,6 +170,45 @@ impl ReplicationEditor {
             (_, OutcomeResult::Replication(is_accepted)) => is_accepted.then_some(()).ok_or_else(refusal),
             _ => Err(errors::mismatched_response()),
         }
+    }
+}
+
+impl Authorizer {
+    /// Fails if this member has applied the commit of a switch. The tools that finish and verify it are exempt.
+    pub fn check_switch(&self, context: &Context) -> Result<(), Error> {
+        if self.state.access.state.is_superseded() && !self.remains_exempt(context) {
+            return Err(Denial::Superseded.into());
+        }
+        Ok(())
+    }
+
+    /// Passes on the result of a read, unless a switch was committed before the read began.
+    pub(super) async fn unless_superseded<T>(
+        &self,
+        context: &Context,
+        recency: Recency,
+        result: Result<T, Error>,
+    ) -> Result<T, Error> {
+        // A rejection may be outdated too: a revision of the new cluster is in the future of this one.
+        let describes_data = matches!(result, Ok(_) | Err(Error::Rejected(_)));
+        let access = &self.state.access.state;
+        if !access.is_fenced() || !describes_data || accepts_old_data(recency) || self.remains_exempt(context) {
+            return result;
+        }
+        if !access.is_superseded() {
+            // The barrier of a partition includes the fence, but not the commit.
+            Box::pin(self.node.read_point(OnLearner::Serve)).await?;
+        }
+        self.check_switch(context).and(result)
+    }
+}
+
+/// Whether a read is content with the data before a switch, however long ago that was.
+const fn accepts_old_data(recency: Recency) -> bool {
+    match recency.level {
+        Some(Consistency::Eventual | Consistency::Snapshot) => true,
+        Some(Consistency::Strong | Consistency::Bounded(_) | Consistency::Session(_)) => false,
+        None => recency.serializable,
     }
 }
 

@@ -102,13 +102,15 @@ impl remote::Host for ServerHost<'_> {
     }
 
     fn auth_version(&self) -> remote::AuthVersion {
-        remote::AuthVersion::of(&self.member.state.access.state.get().1)
+        let access = &self.member.state.access.state;
+        if access.is_fenced() { remote::AuthVersion::FENCED } else { remote::AuthVersion::of(&access.get().1) }
     }
 
     fn may_read_directly(&self) -> bool {
         let state = &self.member.state;
         state.member_list.cluster_version() >= ClusterVersion::DIRECT_READS
             && !state.stores.is_importing()
+            && !state.access.state.is_fenced()
             && !state.node_status.is_learner()
             // The log would show a read as allowed that is then refused.
             && state.access.audit.is_none()

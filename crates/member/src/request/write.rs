@@ -73,6 +73,9 @@ impl Writer {
             OutcomeResult::Rejected(Reject::TooMuchToDelete) if let Some(bytes_max) = memory::delete_bytes_max() => {
                 return Err(Denial::DeleteTooLarge(bytes_max).into());
             }
+            OutcomeResult::Rejected(Reject::Fenced) => {
+                return Err(self.state.metrics.refusals.counted(Reason::Fenced, self.state.access.state.fence_error()));
+            }
             OutcomeResult::Rejected(reject) => return Err(self.state.metrics.refusals.rejected(reject)),
             OutcomeResult::ResponseTooLarge => return Err(Error::ResponseDropped(revision)),
             _ => {}

@@ -46,6 +46,9 @@ pub struct AuthVersion {
 }
 
 impl AuthVersion {
+    /// The version of a fenced cluster. It differs from every other, so a caller that lacks the fence catches up.
+    pub const FENCED: Self = Self { revision: u64::MAX, is_enabled: true };
+
     /// The version of this state.
     #[must_use]
     pub fn of(auth: &Auth) -> Self {
