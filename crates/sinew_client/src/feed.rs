@@ -19,7 +19,7 @@ use crate::error::{Error, ErrorKind};
 use crate::raw::follow::complete_revision;
 use crate::raw::history::{self, Dependency, Epoch, History};
 use crate::raw::requests::{read_key, revision};
-use crate::raw::server_error::{ServerError, watch_cancellation, watch_rejection};
+use crate::raw::server_error::{ServerError, is_superseded, watch_cancellation, watch_rejection};
 use crate::raw::watcher::is_final;
 use crate::raw::{AttemptError, Call, Connection, Kind, Session, WatchStream, unary};
 
@@ -135,7 +135,9 @@ impl Feed {
         let connection = &self.source.connection;
         let is_refused =
             error.status().is_some_and(|status| is_final(status) && !connection.connector.can_reauthenticate(status));
-        if is_refused || error.server_error() == Some(ServerError::Compacted) {
+        // Opening a stream fails in this way only if no endpoint belongs to the new cluster.
+        let is_left_behind = self.link.is_none() && error.status().is_some_and(is_superseded);
+        if is_refused || is_left_behind || error.server_error() == Some(ServerError::Compacted) {
             return Interruption::Ended(error.into());
         }
         if let Some(link) = self.link.take() {

@@ -31,6 +31,7 @@ from ._errors import (
     Outcome,
     StaleToken,
     Stalled,
+    Superseded,
     Throttled,
     Unavailable,
     Unreachable,
@@ -194,12 +195,14 @@ class Connection:
                 self._recover(error, endpoint, token)
             elif kind is not Kind.WAIT or not is_sent:
                 self._on_timeout(endpoint, started)
-            is_transient = isinstance(error, Unavailable) or (isinstance(error, StaleToken) and self._credentials)
-            if not is_transient or (in_doubt and kind is Kind.WRITE):
-                raise for_caller(error)
-            causes[endpoint.address] = error
-            # These counts start again after a stream or a call that has lasted.
             lasted = monotonic() - started
+            # While a stream has lasted, the other endpoints may have got a new cluster.
+            if lasted >= endpoint.probe_seconds:
+                causes = {address: cause for address, cause in causes.items() if not isinstance(cause, Superseded)}
+            causes[endpoint.address] = error
+            if not self._may_succeed_later(error, causes) or (in_doubt and kind is Kind.WRITE):
+                raise for_caller(error)
+            # These counts start again after a stream or a call that has lasted.
             failures = failures + 1 if lasted < 1 else 1
             if lasted >= 2 * endpoint.probe_seconds:
                 stalls = 0
@@ -274,6 +277,12 @@ class Connection:
         if is_new:
             log.warning("the cluster has a new history, as after a restore: watches, leases and locks are lost")
 
+    def _may_succeed_later(self, error: Error, causes: dict[str, Error]) -> bool:
+        """`causes` has the last error of each endpoint that the call has used."""
+        if isinstance(error, Superseded):
+            return not all(isinstance(causes.get(target.address), Superseded) for target in self._dialer.targets)
+        return isinstance(error, Unavailable) or (isinstance(error, StaleToken) and self._credentials is not None)
+
     def _on_timeout(self, endpoint: Endpoint, started: float) -> None:
         """One caller's short timeout says nothing about the member, but a series without any response does."""
         endpoint.silent_since = min(endpoint.silent_since, started)
@@ -282,7 +291,7 @@ class Connection:
 
     def _recover(self, error: Error, endpoint: Endpoint, token: Metadata | None) -> None:
         """Replaces the token or the member, unless another thread has done so."""
-        if isinstance(error, Unavailable) and not isinstance(error, Throttled):
+        if isinstance(error, Unavailable | Superseded) and not isinstance(error, Throttled):
             self._dialer.leave(endpoint)
         elif isinstance(error, StaleToken) and not self._credentials:
             error.message += "; authentication is enabled: pass user to connect, or set SINEW_USER"

@@ -147,6 +147,10 @@ class Throttled(Unavailable):
     backoff_seconds = 0.0
 
 
+class Superseded(Error):
+    """The cluster has handed over to its standby. A fence alone is no reason to leave: the standby may still lag."""
+
+
 class StaleToken(Denied):
     """The client must authenticate again."""
 
@@ -234,6 +238,8 @@ def from_call(address: str, failure: grpc.RpcError) -> Error:
     trailers = dict(cast(Iterable[tuple[str, str]], failure.trailing_metadata() or ()))
     text, code = failure.details() or "", trailers.get("sinew-error")
     kind, outcome = classify(failure.code(), text, code)
+    if "sinew-superseded" in trailers:
+        kind = Superseded
     if text == _ADDITION_REJECTED:
         text = NEEDS_QUEUES
     if kind is Unreachable:

@@ -2,6 +2,7 @@
 //!
 //! Invariant: concurrent requests share one connection, and its failure advances the endpoint only once.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -44,5 +45,17 @@ impl<T> Failover<T> {
 
     fn current(&self) -> Option<Arc<T>> {
         self.current.lock().clone()
+    }
+}
+
+/// The endpoints at which an operation has found a cluster that a switch has superseded.
+#[derive(Debug, Default)]
+pub(super) struct Superseded(BTreeSet<String>);
+
+impl Superseded {
+    /// Adds an endpoint. Returns whether one of `endpoints` may still belong to the new cluster.
+    pub(super) fn leaves_any(&mut self, endpoint: &str, endpoints: &[String]) -> bool {
+        self.0.insert(endpoint.to_owned());
+        endpoints.iter().any(|other| !self.0.contains(other))
     }
 }

@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
+use super::failover::Superseded;
 use super::history::Dependency;
-use super::server_error::{ServerError, is_transient, may_be_applied, pushback};
+use super::server_error::{ServerError, is_superseded, is_transient, may_be_applied, pushback};
 use super::{AttemptError, Boxed, CallError, Connector, Failover, Feature, Session, encoded, require_leader};
 
 /// The delay after all endpoints have failed.
@@ -35,7 +36,7 @@ pub struct Call {
     /// Whether it is safe to retry.
     pub kind: Kind,
     /// Whether every transient error is retried until the timeout. Otherwise the retries end after the dial timeout,
-    /// and cover only unreachable endpoints, learners, and reads that fail with `Unavailable`.
+    /// and cover only unreachable endpoints, learners, superseded clusters, and reads that fail with `Unavailable`.
     pub is_persistent: bool,
     /// The timeout of all attempts together.
     pub timeout: Option<Duration>,
@@ -215,12 +216,20 @@ impl Connection {
         attempts: &mut Attempts,
     ) -> Result<T, AttemptError> {
         let (config, started) = (&self.connector.config, Instant::now());
+        let mut superseded = Superseded::default();
         loop {
             let (mut unreachable, mut has_tls_error, mut refused) = (Vec::new(), false, None);
             let mut backoff = RETRY_BACKOFF;
             for _ in 0..config.endpoints.len() {
                 match self.attempt(call, step, attempts).await {
                     Ok(response) => return Ok(response),
+                    Err((endpoint, AttemptError::Refused(status))) if is_superseded(&status) => {
+                        // No earlier attempt of a write is in doubt, or it would not have been retried.
+                        if !superseded.leaves_any(&endpoint, &config.endpoints) {
+                            return Err(AttemptError::Refused(status));
+                        }
+                        refused = Some(status);
+                    }
                     Err((_, AttemptError::Refused(status))) if self.may_retry(call, &status, attempts) => {
                         if let Some(delay) = pushback(refused.insert(status)) {
                             backoff = delay;
@@ -286,7 +295,8 @@ impl Connection {
         };
         attempts.session = None;
         attempts.was_in_doubt |= is_in_doubt.swap(false, Ordering::Relaxed) && error.status().is_some();
-        if error.is_transient() && error.status().and_then(pushback).is_none() {
+        let has_failed = error.is_transient() && error.status().and_then(pushback).is_none();
+        if has_failed || error.status().is_some_and(is_superseded) {
             self.discard(&session);
         }
         Err((session.endpoint.clone(), error))

@@ -204,6 +204,13 @@ pub fn is_transient(status: &Status) -> bool {
     }
 }
 
+/// Whether the cluster has handed over to its standby, so that only an endpoint of that one can serve the request.
+///
+/// A fence alone is no reason to leave: the standby may still lag, and the switch may be given up.
+pub fn is_superseded(status: &Status) -> bool {
+    status.metadata().contains_key(ErrorCode::SUPERSEDED_METADATA)
+}
+
 /// Whether a status is a timeout that Sinew has not explained in its own words.
 pub(super) fn is_timeout(status: &Status) -> bool {
     let message = status.message();

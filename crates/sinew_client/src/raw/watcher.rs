@@ -11,8 +11,9 @@ use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchResponse}
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
+use super::failover::Superseded;
 use super::follow::complete_revision;
-use super::server_error::watch_rejection;
+use super::server_error::{is_superseded, watch_rejection};
 use super::{AttemptError, Connector, WatchStream, describe};
 
 /// The capacity of the request queue.
@@ -34,6 +35,8 @@ pub struct Watcher {
     unconfirmed: BTreeSet<usize>,
     connection: Option<Connection>,
     was_connected: bool,
+    /// It is cleared by every response.
+    superseded: Superseded,
 }
 
 struct Connection {
@@ -59,6 +62,7 @@ impl Watcher {
             unconfirmed: BTreeSet::new(),
             connection: None,
             was_connected: false,
+            superseded: Superseded::default(),
         }
     }
 
@@ -115,8 +119,7 @@ impl Watcher {
             let endpoint = connection.endpoint.clone();
             self.connection = None;
             self.connector.skip_address(&endpoint);
-            let is_token_rejected = self.connector.can_reauthenticate(&lost);
-            if is_final(&lost) && !is_token_rejected {
+            if self.is_fatal(&endpoint, &lost) {
                 return Err(AttemptError::Refused(lost).into());
             }
             report(format!("lost {endpoint} ({}), reconnecting", describe(&lost)))?;
@@ -126,8 +129,17 @@ impl Watcher {
         }
     }
 
+    /// Whether this error of an endpoint ends all watches, because no other attempt could succeed.
+    fn is_fatal(&mut self, endpoint: &str, status: &Status) -> bool {
+        if is_superseded(status) {
+            return !self.superseded.leaves_any(endpoint, &self.connector.config.endpoints);
+        }
+        is_final(status) && !self.connector.can_reauthenticate(status)
+    }
+
     /// Advances the resume revision of a watch. Creation responses are not passed on.
     fn take(&mut self, response: WatchResponse) -> Option<Notification> {
+        self.superseded = Superseded::default();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.watch_id < 0 && !response.canceled {
             for watch in self.watches.iter_mut().flatten() {
@@ -177,9 +189,7 @@ impl Watcher {
                         self.connection = Some(connection);
                         return Ok(());
                     }
-                    Err(AttemptError::Refused(status))
-                        if is_final(&status) && !self.connector.can_reauthenticate(&status) =>
-                    {
+                    Err(AttemptError::Refused(status)) if self.is_fatal(&endpoint, &status) => {
                         return Err(AttemptError::Refused(status).into());
                     }
                     Err(error) => errors.push(format!("{endpoint}: {error}")),

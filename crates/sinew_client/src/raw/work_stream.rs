@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Response, Status, Streaming};
 
+use super::failover::Superseded;
 use super::history::Epoch;
+use super::server_error::is_superseded;
 use super::{AttemptError, Boxed, Call, Connector, Session};
 
 /// The delay before reconnecting.
@@ -151,6 +153,8 @@ pub struct Worker<R: Runner> {
     deadline: Option<Instant>,
     /// When the timeouts are checked next.
     check_at: Instant,
+    /// It is cleared whenever a stream has been opened.
+    superseded: Superseded,
 }
 
 struct Running<T> {
@@ -186,6 +190,7 @@ impl<R: Runner> Worker<R> {
             is_open: false,
             deadline: None,
             check_at: Instant::now(),
+            superseded: Superseded::default(),
         }
     }
 
@@ -239,12 +244,18 @@ impl<R: Runner> Worker<R> {
         if self.follows && status.code() == Code::NotFound {
             return Err(Interruption::Exit(Exit::Ended("the schedule was removed".to_owned())));
         }
-        if is_permanent(&status) && !connector.can_reauthenticate(&status) {
+        let is_moving =
+            is_superseded(&status) && self.superseded.leaves_any(&session.endpoint, &connector.config.endpoints);
+        if is_permanent(&status) && !is_moving && !connector.can_reauthenticate(&status) {
             return Err(Interruption::Exit(Exit::Refused(status)));
         }
         // Another connection may have moved on already.
         if connector.config.endpoints[connector.first()] == session.endpoint {
             connector.skip_endpoint();
+        }
+        if is_moving {
+            let reason = format!("{}: {}", session.endpoint, status.message());
+            return Err(Interruption::Unreachable(AttemptError::Unreachable(reason)));
         }
         Err(Interruption::Failed(status))
     }
@@ -255,6 +266,7 @@ impl<R: Runner> Worker<R> {
         // For a schedule, this waits for its next job.
         let opened = self.during(open(session, requests)).await?.map_err(Interruption::Failed)?;
         self.is_open = true;
+        self.superseded = Superseded::default();
         self.request_tasks(self.parallel.saturating_sub(u32::try_from(self.busy()).unwrap_or(u32::MAX)));
         let mut responses = opened.into_inner();
         loop {
