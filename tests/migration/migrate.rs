@@ -85,7 +85,7 @@ mod slow {
             write_and_await(&writer, &target.client(2), "a/last").await;
             check(0, &verify(&source, &target), "The stores match").await;
 
-            check(0, &format!("{} --finish", migrate(&source, &target)), "The import is finished").await;
+            check(0, &format!("{} --finish --fence-source=false", migrate(&source, &target)), "is finished").await;
             follower.finishes("The import is finished").await;
             let mut histories = Vec::new();
             for cluster in [&source, &target] {
@@ -160,7 +160,7 @@ mod slow {
             }
             let target = standby_of(&source, 1, &["--partitions", "4"]).await;
             let follower = start_follower(&migrate(&source, &target), &[]);
-            let finish = format!("{} --finish", migrate(&source, &target));
+            let finish = format!("{} --finish --fence-source=false", migrate(&source, &target));
             let write = async {
                 loop {
                     put(&client, "busy", "v").await;

@@ -96,7 +96,7 @@ fn a_target_above_its_quota_is_opened_only_by_force() {
         let target = standby_of(&source, 1, &["--quota-backend-bytes", "50000"]).await;
         let obstacle = "the target cannot serve writes: n0 has used up its quota";
         check(1, &switch(&source, &target), obstacle).await;
-        check(1, &format!("{} --finish", migrate(&source, &target)), obstacle).await;
+        check(1, &format!("{} --finish --fence-source=false", migrate(&source, &target)), obstacle).await;
         put(&source.client(0), "k", "the source is not fenced").await;
         check(0, &format!("migrate --finish --force {}", endpoints(&target)), &format!("Warning: {obstacle}")).await;
     });
@@ -145,7 +145,8 @@ fn a_target_that_has_skipped_ahead_is_in_an_unfinished_switch_only_after_the_com
         ImportClient::new(target.client(0).channel()).changes(skip).await.expect("a step");
         let commit = FenceRequest { commit: true, ..fence };
         send(&source, &[fence, commit]).await;
-        for line in [migrate(&source, &target), format!("{} --finish", migrate(&source, &target))] {
+        for line in [migrate(&source, &target), format!("{} --finish --fence-source=false", migrate(&source, &target))]
+        {
             check(1, &line, "Complete it with `sinew migrate --finish --fence-source`").await;
         }
 

@@ -1,4 +1,4 @@
-//! `migrate --finish --fence-source` and `--unfence-source`: a planned switch while the clients keep running.
+//! `migrate --finish` with a Sinew source, and `--unfence-source`: a planned switch while the clients keep running.
 //!
 //! Invariant: the target is opened only with everything up to a revision that was read after the switch was
 //! committed, so it has every write that the source ever acknowledged. The source is fenced only after the target has

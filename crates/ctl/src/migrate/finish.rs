@@ -1,4 +1,4 @@
-//! `migrate --finish`: copies the last changes and opens the target for writes.
+//! `migrate --finish` without a fence: copies the last changes and opens the target for writes.
 //!
 //! Invariant: the target is opened only after the source had no client writes for [`QUIET_TIME`], and it is checked
 //! again afterwards. The expiry of a lease is not a client write: stopped clients do not renew theirs.
@@ -21,9 +21,9 @@ use tonic::Code;
 use super::changes::Copier;
 use super::context::{self, Context};
 use super::users::{self, UsersState};
-use super::{leases, readiness, settings};
+use super::{leases, origin, readiness, settings};
 use crate::quote::quoted;
-use crate::store::{Error, Feed, Store};
+use crate::store::{ALL_KEYS, Error, Feed, Store};
 
 /// How long the source is observed. Copying happens meanwhile.
 const QUIET_TIME: Duration = Duration::from_secs(1);
@@ -82,6 +82,7 @@ async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) ->
         let cursor = cursor.max(copier.catch_up(last.revision).await?);
         // After the changes, so that no lease outlives the deletion of its keys.
         leases::copy(context, 0).await?;
+        check_key_counts(context, cursor).await?;
         context.check_histories().await?;
         if let Some(cursor) = finish_at(context.target, cursor).await? {
             return Ok(cursor);
@@ -90,6 +91,21 @@ async fn finish_if_quiet(context: &Context<'_>, assumes_same_passwords: bool) ->
     Err(Error::fatal(
         "the target keeps importing changes; stop the other `sinew migrate` and repeat the command".to_owned(),
     ))
+}
+
+/// Fails unless both clusters have the same number of keys at a revision. etcd omits deletes from a watch if it
+/// compacts at the revision that the watch has reached, and their keys would otherwise stay in the target.
+async fn check_key_counts(context: &Context<'_>, revision: i64) -> Result<(), Error> {
+    let all =
+        RangeRequest { key: ALL_KEYS, range_end: ALL_KEYS, revision, count_only: true, ..RangeRequest::default() };
+    let (original, copy) = tokio::try_join!(context.source.call(all.clone()), context.target.call(all))?;
+    if original.count == copy.count {
+        return Ok(());
+    }
+    Err(origin::mismatch(&format!(
+        "at revision {revision}, it has {} keys, and the source {}; `sinew verify` lists the differences",
+        copy.count, original.count
+    )))
 }
 
 /// Finishes the import wherever it stands, and returns the last imported revision.

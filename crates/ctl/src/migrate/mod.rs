@@ -40,8 +40,8 @@ const INTERRUPTED: &str = "Interrupted. Repeat the command to resume";
 #[command(
     after_help = "The cluster at --endpoints is the target. It must have been restored from a snapshot of the source
 with `sinew snapshot restore --standby`. The source may be etcd 3.4 or later, Sinew, or an archive of
-`sinew backup run`. Except with --fence-source and --unfence-source, it is only read. If authentication
-is enabled, both clusters need a user with the root role.
+`sinew backup run`. The source is only read, except that --finish fences a Sinew cluster. If
+authentication is enabled, both clusters need a user with the root role.
 
 Without --finish, the command copies changes until it is interrupted or the import is finished. It
 reconnects after failures, and resumes where the target stands.
@@ -49,7 +49,7 @@ reconnects after failures, and resumes where the target stands.
 Example:
   sinew migrate --from 10.0.0.1:2379 --endpoints 10.0.1.1:2379           # leave it running
   sinew verify --against 10.0.0.1:2379 --endpoints 10.0.1.1:2379
-  # Stop the clients.
+  # If the source is etcd, stop its clients.
   sinew migrate --from 10.0.0.1:2379 --endpoints 10.0.1.1:2379 --finish
   # Start the clients with the endpoints of the target."
 )]
@@ -57,12 +57,14 @@ pub struct MigrateArgs {
     /// Endpoints of the cluster to copy from, or an archive: s3://BUCKET/PREFIX, /DIRECTORY or ./DIRECTORY
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     from: Vec<String>,
-    /// Copy the last changes and open the target for writes. Fails while clients write to the source
+    /// Copy the last changes and open the target for writes. Fails while clients write to a source that is not fenced
     #[arg(long)]
     finish: bool,
-    /// With --finish: first make the source refuse all writes, so that its clients need not be stopped
-    #[arg(long, requires = "finish", conflicts_with = "force")]
-    fence_source: bool,
+    /// With --finish: first make the source refuse writes, and afterwards linearizable reads too. With `false`, the
+    /// source stays in service as an independent cluster [default: true for Sinew, false for etcd]
+    #[arg(long, requires = "finish", conflicts_with = "force", num_args = 0..=1, require_equals = true,
+        default_missing_value = "true", value_name = "BOOL")]
+    fence_source: Option<bool>,
     /// Give up a switch, and let the source accept writes again. Fails if the target has taken over
     #[arg(long, conflicts_with_all = ["finish", "bump_revision"])]
     unfence_source: bool,
@@ -100,6 +102,11 @@ impl MigrateArgs {
             return Ok(());
         };
         Err(Failure::Usage(problem.to_owned()))
+    }
+
+    /// Whether `--finish` fences the source. Only Sinew has a history ID, which is known once the source is identified.
+    fn fences_source(&self, context: &Context<'_>) -> bool {
+        self.fence_source.unwrap_or_else(|| context.histories.get().source.is_some())
     }
 
     fn is_from_archive(&self) -> bool {
@@ -145,7 +152,9 @@ pub(crate) async fn run(
     tokio::select! {
         result = migrate(arguments, &context, out) => result,
         () = signals::stop() => match arguments.finish {
-            true if arguments.fence_source => Err(Failure::Request(format!("interrupted; {}", fence::ADVICE))),
+            true if arguments.fences_source(&context) => {
+                Err(Failure::Request(format!("interrupted; {}", fence::ADVICE)))
+            }
             true => Err(Failure::Request(
                 "interrupted; the import may or may not be finished: repeat the command".to_owned(),
             )),
@@ -161,14 +170,15 @@ async fn migrate(arguments: &MigrateArgs, context: &Context<'_>, out: &mut dyn W
         return print_finished(follow::run(context).await?, out);
     }
     origin::identify(context).await?;
+    let fences_source = arguments.fences_source(context);
     let cursor = match status.importing {
-        true if arguments.fence_source => fence::finish(context).await?,
+        true if fences_source => fence::finish(context).await?,
         true => finish::run(context, arguments.assume_same_passwords).await?,
         false => status.cursor,
     };
     print_finished(cursor, out)?;
     context.settings.complete().await?;
-    match arguments.fence_source {
+    match fences_source {
         true => Ok(fence::check_afterwards(context).await?),
         false => finish::check_afterwards(context, cursor).await,
     }
