@@ -4,6 +4,7 @@ mod etcd_export;
 mod etcd_restore;
 mod import;
 mod migrate;
+mod old_site;
 mod origin;
 mod settings;
 mod standby;
