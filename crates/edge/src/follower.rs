@@ -15,7 +15,7 @@ use std::time::Duration;
 use api::etcdserverpb as pb;
 use base::{Fault, HistoryId, Instant, Revision};
 use connect::Client;
-use connect::server_error::ServerError;
+use connect::server_error::{ServerError, is_superseded};
 use futures_util::FutureExt as _;
 use member::clock;
 use member::convert;
@@ -116,6 +116,11 @@ impl Follower {
 
     fn on_failure(&mut self, client: &Client, upstream: &str, status: Status) -> Result<(), Fault> {
         client.skip_address(upstream);
+        // The next upstream may belong to the new cluster, so each has had its turn before the watches end.
+        let is_last = self.following_since.is_none() && self.failover.failures + 1 >= self.failover.upstreams;
+        if is_last && is_superseded(&status) {
+            self.set_superseded(true);
+        }
         let mut advice = "";
         if is_auth_refusal(&status) {
             self.set_auth(true)?;
@@ -143,6 +148,7 @@ impl Follower {
         }
         let history = link.history().await?;
         let confirmation = link.confirm(edge.begin_confirmation()).await?;
+        self.set_superseded(false);
         if has_auth {
             let report = lookups::run_round(edge, &link, Scope::All).await?;
             lookups::record(edge, &mut self.directory, report)?;
@@ -235,6 +241,13 @@ impl Follower {
             (false, _) => info!("authentication is disabled: every client reads the copy"),
         }
         self.directory.set_auth(has_auth)
+    }
+
+    fn set_superseded(&self, is_superseded: bool) {
+        self.edge.status.send_modify(|status| status.is_superseded = is_superseded);
+        if is_superseded && let Some(copy) = self.edge.copy() {
+            copy.publisher.wake_all();
+        }
     }
 
     fn set_link(&self, link: LinkState) {

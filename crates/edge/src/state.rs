@@ -7,6 +7,7 @@ use api::etcdserverpb as pb;
 use base::{HistoryId, Instant, Revision};
 use http::HeaderValue;
 use member::clock;
+use member::errors::{Denial, Error};
 use member::metrics::{Counter, Metrics};
 use member::request::ReadPermits;
 use member::shared::clients::Clients;
@@ -36,6 +37,8 @@ pub(crate) struct Status {
     pub(crate) upstream: usize,
     /// Counts the links that were opened or lost.
     pub(crate) link_changes: u64,
+    /// The cluster has handed over to its standby, and no upstream of that one responds.
+    pub(crate) is_superseded: bool,
 }
 
 /// Handles to the shared state of an edge.
@@ -97,6 +100,11 @@ impl EdgeState {
 
     pub(crate) fn copy(&self) -> Option<Arc<LocalCopy>> {
         self.status.borrow().copy.clone()
+    }
+
+    /// Fails if the copy is that of a superseded cluster, so that a watch would never see another change.
+    pub(crate) fn check_switch(&self) -> Result<(), Error> {
+        if self.status.borrow().is_superseded { Err(Denial::Superseded.into()) } else { Ok(()) }
     }
 
     /// The header of a response at the cursor.

@@ -262,6 +262,7 @@ impl WatchStream {
     /// The copy that serves an admitted watch, and its compaction floor; `None` if it must be forwarded.
     fn copy_for(&self, create: &pb::WatchCreateRequest) -> Result<Option<(Arc<LocalCopy>, Revision)>, Error> {
         let Origin { edge, sender: Sender { caller, .. }, .. } = &self.origin;
+        edge.check_switch()?;
         // Forwarding instead of these errors would burden the cluster for as long as the watch lasts.
         let copy = edge.copy().ok_or_else(|| Error::unavailable("sinew: the edge has not loaded its copy yet"))?;
         if caller.needs_leader && !edge.leadership.is_known() {
@@ -288,6 +289,7 @@ impl WatchStream {
             self.admission.cancel_forbidden(&status, sender, &local.hub, local.stream)?;
             (local.hub.next(local.stream, task.waker()), edge.header(&status))
         };
+        edge.check_switch()?;
         if !matches!(next, Ok(Next::Response(_))) {
             local.page_permit = None;
         }

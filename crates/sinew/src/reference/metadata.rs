@@ -56,8 +56,9 @@ const REQUESTS: &[Key] = &[
     [
         "sinew-exempt",
         "`true`",
-        "[Exempts](../quotas.md#exempt-commands) the call from rate limits and the quotas of prefixes, if its user has \
-         the role `root` or authentication is disabled. It is ignored for other users, and with any other value",
+        "[Exempts](../quotas.md#exempt-commands) the call from rate limits, the quotas of prefixes and the refusal of \
+         reads [after a switch](../standby.md#the-old-cluster), if its user has the role `root` or authentication is \
+         disabled. It is ignored for other users, and with any other value",
     ],
     ["token", "a token from `Authenticate`", "Identifies the [user](../users.md)"],
     ["authorization", "`TOKEN` or `Bearer TOKEN`", "The same, if `token` is absent"],
@@ -91,6 +92,11 @@ const RESPONSES: &[Key] = &[
     ],
     ["sinew-error", "an [error code](#error-codes)", "From a failed call: identifies an error that etcd does not have"],
     ["sinew-limit", "the name of a limit", "From a call that a [rate limit or a quota](../quotas.md) has refused"],
+    [
+        "sinew-superseded",
+        "`true`",
+        "With the error code `fenced`: the [switch](../standby.md#the-old-cluster) is committed; use the new cluster",
+    ],
     ["grpc-retry-pushback-ms", "milliseconds", "After `too many requests`: the time to wait before a retry"],
     ["grpc-status", "a gRPC status code", "The [outcome](../guarantees.md#write-outcomes) of the call"],
 ];

@@ -316,5 +316,5 @@ groups:
         annotations:
           summary: "{{ $labels.job }} is fenced for a switch, and refuses writes"
           description: >-
-            If the standby has taken over, stop this cluster, because its reads are stale. Otherwise repeat `sinew
+            If the standby has taken over, stop this cluster, which serves only old data. Otherwise repeat `sinew
             migrate --finish --fence-source`, or cancel the switch with `sinew migrate --unfence-source`.
