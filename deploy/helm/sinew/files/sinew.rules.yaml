@@ -3,17 +3,38 @@
 groups:
   - name: sinew
     rules:
+      # A target without an address, such as a pending pod, has no series at all. A job is remembered for a day.
+      - alert: SinewClusterDown
+        expr: >-
+          (group by (job) (last_over_time(up{job=~".*sinew.*"}[1d])) unless on (job) (up{job=~".*sinew.*"} == 1))
+            or on () absent(up{job=~".*sinew.*"})
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'no member of {{ or $labels.job "any Sinew cluster" }} responds'
+          description: >-
+            The cluster is down, or Prometheus cannot find or reach it, and the other alerts cannot fire. Start the
+            members. In Kubernetes, `kubectl describe pod` shows why a pod is pending.
+
+      # The second condition finds a member without a target: the cluster has more members than the job has targets,
+      # and none of those reaches all members.
       - alert: SinewMemberDown
-        expr: up{job=~".*sinew.*"} == 0
+        expr: >-
+          up{job=~".*sinew.*"} == 0
+            or (max by (job) (count by (job, instance) (etcd_network_active_peers))
+              >= count by (job) (up{job=~".*sinew.*"}) and min by (job) (sinew_unreachable_members) > 0)
         for: 3m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: >-
+            {{ if $labels.instance }}{{ $labels.instance }} does not respond{{ else }}a member of {{ $labels.job }} has
+            no target in Prometheus{{ end }}
           description: >-
             The cluster goes on while a majority of its members runs; `sinew status` says how many more it can lose.
             Start the member again, and read the last lines of its log if it does not stay up. If its disk is gone,
-            replace the member.
+            replace the member. In Kubernetes, a pod that is pending has no target.
 
       - alert: SinewNoLeader
         expr: etcd_server_has_leader == 0
@@ -176,7 +197,6 @@ groups:
             New clients are turned away. `sinew top` shows who holds the connections. If they are all wanted, raise the
             limit of open files (LimitNOFILE=).
 
-      # Lower the threshold if your certificates are valid for less than three weeks.
       - alert: SinewDataDamaged
         expr: sinew_data_damaged == 1
         for: 1m
@@ -200,7 +220,7 @@ groups:
             `sinew status` and the log of the instance show the reason.
 
       - alert: SinewLinkBroken
-        expr: sinew_unreachable_members > 0 unless on (job) (up{job=~".*sinew.*"} == 0)
+        expr: sinew_unreachable_members > 0 unless on (job) ALERTS{alertname="SinewMemberDown"}
         for: 3m
         labels:
           severity: warning
@@ -218,6 +238,7 @@ groups:
           description: >-
             Its log says which member was not compared, and why.
 
+      # Lower the threshold if your certificates are valid for less than three weeks.
       - alert: SinewCertificateExpiring
         expr: sinew_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 10m
@@ -270,7 +291,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the backup to {{ $labels.archive }} is {{ $value | humanizeDuration }} behind"
+          summary: >-
+            {{ if gt $value 0.0 }}the backup to {{ $labels.archive }} is {{ $value | humanizeDuration }}
+            behind{{ else }}the backup of {{ $labels.job }} has reported no progress{{ end }}
           description: >-
             A disaster would lose the changes since then, and a compaction would leave a gap. Check `sinew backup run`
             and its log. If the backup is retired, run `sinew backup forget`.
@@ -292,10 +315,12 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the standby {{ $labels.job }} is {{ $value | humanizeDuration }} behind its source"
+          summary: >-
+            the standby {{ $labels.job }} {{ if gt $value 0.0 }}is {{ $value | humanizeDuration }} behind its
+            source{{ else }}has reported no progress{{ end }}
           description: >-
             A promotion would lose the changes since then. Check `sinew migrate` and its log. If the source has
-            compacted those changes, catch up from its archive.
+            compacted those changes, catch up from its archive. After a promotion, clear the chart's `standby.from`.
 
       - alert: SinewStandbyFailing
         expr: max by (job) (sinew_standby_failing) > 0
