@@ -180,7 +180,7 @@ def channel(target, **named):
     files, _ = security()
     if not any(files):
         return grpc.aio.insecure_channel(target, **named)
-    ca, certificate, key = (Path(file).read_bytes() for file in files)
+    ca, certificate, key = (Path(file).read_bytes() for file in files if file)
     return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(ca, key, certificate), **named)
 
 

@@ -6,14 +6,16 @@ import { createRequire } from "node:module";
 import process from "node:process";
 import { isDeepStrictEqual } from "node:util";
 
-const require = createRequire(`${process.env.NODE_MODULES ?? process.cwd()}/`);
-const { Etcd3 } = require("etcd3");
+const load = createRequire(`${process.env.NODE_MODULES ?? process.cwd()}/`);
+const { Etcd3 } = load("etcd3");
 
 // Certificates and user, if etcdctl's environment variables name any.
 const { ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER } = process.env;
 const secured = {};
-if (ETCDCTL_CACERT) {
-  const [rootCertificate, certChain, privateKey] = [ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY].map((file) => readFileSync(file));
+if (ETCDCTL_CACERT && ETCDCTL_CERT && ETCDCTL_KEY) {
+  const [rootCertificate, certChain, privateKey] = [ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY].map((file) =>
+    readFileSync(file),
+  );
   secured.credentials = { rootCertificate, certChain, privateKey };
 }
 if (ETCDCTL_USER) {
@@ -37,7 +39,7 @@ function show(name, value) {
 }
 
 // Every single call of every client goes through here; what comes in streams depends on timing.
-const { ConnectionPool } = require("etcd3/lib/connection-pool");
+const { ConnectionPool } = load("etcd3/lib/connection-pool");
 const exec = ConnectionPool.prototype.exec;
 ConnectionPool.prototype.exec = async function (service, method, request, options) {
   const text = JSON.stringify(request, (_, part) => (part?.type === "Buffer" ? String(Buffer.from(part.data)) : part));
@@ -103,7 +105,11 @@ async function keyValue(client) {
 }
 
 async function ranges(client) {
-  for (const [key, value] of [["b", "2"], ["a", "3"], ["c", "1"]]) {
+  for (const [key, value] of [
+    ["b", "2"],
+    ["a", "3"],
+    ["c", "1"],
+  ]) {
     await client.put(`node/r/${key}`).value(value);
   }
   const all = () => client.getAll().prefix("node/r/");
@@ -119,7 +125,11 @@ async function ranges(client) {
   const middle = newest.sort((a, b) => a - b)[1];
   same("least modification revision", 2, (await all().minModRevision(middle).exec()).kvs.length);
   same("greatest creation revision", 2, (await all().maxCreateRevision(middle).exec()).kvs.length);
-  same("delete with the old pairs", ["2"], (await client.delete().key("node/r/b").getPrevious()).map((p) => p.value.toString()));
+  same(
+    "delete with the old pairs",
+    ["2"],
+    (await client.delete().key("node/r/b").getPrevious()).map((p) => p.value.toString()),
+  );
   same("delete a prefix", "2", (await client.delete().prefix("node/r/")).deleted);
 }
 
@@ -147,11 +157,14 @@ async function errors(client) {
     client
       .if("node/t", "Version", "!=", 99)
       .then(client.put("node/d").value("1"), client.put("node/d").value("2"))
-      .commit());
+      .commit(),
+  );
   const now = (await client.put("node/k").value("1")).header.revision;
   await client.kv.compact({ revision: now });
   await refused("compacting twice", "required revision has been compacted", () => client.kv.compact({ revision: now }));
-  await refused("future", "required revision is a future revision", () => client.get("node/k").revision(1_000_000_000).string());
+  await refused("future", "required revision is a future revision", () =>
+    client.get("node/k").revision(1_000_000_000).string(),
+  );
 }
 
 async function leases(client) {
@@ -175,7 +188,14 @@ async function leases(client) {
   }
   same("a lock that is held", "EtcdLockFailedError", second);
   await lock.release();
-  same("inside a lock", 7, await client.lock("node/lock").ttl(10).do(async () => 7));
+  same(
+    "inside a lock",
+    7,
+    await client
+      .lock("node/lock")
+      .ttl(10)
+      .do(async () => 7),
+  );
   paused = false;
 }
 
@@ -218,8 +238,15 @@ async function cluster(client) {
   same("three members", 3, members.length);
   const status = await client.maintenance.status();
   paused = false;
-  members.map((member) => member.name).sort().forEach((name) => show("member", name));
-  same("the leader is a member", true, members.some((member) => member.ID === status.leader));
+  members
+    .map((member) => member.name)
+    .sort()
+    .forEach((name) => show("member", name));
+  same(
+    "the leader is a member",
+    true,
+    members.some((member) => member.ID === status.leader),
+  );
   same("version has three numbers", 3, status.version.split(".").length);
 }
 

@@ -42,10 +42,19 @@ class Etcd:
     def start(self, *flags: str) -> None:
         self.token = ""
         self.process = subprocess.Popen(
-            [self.binary, f"--data-dir={self.data}", "--bcrypt-cost=4", f"--listen-client-urls={self.url}",
-             f"--advertise-client-urls={self.url}", f"--listen-peer-urls={self.peer}",
-             f"--initial-advertise-peer-urls={self.peer}", f"--initial-cluster=default={self.peer}", *flags],
-            stderr=subprocess.DEVNULL)
+            [
+                self.binary,
+                f"--data-dir={self.data}",
+                "--bcrypt-cost=4",
+                f"--listen-client-urls={self.url}",
+                f"--advertise-client-urls={self.url}",
+                f"--listen-peer-urls={self.peer}",
+                f"--initial-advertise-peer-urls={self.peer}",
+                f"--initial-cluster=default={self.peer}",
+                *flags,
+            ],
+            stderr=subprocess.DEVNULL,
+        )
         for _ in range(300):
             try:
                 OPENER.open(f"{self.url}/health", timeout=10).close()
@@ -65,7 +74,8 @@ class Etcd:
 
     def call(self, path: str, **body: Any) -> Json:
         with self.open(path, body) as response:
-            return json.load(response)
+            result: Json = json.load(response)
+        return result
 
     def rejected(self, path: str, **body: Any) -> None:
         try:
@@ -108,10 +118,14 @@ def write_keys(etcd: Etcd) -> int:
     etcd.put("/revoked/a", "gone", 300)
     etcd.put("/revoked/b", "gone", 300)
     etcd.call("lease/revoke", ID=300)
-    etcd.call("kv/txn", success=[
-        {"request_put": {"key": b64("/txn/z"), "value": b64("first")}},
-        {"request_delete_range": {"key": b64("/app/010"), "range_end": b64("/app/015")}},
-        {"request_put": {"key": b64("/txn/a"), "value": b64("last")}}])
+    etcd.call(
+        "kv/txn",
+        success=[
+            {"request_put": {"key": b64("/txn/z"), "value": b64("first")}},
+            {"request_delete_range": {"key": b64("/app/010"), "range_end": b64("/app/015")}},
+            {"request_put": {"key": b64("/txn/a"), "value": b64("last")}},
+        ],
+    )
     etcd.put("/app/010", "created again")
     etcd.call("kv/deleterange", key=b64("/app/099"))
     return floor
@@ -133,8 +147,12 @@ def send_requests_without_effect(etcd: Etcd) -> None:
     etcd.rejected("kv/put", key=b64("/forbidden"))
     etcd.rejected("auth/role/add", name="forbidden")
     etcd.authenticate("root")
-    etcd.call("kv/txn", compare=[{"key": b64("/large"), "target": "CREATE", "create_revision": 0}],
-              success=[{"request_put": {"key": b64("/large")}}], failure=[{"request_range": {"key": b64("/empty")}}])
+    etcd.call(
+        "kv/txn",
+        compare=[{"key": b64("/large"), "target": "CREATE", "create_revision": 0}],
+        success=[{"request_put": {"key": b64("/large")}}],
+        failure=[{"request_range": {"key": b64("/empty")}}],
+    )
     etcd.call("kv/deleterange", key=b64("/revoked/"), range_end=b64("/revoked0"))
     etcd.rejected("kv/put", key=b64("/no-lease"), lease=300)
     etcd.rejected("auth/user/add", name="alice", password="other")
@@ -159,16 +177,25 @@ def contents(etcd: Etcd, floor: int) -> Json:
             events += [{"type": event.get("type", "PUT"), **pair(event["kv"])} for event in received]
     leases = sorted(int(lease["ID"]) for lease in etcd.call("lease/leases")["leases"])
     return {
-        "revision": revision, "floor": floor, "events": events, "keys": [pair(kv) for kv in current["kvs"]],
-        "leases": [{"id": lease, "ttl": int(etcd.call("lease/timetolive", ID=lease)["grantedTTL"])}
-                   for lease in leases],
+        "revision": revision,
+        "floor": floor,
+        "events": events,
+        "keys": [pair(kv) for kv in current["kvs"]],
+        "leases": [
+            {"id": lease, "ttl": int(etcd.call("lease/timetolive", ID=lease)["grantedTTL"])} for lease in leases
+        ],
         "auth_enabled": True,
-        "users": {user: {"password": PASSWORDS[user], "roles": etcd.call("auth/user/get", name=user)["roles"]}
-                  for user in etcd.call("auth/user/list")["users"]},
-        "roles": {role: [{"type": each.get("permType", "READ"), "key": each["key"],
-                          "range_end": each.get("range_end", "")}
-                         for each in ([] if role == "root" else etcd.call("auth/role/get", role=role).get("perm", []))]
-                  for role in etcd.call("auth/role/list")["roles"]},
+        "users": {
+            user: {"password": PASSWORDS[user], "roles": etcd.call("auth/user/get", name=user)["roles"]}
+            for user in etcd.call("auth/user/list")["users"]
+        },
+        "roles": {
+            role: [
+                {"type": each.get("permType", "READ"), "key": each["key"], "range_end": each.get("range_end", "")}
+                for each in ([] if role == "root" else etcd.call("auth/role/get", role=role).get("perm", []))
+            ]
+            for role in etcd.call("auth/role/list")["roles"]
+        },
     }
 
 

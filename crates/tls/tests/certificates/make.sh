@@ -14,11 +14,16 @@ ca='basicConstraints=critical,CA:TRUE' host='subjectAltName=IP:127.0.0.1'
 issue() {
     name=$1 issuer=$2
     shift 2
+    # shellcheck disable=SC2086 # `key` has several arguments.
     openssl req -new -newkey $key -nodes -keyout "$name.key" -subj "/CN=${subject:-$name}" -out request
     printf '%s\n' "$@" >extensions
-    signer="-CA $issuer.crt -CAkey $issuer.key"
-    [ "$name" != "$issuer" ] || signer="-signkey $name.key"
-    openssl x509 -req -in request $signer -days $days -$hash ${1:+-extfile extensions} -out "$name.crt"
+    set -- ${1:+-extfile extensions}
+    if [ "$name" = "$issuer" ]; then
+        set -- "$@" -signkey "$name.key"
+    else
+        set -- "$@" -CA "$issuer.crt" -CAkey "$issuer.key"
+    fi
+    openssl x509 -req -in request "$@" -days "${own_days:-$days}" "-$hash" -out "$name.crt"
 }
 # leaf NAME ISSUER [EXTENSION...]
 leaf() {
@@ -32,7 +37,7 @@ issue short-path-ca short-path-ca "$ca,pathlen:0"
 issue no-sign-ca no-sign-ca "$ca" keyUsage=digitalSignature
 issue mail-ca mail-ca "$ca" extendedKeyUsage=emailProtection
 issue constrained-ca constrained-ca "$ca" 'nameConstraints=critical,permitted;IP:10.0.0.0/255.0.0.0'
-(days=-1; issue expired-ca expired-ca "$ca"; issue renewed-ca renewed-ca "$ca")
+(own_days=-1; issue expired-ca expired-ca "$ca"; issue renewed-ca renewed-ca "$ca")
 openssl x509 -in renewed-ca.crt -signkey renewed-ca.key -days $days -out renewal.crt
 (key=rsa:1024; issue rsa-1024-ca rsa-1024-ca "$ca")
 cat ca.crt ./*-ca.crt renewal.crt >"$out/trusted.pem"
