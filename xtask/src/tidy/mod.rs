@@ -7,6 +7,7 @@
 pub mod attest;
 pub mod contents;
 pub mod dependencies;
+pub mod held_packages;
 pub mod identifiers;
 pub mod import_cycles;
 pub mod links;
@@ -59,6 +60,9 @@ impl fmt::Display for Violation {
 /// The list of violations as text, one a line; or why the workspace could not be read.
 pub fn run(root: &Path) -> Result<(), String> {
     let mut violations = dependencies::check(&dependencies::metadata(root)?)?;
+    let lock_file =
+        fs::read_to_string(root.join("Cargo.lock")).map_err(|cause| format!("reading Cargo.lock: {cause}"))?;
+    violations.extend(held_packages::check(&lock_file));
     let texts = read_texts(root)?;
     let mut sources = Vec::new();
     for (path, text) in &texts {
