@@ -1,7 +1,7 @@
 # Build in the root of the repository: docker build -f deploy/Dockerfile -t sinew:0.7.0 .
 #   --build-context binary=DIR   takes the faster binary from the unpacked archive of `cargo xtask dist`
 #   --target kubeadm             builds the variant that replaces etcd in kubeadm
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package sinew

@@ -30,11 +30,13 @@ jobs:
         runner: [macos-15, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
+    env:
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Install Rust
-        run: rustup toolchain install 1.95 --profile minimal
+        run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Check the types
-        run: cargo +1.95 check --locked --package sinew
+        run: cargo check --locked --package sinew

@@ -1,4 +1,5 @@
 # Runs a command in the environment that .ci/run and xtask assume: as root on Debian 12, whose packages they name.
+# Its C library is also the oldest that the packaged binary supports.
 name: Run on Debian
 
 on:
@@ -26,7 +27,7 @@ jobs:
     runs-on: ${{ inputs.runner }}
     timeout-minutes: ${{ inputs.timeout-minutes }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The chaos tests mount file systems and create network namespaces. The init process reaps orphaned servers.
       options: --privileged --init
       volumes:
@@ -42,30 +43,29 @@ jobs:
       # A hosted runner guarantees only 14 GB for the image, the builds and the data of the tests.
       - name: Free disk space
         run: rm -rf /unused/android/*
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           # Earlier releases are built from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Trust the checkout, whose directory belongs to the runner's user
         run: git config --global --add safe.directory '*'
-      - name: Install tools
-        run: |
-          rustup component add clippy rustfmt
-          apt-get -qq update
-          apt-get -qq install --no-install-recommends faketime iproute2 procps python3-venv strace
+      - name: Install the linters of Rust
+        run: rustup component add clippy rustfmt
       # Debian 12 has Node.js 18.
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
+      - name: Install Debian packages
+        run: .ci/install
       - name: Run the command
         run: ${{ inputs.command }}
       - if: inputs.artifact != ''
-        uses: actions/upload-artifact@v6
+        uses: actions/upload-artifact@v7
         with:
           name: sinew-${{ runner.arch }}
           path: ${{ inputs.artifact }}

@@ -11,8 +11,14 @@ jobs:
   test:
     uses: ./.github/workflows/ci.yml
 
+  advisories:
+    uses: ./.github/workflows/debian.yml
+    with:
+      command: cargo xtask advisories
+      timeout-minutes: 30
+
   build:
-    needs: test
+    needs: [test, advisories]
     # Profile-guided optimization runs the binary, so each architecture is built on its own runner.
     strategy:
       matrix:
@@ -21,6 +27,7 @@ jobs:
     with:
       # Inside the job's container, Podman uses neither overlay mounts nor cgroups.
       command: |
+        apt-get -qq update
         apt-get -qq install --no-install-recommends podman
         rustup component add llvm-tools
         if [ "$RUNNER_ARCH" = X64 ]; then
@@ -44,7 +51,7 @@ jobs:
       run:
         shell: bash
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
       - name: Combine the architectures, and verify their checksums
         run: |
           mkdir files

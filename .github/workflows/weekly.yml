@@ -33,7 +33,5 @@ jobs:
   advisories:
     uses: ./.github/workflows/debian.yml
     with:
-      command: |
-        micromamba create --yes --quiet --override-channels --channel conda-forge --prefix /opt/deny cargo-deny=0.19.0
-        /opt/deny/bin/cargo-deny --locked --workspace check advisories
+      command: cargo xtask advisories
       timeout-minutes: 30

@@ -53,7 +53,7 @@ type Pages = BTreeMap<PathBuf, String>;
 /// mdBook is missing or fails, a page links to a file that git does not track, or a file cannot be written.
 pub fn run(root: &Path, mdbook: &Path) -> Result<(), String> {
     output_of(Command::new(mdbook).arg("--version"))
-        .map_err(|cause| format!("{cause}\ninstall mdBook 0.5, for example with `cargo install --locked mdbook`"))?;
+        .map_err(|cause| format!("{cause}\ninstall mdBook 0.5, for example with `cargo install mdbook`"))?;
     let files = collect(root)?;
     let markdown = files.iter().filter(|(path, _)| path.extension().is_some_and(|extension| extension == "md"));
     let pages: Pages = markdown.map(|(path, bytes)| (path.clone(), String::from_utf8_lossy(bytes).into())).collect();

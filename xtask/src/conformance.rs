@@ -14,7 +14,6 @@ mod faults;
 mod guide;
 mod helm;
 mod limits;
-mod lint;
 mod parallel;
 mod python;
 mod s3;
@@ -62,7 +61,6 @@ type Check = fn(&Path, &Path, &Path) -> Result<(), String>;
 
 /// Each with its name on the command line. The check of the Python package is not listed, because it takes a flag.
 const CHECKS: &[(&str, Check)] = &[
-    (lint::NAME, |root, work, _| lint::run(root, work)),
     (guide::NAME, guide::run),
     (faults::NAME, faults::run),
     (limits::NAME, limits::run),
@@ -72,11 +70,13 @@ const CHECKS: &[(&str, Check)] = &[
     (scenarios::ROUND_TRIP, scenarios::round_trip),
     (scenarios::SWITCH, scenarios::switch),
     (helm::NAME, helm::run),
+    (helm::ALERTS, |root, work, _| helm::alerts(root, work)),
     (console::NAME, console::run),
     #[cfg(feature = "dist")]
     ("book", |root, work, _| crate::book::run(root, &MDBOOK.program(work, "mdbook")?)),
 ];
 
+/// The latest build of conda-forge.
 #[cfg(feature = "dist")]
 const MDBOOK: Tool = Tool::new("mdbook", &[tools::Packages::Conda("mdbook=0.5.2")]);
 /// The client that Sinew's command-line tool is compared with, and the name of that comparison.
@@ -91,7 +91,7 @@ const PARTITIONED: &str = "zab";
 /// The clients whose partitions are served through other members.
 const REMOTE: [&str; 5] = ["etcdctl-3.5", "node", "clientv3", "etcd-client", "curl"];
 /// Where Debian's package has the Go toolchain.
-const GO_ROOT: &str = "usr/lib/go-1.19";
+pub(crate) const GO_ROOT: &str = "usr/lib/go-1.19";
 
 /// Runs every check and client, or the one after `--only`. With `--all-protocols`, each client tests every protocol,
 /// and the Python package runs its soak tests too.
@@ -334,7 +334,7 @@ fn drive_node(folder: &Path, scripts: &Path) -> Command {
 }
 
 /// The `go` command in the directory of [`tools::GO`].
-fn go(folder: &Path) -> Command {
+pub(crate) fn go(folder: &Path) -> Command {
     let root = folder.join(GO_ROOT);
     let mut command = Command::new(root.join("bin/go"));
     command
@@ -353,23 +353,21 @@ fn drive_clientv3(folder: &Path, scripts: &Path) -> Command {
 }
 
 fn drive_etcd_client(folder: &Path, scripts: &Path) -> Command {
-    let mut command = etcd_client_cargo("run", folder, scripts);
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    use_protoc(&mut command, folder);
+    command.args(["run", "--quiet", "--locked", "--manifest-path"]).arg(scripts.join("etcd_client/Cargo.toml"));
     command.arg("--");
     command
 }
 
-/// A subcommand of cargo for the package that uses the Rust client.
-fn etcd_client_cargo(subcommand: &str, folder: &Path, scripts: &Path) -> Command {
+/// Gives cargo the `protoc` in the directory of [`tools::PROTOC`], and keeps its build files there.
+pub(crate) fn use_protoc(cargo: &mut Command, folder: &Path) {
     let libraries = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command
+    cargo
         .env("PROTOC", folder.join("usr/bin/protoc"))
         .env("PROTOC_INCLUDE", folder.join("usr/include"))
         .env("LD_LIBRARY_PATH", folder.join(libraries))
-        .env("CARGO_TARGET_DIR", folder.join("target"))
-        .args([subcommand, "--quiet", "--manifest-path"])
-        .arg(scripts.join("etcd_client/Cargo.toml"));
-    command
+        .env("CARGO_TARGET_DIR", folder.join("target"));
 }
 
 pub(crate) fn run_command(command: &mut Command) -> Result<(), String> {

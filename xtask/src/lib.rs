@@ -1,7 +1,7 @@
 //! Developer tasks. The black-box suite also calls the cheap ones, so that plain `cargo test` covers them.
 //!
-//! Most tasks need only Rust. `conformance` installs third-party clients in `target/`, `dist` needs `llvm-profdata`,
-//! `bench` needs etcd and `protoc`, `book` needs mdBook, and `containers` needs root.
+//! Most tasks need only Rust. `lint` and `conformance` install third-party software in `target/`, `dist` needs
+//! `llvm-profdata`, `bench` needs etcd and `protoc`, `book` needs mdBook, and `containers` needs root.
 
 #[cfg(feature = "bench")]
 pub mod bench;
@@ -19,6 +19,7 @@ mod deployment;
 #[cfg(feature = "dist")]
 pub mod dist;
 pub mod http;
+pub mod lint;
 pub mod reflow;
 pub mod relay;
 pub mod release;

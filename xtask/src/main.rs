@@ -2,17 +2,21 @@
 
 use std::process::ExitCode;
 
-use xtask::{bench, book, charts, codegen, conformance, containers, dist, release, root, say, soak, tidy, verify};
+use xtask::{
+    bench, book, charts, codegen, conformance, containers, dist, lint, release, root, say, soak, tidy, verify,
+};
 
 const USAGE: &str = "usage: cargo xtask TASK
-  verify              check formatting, lints and rustdoc, then run `cargo test`, as CI does; changes no files
+  verify              run the linters and `cargo test`, as CI does; changes no files
   fix                 regenerate code, apply automatic lint fixes, and format
+  lint [NAME...]      run all linters and type checkers, or some, such as clippy or mypy (installs them in target/)
+  advisories          check the dependencies against RustSec's advisories
   tidy                check the repository rules
   codegen [--check]   generate code from proto/, or only check that it is up to date
   conformance [--only etcdctl|etcdctl-3.5|etcd3|aetcd|node|clientv3|etcd-client|curl|etcd3gw] [--all-protocols]
                       run third-party clients against three real nodes, and compare the responses with
                       etcd's (installs the clients and etcd in target/)
-  conformance --only lint|guide|python|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|console|book
+  conformance --only guide|python|faults|limits|s3|patroni|haproxy|round-trip|switch|helm|alerts|console|book
                       run one of its other checks
   containers [--only compose|external|stacked|conversion|chart|shell] [--binary FILE]
                       run the image, the Compose file, kubeadm and the chart in real containers, or open a shell
@@ -41,6 +45,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.as_slice() {
         ["verify"] => verify::verify(&root),
         ["fix"] => verify::fix(&root),
+        ["lint", names @ ..] => lint::run(&root, names),
+        ["advisories"] => lint::check_advisories(&root),
         ["tidy"] => tidy::run(&root),
         ["codegen"] => codegen::run(false),
         ["codegen", "--check"] => codegen::run(true),

@@ -108,7 +108,7 @@ fn install_from_git(root: &Path) -> Result<(), String> {
     let prefix = target.join("installed-from-git");
     // It builds in a temporary directory. In ours, cargo would install what it has built from the work tree.
     let paths = ["--root", &prefix.to_string_lossy()];
-    cargo(root, &[&["install", "--debug", "--locked", "--git", &address, "sinew"], &paths[..]].concat(), &[])?;
+    cargo(root, &[&["install", "--debug", "--git", &address, "sinew"], &paths[..]].concat(), &[])?;
     let binary = prefix.join("bin/sinew");
     cargo(root, &["test", "--test", "black_box", "readme"], &[("SINEW_TEST_BINARY", &binary.to_string_lossy())])
 }

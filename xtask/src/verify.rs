@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::conformance::run_command;
 use crate::{codegen, say, tidy};
 
-/// Runs the stages of CI that need only Rust and take the least time.
+/// Runs the stages of CI that take the least time.
 ///
 /// # Errors
 /// A stage fails.

@@ -9,7 +9,7 @@ use crate::say;
 /// Its name on the command line.
 pub(super) const NAME: &str = "faults";
 
-pub(super) const PROGRAM: &str = "tests/conformance/clientv3_faults/main.go";
+const PROGRAM: &str = "tests/conformance/clientv3_faults/main.go";
 
 /// Runs the program against a cluster with one partition and against one with several.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {

@@ -13,7 +13,7 @@ pub(super) const NAME: &str = "guide";
 const PAGE: &str = "docs/clients.md";
 /// What the program must print.
 const OUTPUT: &str = "examples/output.txt";
-pub(super) const GO: &str = "examples/guide.go";
+const GO: &str = "examples/guide.go";
 /// Ends a program whose watch waits for an event that never arrives.
 const TIMEOUT: &str = "120s";
 

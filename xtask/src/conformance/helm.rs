@@ -1,30 +1,30 @@
-//! Lints the Helm chart, and checks the objects that it renders.
+//! Checks the objects that the Helm chart renders, and evaluates the alerts with and without the chart.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
-use super::tools::{PYTHON, Packages, Tool};
+use super::tools::{HELM, PYTHON, Packages, Tool};
 use super::{drive_python, run_command};
 use crate::say;
 
-/// Its name on the command line.
+/// Their names on the command line.
 pub(super) const NAME: &str = "helm";
+pub(super) const ALERTS: &str = "alerts";
 
-/// It is used if `helm` is not in `PATH`.
-const HELM: Tool = Tool::new(NAME, &[Packages::Conda("kubernetes-helm=4.2.0")]);
+/// Debian's release is later than that of conda-forge.
+const PROMTOOL: Tool = Tool::new("promtool", &[Packages::Debian(&["prometheus"])]);
 
 /// Runs `tests/conformance/helm_chart.py`.
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
-    let python = PYTHON.install(work)?;
-    let helm = find_helm(work)?;
+    let mut command = drive_python(&PYTHON.install(work)?, &root.join("tests/conformance/helm_chart.py"));
+    command.env("SINEW", binary).env("HELM", HELM.program(work, "helm")?);
     say("==> the Helm chart");
-    let mut command = drive_python(&python, &root.join("tests/conformance/helm_chart.py"));
-    run_command(command.env("SINEW", binary).env("HELM", helm))
+    run_command(&mut command)
 }
 
-fn find_helm(work: &Path) -> Result<PathBuf, String> {
-    if Command::new(NAME).arg("--help").output().is_ok() {
-        return Ok(NAME.into());
-    }
-    HELM.program(work, NAME)
+/// Runs `tests/conformance/alerts.py`.
+pub(super) fn alerts(root: &Path, work: &Path) -> Result<(), String> {
+    let mut command = drive_python(&PYTHON.install(work)?, &root.join("tests/conformance/alerts.py"));
+    command.env("PROMTOOL", PROMTOOL.install(work)?.join("usr/bin/promtool")).env("HELM", HELM.program(work, "helm")?);
+    say("==> the alerts");
+    run_command(&mut command)
 }

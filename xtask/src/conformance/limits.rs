@@ -9,7 +9,7 @@ use crate::say;
 /// Its name on the command line.
 pub(super) const NAME: &str = "limits";
 
-pub(super) const PROGRAM: &str = "tests/conformance/clientv3_limits/main.go";
+const PROGRAM: &str = "tests/conformance/clientv3_limits/main.go";
 
 pub(super) fn run(root: &Path, work: &Path, binary: &Path) -> Result<(), String> {
     let folder = tools::GO.install(work)?;

@@ -43,11 +43,11 @@ fn run_one(name: &str, logs: &Path, command: &mut Command) -> Result<(), String>
     };
     let (status, output) = run().map_err(|cause| format!("{name}, with output in {}: {cause}", path.display()))?;
     let (output, seconds) = (String::from_utf8_lossy(&output), started.elapsed().as_secs_f64());
-    // The last line has the format of Rust's test harness, from which CI lists the slowest tests.
+    // CI repeats the last line in its summary.
     if !status.success() {
-        return Err(format!("{output}test conformance::{name} ... FAILED <{seconds:.3}s>"));
+        return Err(format!("{output}conformance check {name} FAILED in {seconds:.0} s"));
     }
-    say(&format!("{output}test conformance::{name} ... ok <{seconds:.3}s>"));
+    say(&format!("{output}conformance check {name} passed in {seconds:.0} s"));
     Ok(())
 }
 
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(run(&["0"], &logs, exit_with), Ok(()));
         let error = run(&["1", "0", "2", "3", "4"], &logs, exit_with).expect_err("four checks fail");
         for code in 0..5 {
-            assert_eq!(error.contains(&format!("output {code}\ntest conformance::{code} ... FAILED")), code > 0);
+            assert_eq!(error.contains(&format!("output {code}\nconformance check {code} FAILED")), code > 0);
         }
         fs::remove_dir_all(logs).expect("the logs");
     }

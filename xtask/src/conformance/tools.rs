@@ -2,6 +2,8 @@
 //!
 //! Invariant: a tool's directory is used only if its marker lists the packages that are pinned now. After a change of a
 //! version, or an interrupted installation, it is installed again from scratch.
+//!
+//! Each version is the latest that its registry has, unless a comment gives a reason. Debian's are those of Debian 12.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,17 +21,21 @@ pub(super) const ETCD3: Tool = Tool::new("etcd3", &[Packages::Python(&["etcd3==0
 pub(super) const AETCD: Tool = Tool::new("aetcd", &[Packages::Python(&["aetcd==1.0.0"])]);
 pub(super) const NODE: Tool = Tool::new("node", &[Packages::Npm("etcd3@1.1.2")]);
 /// Go, and the sources of etcd's own client.
-pub(super) const GO: Tool = Tool::new(
+pub(crate) const GO: Tool = Tool::new(
     "clientv3",
     &[Packages::DebianWithDependencies { packages: &["golang-1.19-go", "golang-etcd-server-dev"], prefix: "golang-" }],
 );
 /// The build of the Rust client needs protoc, and is kept in the same directory.
-pub(super) const PROTOC: Tool = Tool::new(
+pub(crate) const PROTOC: Tool = Tool::new(
     "etcd-client",
     &[Packages::Debian(&["protobuf-compiler", "libprotobuf-dev", "libprotobuf32", "libprotoc32"])],
 );
 /// The JSON clients and the linters.
-pub(super) const PYTHON: Tool = Tool::new("python", &[Packages::Requirements("tests/conformance/requirements.txt")]);
+pub(crate) const PYTHON: Tool = Tool::new("python", &[Packages::Requirements("tests/conformance/requirements.txt")]);
+/// The dependencies of the Python package and of its tests.
+pub(crate) const PYTEST: Tool = Tool::new("pytest", &[Packages::Requirements("python/tests/requirements.txt")]);
+/// `.github/workflows/release.yml` and `tests/containers/fetch.sh` install the same version.
+pub(crate) const HELM: Tool = Tool::new("helm", &[Packages::Conda("kubernetes-helm=4.2.0")]);
 
 /// The interpreter of [`Packages::SystemRequirements`].
 pub(super) const SYSTEM_PYTHON: &str = "/usr/bin/python3";
@@ -58,6 +64,8 @@ pub(crate) enum Packages {
     /// the pip of [`PYTHON`].
     SystemRequirements(&'static str),
     Npm(&'static str),
+    /// Those in the lock file of a directory of the repository.
+    NpmProject(&'static str),
     /// From conda-forge, with the programs in `prefix/bin`.
     Conda(&'static str),
 }
@@ -81,7 +89,7 @@ impl Tool {
     }
 
     /// Installs a tool from conda-forge, and returns the path of one of its programs.
-    pub(super) fn program(&self, work: &Path, name: &str) -> Result<PathBuf, String> {
+    pub(crate) fn program(&self, work: &Path, name: &str) -> Result<PathBuf, String> {
         Ok(self.install(work)?.join("prefix/bin").join(name))
     }
 }
@@ -105,10 +113,15 @@ impl Packages {
     /// A text that changes with the pinned versions.
     fn description(&self) -> Result<String, String> {
         let mut description = format!("{self:?}\n");
-        if let Self::Requirements(file) | Self::SystemRequirements(file) = self {
-            let pinned = fs::read_to_string(crate::root().join(file)).map_err(|cause| format!("{file}: {cause}"))?;
-            description.push_str(&pinned);
-        }
+        let file = match self {
+            Self::Requirements(file) | Self::SystemRequirements(file) => (*file).to_owned(),
+            Self::NpmProject(project) => format!("{project}/package-lock.json"),
+            Self::Debian(_) | Self::DebianWithDependencies { .. } | Self::Python(_) | Self::Npm(_) | Self::Conda(_) => {
+                return Ok(description);
+            }
+        };
+        let pinned = fs::read_to_string(crate::root().join(&file)).map_err(|cause| format!("{file}: {cause}"))?;
+        description.push_str(&pinned);
         Ok(description)
     }
 
@@ -134,6 +147,13 @@ impl Packages {
             Self::Npm(package) => {
                 let flags = ["install", "--silent", "--no-fund", "--no-audit", "--ignore-scripts", "--prefix"];
                 run_command(Command::new("npm").args(flags).arg(directory).arg(package))
+            }
+            Self::NpmProject(project) => {
+                let files = ["package.json", "package-lock.json"].map(|name| crate::root().join(project).join(name));
+                run_command(Command::new("cp").args(files).arg(directory))?;
+                let flags =
+                    ["ci", "--loglevel=error", "--engine-strict", "--no-fund", "--no-audit", "--ignore-scripts"];
+                run_command(Command::new("npm").args(flags).current_dir(directory))
             }
             Self::Conda(package) => {
                 let flags = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"];

@@ -75,7 +75,7 @@ fn find_profdata() -> Result<PathBuf, String> {
     candidates.into_iter().find(is_suitable).ok_or_else(|| {
         format!(
             "profile-guided optimization needs llvm-profdata of LLVM {major}, the version that rustc uses. Install it \
-             with `rustup component add llvm-tools` or `apt install llvm-{major}`, or pass --no-pgo"
+             with `rustup component add llvm-tools`, or pass --no-pgo"
         )
     })
 }
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn the_llvm_version_is_read_from_rustc_and_from_the_tool() {
-        assert_eq!(llvm_major("release: 1.95.0\nLLVM version: 22.1.2\n"), Some(22));
+        assert_eq!(llvm_major("release: 1.100.1\nLLVM version: 23.1.0\n"), Some(23));
         assert_eq!(llvm_major("Debian LLVM version 19.1.7\n  Optimized build.\n"), Some(19));
         assert_eq!(llvm_major("llvm-profdata: Unknown command!"), None);
     }
