@@ -13,7 +13,7 @@ use crate::support::ports::{free_port, free_ports, unused_url};
 use crate::support::scenario::{SCENARIO_TIMEOUT, run};
 
 /// The line that puts `sinew` where the others look for it.
-const INSTALL: &str = "cargo install --locked --path crates/sinew";
+const INSTALL: &str = "cargo install --path crates/sinew";
 /// The first command, and the same without the build.
 const RUN: &str = "cargo run -- demo";
 const DEMO: &str = "sinew demo";
