@@ -168,12 +168,13 @@ impl Jwt {
     /// The token's identity, if the token is valid now.
     pub(super) fn verify(&self, token: &str) -> Option<Identity> {
         let (message, signature) = token.rsplit_once('.')?;
+        // Anyone can send a token, so only signed text may reach the JSON parser.
+        if !self.is_signed(message.as_bytes(), &BASE64.decode(signature).ok()?) {
+            return None;
+        }
         let (header, claims) = message.split_once('.')?;
         let read = |part: &str| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
         if read(header)?.get("alg")?.as_str()? != self.method {
-            return None;
-        }
-        if !self.is_signed(message.as_bytes(), &BASE64.decode(signature).ok()?) {
             return None;
         }
         let claims = read(claims)?;
@@ -268,10 +269,11 @@ mod tests {
         ] {
             assert_eq!(jwt.verify(&wrong), None, "{wrong}");
         }
-        let signed = |claims: &str| {
-            let message = format!("{header}.{}", BASE64.encode(claims));
+        let with_signature = |message: String| {
             format!("{message}.{}", BASE64.encode(jwt.signature(message.as_bytes()).expect("signed")))
         };
+        assert_eq!(jwt.verify(&with_signature(format!("{none}.{claims}"))), None, "signed, but names another method");
+        let signed = |claims: &str| with_signature(format!("{header}.{}", BASE64.encode(claims)));
         // Claims as other programs issue them for etcd.
         assert_eq!(jwt.verify(&signed(r#"{"username":"alice","revision":7.0}"#)), Some(identity()));
         for wrong in
