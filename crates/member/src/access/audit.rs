@@ -28,6 +28,8 @@ use crate::clock;
 const QUEUED_LINES_MAX: usize = 16_384;
 /// The maximum number of keys listed in a line; further keys are only counted.
 const KEYS_MAX: usize = 32;
+/// The user name of an authentication attempt is truncated to this many characters, since anyone can send any length.
+const NAME_CHARS_MAX: usize = 256;
 
 /// A handle to the audit log's writer thread.
 #[derive(Clone)]
@@ -81,6 +83,12 @@ pub(crate) fn changed(command: &Command) -> (Vec<&str>, Vec<Need>) {
         }
         AuthChange::RoleRevoke(role, key, range_end) => (vec![role], rights(true, true, Span::new(key, range_end))),
     }
+}
+
+/// The name under which an authentication attempt is logged. An unknown name ends at its first colon: a client that has
+/// a separate password sends all of `NAME:PASSWORD` as the name.
+pub(crate) fn attempted_name(name: &str, is_known: bool) -> String {
+    name.chars().take_while(|character| is_known || *character != ':').take(NAME_CHARS_MAX).collect()
 }
 
 impl AuditLog {

@@ -27,8 +27,6 @@ use crate::shared::clients::Connection;
 use crate::shared::requester::Requester;
 use crate::state::MemberState;
 
-/// The audit log truncates the user name of an authentication attempt to this many characters.
-const NAME_CHARS_MAX: usize = 256;
 /// How often changes of users or roles may overtake a check by holders.
 const LEASE_CHECK_ATTEMPTS_MAX: usize = 8;
 
@@ -295,11 +293,11 @@ impl Authorizer {
         }
     }
 
-    /// Writes an authentication attempt to the audit log, under the name that the client sent.
+    /// Writes an authentication attempt to the audit log.
     pub(super) fn audit_authentication(&self, context: &Context, name: &str, succeeded: bool) {
         let (Some(log), Some(caller)) = (&self.state.access.audit, self.caller(context)) else { return };
-        // An unauthenticated client can send a name of any length.
-        let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+        let (_, auth) = self.state.access.state.get();
+        let name = audit::attempted_name(name, auth.user(name).is_some());
         let refused = (!succeeded).then(|| errors::authentication_failed().to_string());
         log.note(&Entry {
             user: Some(&name),
