@@ -1,6 +1,7 @@
 //! Users, roles, tokens and TLS.
 
 mod credentials;
+mod disclosure;
 mod leases;
 mod matrix;
 mod refused_certificates;

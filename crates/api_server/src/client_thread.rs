@@ -26,7 +26,7 @@ use crate::client_port::probes;
 use crate::client_port::service::Service;
 use crate::console::{self, Console};
 use crate::grpc::member_calls::MemberCalls;
-use crate::http::Endpoints;
+use crate::http::{Audience, Endpoints};
 use crate::jobs::reaper;
 
 /// What one client thread needs.
@@ -92,7 +92,8 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                 tokio::spawn(Arc::clone(&hub).run(stop.clone()));
                 match to_async(thread.http_listeners) {
                     Ok(listeners) => listeners.into_iter().for_each(|(listener, port)| {
-                        tokio::spawn(probes::serve(Arc::new(Endpoints::new(&path)), listener, port, stop.clone()));
+                        let endpoints = Arc::new(Endpoints::new(&path, Audience::Monitoring));
+                        tokio::spawn(probes::serve(endpoints, listener, port, stop.clone()));
                     }),
                     Err(fault) => return warn!(%fault, "cannot serve health and metrics"),
                 }

@@ -50,7 +50,7 @@ use crate::grpc::{
     KvService, LeaseService, LimitsService, LockService, MaintenanceService, NodesService, PartitionsService,
     ReplicationService, WatchService, WatchStream,
 };
-use crate::http::{Endpoints, Health, HttpEndpoints as _};
+use crate::http::{Audience, Endpoints, Health, HttpEndpoints as _};
 use crate::jobs::{Additions, JobsService, QueuesService};
 
 const LEASE: &str = "/etcdserverpb.Lease/";
@@ -151,7 +151,7 @@ impl Services {
             common: Common::new(clients, metrics, config.client_ping, receive_max),
             leader_wait: LeaderWait::new(&path.state),
             slow_log: Arc::new(SlowLog::new(&path.state, &console.recorder)),
-            endpoints: Endpoints::new(path),
+            endpoints: Endpoints::new(path, Audience::Clients),
             console,
             watches: Arc::new(WatchService::new(path, hub)),
             calls,

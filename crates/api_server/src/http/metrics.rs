@@ -1,36 +1,67 @@
 //! The `/metrics` endpoint. Gauges are sampled here, on each scrape.
 //!
 //! A scrape never waits for another member, so keys, leaders and the compaction floor are those of the local replicas.
+//! So are the users and roles that decide who sees the names of queues, limits and archives.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::Response;
+use http::{Request, Response};
 use http_body_util::Full;
-use member::metrics::Gauges;
-use member::request::{NodeClient, RequestPath, replication_status};
+use member::metrics::{Gauges, Names};
+use member::request::{Authorizer, NodeClient, RequestPath, replication_status};
 use member::state::MemberState;
+use mvcc::Need;
 
 use super::metrics_response;
+
+/// Who can connect to a port.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Audience {
+    /// Every client. If authentication is enabled, only `root` sees names.
+    Clients,
+    /// Those to whom the operator has opened `--listen-metrics-urls`. They see names.
+    Monitoring,
+}
 
 /// Reads the gauges, and renders all metrics.
 pub(super) struct Exporter {
     state: Arc<MemberState>,
     node: Arc<NodeClient>,
+    authorizer: Arc<Authorizer>,
+    audience: Audience,
 }
 
 impl Exporter {
-    pub(super) fn new(path: &RequestPath) -> Self {
-        Self { state: Arc::clone(&path.state), node: Arc::clone(&path.node) }
+    pub(super) fn new(path: &RequestPath, audience: Audience) -> Self {
+        Self {
+            state: Arc::clone(&path.state),
+            node: Arc::clone(&path.node),
+            authorizer: Arc::clone(&path.authorizer),
+            audience,
+        }
     }
 
-    pub(super) fn serve(&self) -> Response<Full<Bytes>> {
+    /// Invalid credentials count as none, so that alerts continue when the token of a scraper expires.
+    fn names(&self, request: &Request<()>) -> Names {
+        let may_see = match self.audience {
+            Audience::Clients => {
+                let context = self.authorizer.context_of(request.headers(), request.extensions());
+                self.authorizer.check(&context, &[Need::Root]).is_ok()
+            }
+            Audience::Monitoring => true,
+        };
+        if may_see { Names::Shown } else { Names::Hidden }
+    }
+
+    pub(super) fn serve(&self, request: &Request<()>) -> Response<Full<Bytes>> {
         let me = self.state.me;
         let state = self.state.stores.held_state();
         let status = self.state.node_status.get();
         let leaders = self.state.node_status.leaders();
         let lacking = self.state.node_status.leaderless().len();
         let gauges = Gauges {
+            names: self.names(request),
             member: me,
             is_learner: self.state.node_status.is_learner(),
             is_damaged: self.state.damage.problem().is_some(),

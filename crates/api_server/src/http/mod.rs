@@ -17,6 +17,7 @@ use metrics::Exporter;
 
 pub(crate) use guard::{Cors, Guard, Refusal};
 pub(crate) use health::Health;
+pub(crate) use metrics::Audience;
 
 /// What gRPC health checks ask a member or an edge.
 pub trait Probe: Send + Sync + 'static {
@@ -39,7 +40,7 @@ pub trait HttpEndpoints: Send + Sync + 'static {
     fn probe(&self, path: &str, query: &Query<'_>) -> impl Future<Output = Response<Full<Bytes>>> + Send;
 
     /// Serves `/metrics`.
-    fn metrics(&self) -> Response<Full<Bytes>>;
+    fn metrics(&self, request: &Request<()>) -> Response<Full<Bytes>>;
 
     /// Serves one request.
     fn serve(&self, request: &Request<()>) -> impl Future<Output = Response<Full<Bytes>>> + Send {
@@ -63,7 +64,7 @@ pub trait HttpEndpoints: Send + Sync + 'static {
                         "sinew": env!("CARGO_PKG_VERSION"),
                     }),
                 ),
-                "/metrics" => self.metrics(),
+                "/metrics" => self.metrics(request),
                 _ => self.probe(path, &query).await,
             }
         }
@@ -77,8 +78,8 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    pub(crate) fn new(path: &RequestPath) -> Self {
-        Self { health: Health::new(path), metrics: Exporter::new(path) }
+    pub(crate) fn new(path: &RequestPath, audience: Audience) -> Self {
+        Self { health: Health::new(path), metrics: Exporter::new(path, audience) }
     }
 }
 
@@ -91,8 +92,8 @@ impl HttpEndpoints for Endpoints {
         self.health.serve_probe(path, query).await
     }
 
-    fn metrics(&self) -> Response<Full<Bytes>> {
-        self.metrics.serve()
+    fn metrics(&self, request: &Request<()>) -> Response<Full<Bytes>> {
+        self.metrics.serve(request)
     }
 }
 

@@ -10,6 +10,7 @@ pub(crate) mod disks;
 pub mod edge;
 mod limits;
 pub(crate) mod line_limit;
+mod names;
 pub(crate) mod peers;
 pub mod process;
 pub mod queues;
@@ -40,6 +41,8 @@ use crate::metrics::queues::Queues;
 use crate::metrics::refusals::Refusals;
 use crate::metrics::remote_calls::RemoteCalls;
 use crate::metrics::snapshots::Snapshots;
+
+pub use names::Names;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
@@ -160,6 +163,8 @@ pub struct Metrics {
 #[derive(Debug, Default)]
 #[expect(missing_docs, reason = "`render` has the help text of each metric")]
 pub struct Gauges {
+    /// Whether the client may see the names of queues, limits and archives.
+    pub names: Names,
     /// The id of this member.
     pub member: NodeId,
     pub is_learner: bool,
@@ -321,11 +326,11 @@ impl Metrics {
         gauge(o, "sinew_client_connections_open", "Client connections that are open.", gauges.client_connections);
         counter(o, "sinew_slow_requests_total", "Requests over the slow-request threshold.", &self.slow_calls);
         gauge(o, "sinew_requests_queued", "Requests that wait for their turn or a rate limit.", gauges.queued_requests);
-        limits::render(o, &gauges.limits);
+        limits::render(o, &gauges.limits, gauges.names);
         if gauges.is_leader {
-            self.queues.write(o);
+            self.queues.write(o, gauges.names);
         }
-        replication::render(o, &gauges.replication);
+        replication::render(o, &gauges.replication, gauges.names);
         self.refusals.write(o);
         self.disks.write(o);
         write_duties(o, &self.duties);

@@ -2,10 +2,10 @@
 
 use api::sinew::v1::{CopyProgress, ReplicationStatusResponse};
 
-use crate::metrics::{gauge, header, line};
+use crate::metrics::{Names, gauge, header, line};
 
 /// Writes the metrics. Those of backups and of a standby appear only if there is one.
-pub(super) fn render(out: &mut String, status: &ReplicationStatusResponse) {
+pub(super) fn render(out: &mut String, status: &ReplicationStatusResponse, names: Names) {
     gauge(out, "sinew_fenced", "Whether the cluster is fenced for a switch.", u64::from(status.fenced_for != 0));
     if let Some(standby) = &status.standby {
         header(out, "sinew_standby_lag_seconds", "gauge", "How long ago the source was at the imported revision.");
@@ -18,6 +18,11 @@ pub(super) fn render(out: &mut String, status: &ReplicationStatusResponse) {
     }
     let mut family = |name: &str, help: &str, value: fn(&CopyProgress) -> f64| {
         header(out, name, "gauge", help);
+        if names == Names::Hidden {
+            // The greatest value is that of the archive in the worst state.
+            let worst = status.backups.iter().map(value).fold(0.0, f64::max);
+            return line(out, format_args!("{name} {worst}"));
+        }
         for backup in &status.backups {
             // A name has no control characters.
             let archive = backup.archive.replace('\\', "\\\\").replace('"', "\\\"");
