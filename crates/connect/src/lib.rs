@@ -4,7 +4,8 @@
 //! Invariant: it depends on neither `node` nor `member`, so the tools compile in parallel with those.
 //!
 //! The flags are in `settings` (endpoints, timeouts), `security` (TLS) and `identity` (authentication). `client` makes
-//! the calls, and `top` sums the statistics of members.
+//! the calls, and `top` sums the statistics of members. `terminal` has the standard streams, which escape control
+//! characters.
 
 pub mod assessment;
 pub mod client;
@@ -20,6 +21,7 @@ pub mod rlimit;
 pub mod security;
 mod settings;
 pub mod signals;
+pub mod terminal;
 pub mod top;
 
 pub use client::Client;

@@ -6,7 +6,7 @@ use std::io::{self, BufRead as _, Write as _};
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-use crate::Failure;
+use crate::{Failure, terminal};
 
 /// Disables terminal echo until it is dropped.
 struct EchoGuard(Option<Termios>);
@@ -34,7 +34,7 @@ impl Drop for EchoGuard {
 
 /// Reads one line without echo. The prompt goes to standard error, so that it does not mix with the output.
 pub fn password(prompt: &str) -> Result<String, Failure> {
-    let mut stderr = io::stderr();
+    let mut stderr = terminal::stderr();
     write!(stderr, "{prompt}")?;
     stderr.flush()?;
     let mut line = String::new();

@@ -1,23 +1,15 @@
 //! Go-style quoted strings, which the `fields` format prints and `txn` parses.
 
-use std::fmt::Write as _;
+use connect::terminal::escape_bytes;
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 pub(crate) use connect::escaped;
+pub(crate) use connect::terminal::printable;
 
 /// `bytes` in double quotes; what is not printable or not UTF-8 is escaped.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len() + 2);
-    out.push('"');
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            escape(&mut out, character);
-        }
-        for byte in chunk.invalid() {
-            let _ = write!(out, "\\x{byte:02x}");
-        }
-    }
-    out.push('"');
-    out
+    let text = escape_bytes(bytes, |character| matches!(character, '"' | '\\') || !is_printable(character));
+    format!("\"{text}\"")
 }
 
 /// A number with its noun, such as `1 key` or `1,200 keys`.
@@ -25,47 +17,10 @@ pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", connect::grouped(count), if count == 1 { "" } else { "s" })
 }
 
-/// `text` on one line that is safe to print: control characters and bidirectional overrides are escaped.
-pub(crate) fn printable(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            true => escape(&mut out, character),
-            false => out.push(character),
-        }
-    }
-    out
-}
-
-fn escape(out: &mut String, character: char) {
-    match character {
-        '"' => out.push_str("\\\""),
-        '\\' => out.push_str("\\\\"),
-        '\u{07}' => out.push_str("\\a"),
-        '\u{08}' => out.push_str("\\b"),
-        '\u{0c}' => out.push_str("\\f"),
-        '\n' => out.push_str("\\n"),
-        '\r' => out.push_str("\\r"),
-        '\t' => out.push_str("\\t"),
-        '\u{0b}' => out.push_str("\\v"),
-        _ if is_printable(character) => out.push(character),
-        '\0'..='\u{7f}' => {
-            let _ = write!(out, "\\x{:02x}", u32::from(character));
-        }
-        '\u{80}'..='\u{ffff}' => {
-            let _ = write!(out, "\\u{:04x}", u32::from(character));
-        }
-        _ => {
-            let _ = write!(out, "\\U{:08x}", u32::from(character));
-        }
-    }
-}
-
-/// Letters, marks, numbers, punctuation, symbols and the ASCII space, by the standard library's Unicode table.
+/// Letters, marks, numbers, punctuation, symbols and the ASCII space, as in Go's `strconv.IsPrint`.
 fn is_printable(character: char) -> bool {
-    // `escape_debug` escapes the single quote although it is printable. It also escapes a combining mark at the start
-    // of a string, which the leading letter prevents.
-    character == '\'' || format!("a{character}").escape_debug().count() == 2
+    use GeneralCategoryGroup::{Letter, Mark, Number, Punctuation, Symbol};
+    character == ' ' || matches!(character.general_category_group(), Letter | Mark | Number | Punctuation | Symbol)
 }
 
 /// Reads a quoted text at the start of `input`: double quotes with escapes, or backquotes without. Returns the bytes
@@ -137,6 +92,13 @@ mod tests {
         assert_eq!(quoted(b"\x00\x7f\xff\xc3"), r#""\x00\x7f\xff\xc3""#);
         assert_eq!(quoted("grüße e\u{301} 'x' 日本".as_bytes()), "\"grüße e\u{301} 'x' 日本\"");
         assert_eq!(quoted("\u{a0}\u{200b}\u{e000}\u{10ffff}".as_bytes()), r#""\u00a0\u200b\ue000\U0010ffff""#);
+    }
+
+    #[test]
+    fn marks_are_printable_in_any_position() {
+        for text in ["\u{301}", "हिन्दी", "1\u{fe0f}\u{20e3}"] {
+            assert_eq!(quoted(text.as_bytes()), format!("\"{text}\""));
+        }
     }
 
     #[test]
