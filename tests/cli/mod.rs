@@ -3,8 +3,10 @@
 mod check;
 mod demo;
 mod etcd_tools;
+mod nested_json;
 mod settings;
 mod sim;
 mod subcommands;
+mod terminal;
 mod times;
 mod unix_sockets;

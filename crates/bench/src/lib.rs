@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use connect::rlimit;
+use connect::{rlimit, terminal};
 
 pub use args::{BenchArgs, parse_duration};
 use args::{Plan, WriteOut};
@@ -123,7 +123,7 @@ fn print(report: &Report, plan: &Plan) -> io::Result<()> {
         WriteOut::Simple => report.text(plan),
         WriteOut::Json => format!("{:#}\n", report.json(plan)),
     };
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         // The reader closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -133,7 +133,7 @@ fn print(report: &Report, plan: &Plan) -> io::Result<()> {
 
 fn failed(reason: &str, code: u8) -> ExitCode {
     // If standard error is closed, the exit code still reports the failure.
-    let _ = writeln!(io::stderr().lock(), "sinew bench: {reason}");
+    let _ = writeln!(terminal::stderr(), "sinew bench: {reason}");
     ExitCode::from(code)
 }
 

@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ use api::etcdserverpb::PutRequest;
 use api::etcdserverpb::kv_client::KvClient;
 use base::Prng;
 use bytes::Bytes;
-use connect::{Client, Failure, Settings, progress_bar, root_cause};
+use connect::{Client, Failure, Settings, progress_bar, root_cause, terminal};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::client::GrpcService as _;
@@ -50,7 +50,7 @@ async fn check(arguments: &DatascaleArgs, settings: &Settings) -> Result<(), Fai
     let credentials = Credentials::new(&client, &channels).await?;
     let first = channels.first().expect("every load has clients").clone();
     let before = resident_bytes(first.clone(), settings).await?;
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     writeln!(
         out,
         "Start data scale check for work load [{keys} key-value pairs, {} bytes per key-value, {clients} concurrent \

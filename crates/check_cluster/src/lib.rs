@@ -28,7 +28,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 
 use check::{History, Options, Property, Verdict, check_all, history};
-use connect::{Failure, Format, Settings};
+use connect::{Failure, Format, Settings, terminal};
 
 pub use args::CheckArgs;
 use args::Command;
@@ -69,7 +69,7 @@ fn verdict(arguments: CheckArgs, settings: &Settings) -> Result<Report, Failure>
         (None, None) => return Err(Failure::Usage("specify a history file, or use `check cluster`".to_owned())),
     };
     let text = if is_json { report.json() } else { report.text() };
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     out.write_all(text.as_bytes())?;
     out.flush()?;
     Ok(report)

@@ -4,7 +4,7 @@
 //! failed, 90% of the rate was reached, and the maximum and standard deviation of the latency are within their limits.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io::Write;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use api::etcdserverpb::kv_client::KvClient;
 use api::etcdserverpb::{CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest};
 use base::Prng;
 use bytes::Bytes;
-use connect::{Client, Failure, Settings, progress_bar};
+use connect::{Client, Failure, Settings, progress_bar, terminal};
 use indicatif::ProgressBar;
 use mvcc::end_of_prefix;
 use tokio::task::{JoinSet, LocalSet};
@@ -79,7 +79,7 @@ async fn check(arguments: &PerfArgs, settings: &Settings) -> Result<(), Failure>
     let Some(measured) = measured else { return Err(Failure::Silent) };
     clean_up(&arguments.cleanup, &client, settings, &deleted).await?;
     let (text, passed) = verdict(model, &measured);
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     out.write_all(text.as_bytes())?;
     out.flush()?;
     if passed { Ok(()) } else { Err(Failure::Silent) }
@@ -105,7 +105,7 @@ pub(crate) async fn clean_up(
     settings: &Settings,
     deleted: &DeleteRangeResponse,
 ) -> Result<(), Failure> {
-    let mut out = io::stdout();
+    let mut out = terminal::stdout();
     if arguments.auto_compact {
         let revision = deleted.header.map_or(0, |header| header.revision);
         writeln!(out, "Compacting with revision {revision}")?;

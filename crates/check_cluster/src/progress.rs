@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::Duration;
 
-use connect::progress_bar;
+use connect::{progress_bar, terminal};
 use indicatif::ProgressBar;
 
 use crate::recorder::Counts;
@@ -19,12 +19,13 @@ impl Progress {
     pub(crate) fn show(&self, elapsed: Duration, of: Duration, counts: &Counts, leader: &str) {
         self.0.set_position((elapsed.as_secs_f64() / of.as_secs_f64().max(0.001) * 1000.0).min(1000.0) as u64);
         let Counts { done, failed, unknown, .. } = counts;
+        let leader = terminal::printable(leader);
         self.0.set_message(format!("{done} done, {failed} failed, {unknown} unknown; leader {leader}"));
     }
 
     /// Prints a line to standard error, above the bar if there is one.
     pub(crate) fn println(&self, text: &str) {
         // If standard error is closed, the line cannot be reported anywhere.
-        let _ = self.0.suspend(|| writeln!(std::io::stderr(), "{text}"));
+        let _ = self.0.suspend(|| writeln!(terminal::stderr(), "{text}"));
     }
 }

@@ -49,7 +49,7 @@ use std::io;
 use std::time::Duration;
 
 use connect::server_error::ServerError;
-use connect::{Failure, Globals};
+use connect::{Failure, Globals, terminal};
 
 pub use backup::BackupArgs;
 pub use command::Command;
@@ -78,7 +78,7 @@ pub fn run(command: Command, globals: Globals, snapshots: &'static dyn SnapshotF
         return runtime()?.block_on(job::run_as_init());
     }
     let settings = globals.settings()?;
-    let mut streams = Streams { input: &mut io::stdin(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
+    let mut streams = Streams { input: &mut io::stdin(), out: &mut terminal::stdout(), err: &mut terminal::stderr() };
     let is_write = matches!(command, Command::Put(_) | Command::Del(_) | Command::Txn(_));
     runtime()?.block_on(command::run(command, settings, snapshots, &mut streams)).map_err(|it| with_hint(it, is_write))
 }
@@ -98,7 +98,7 @@ fn with_hint(failure: Failure, is_write: bool) -> Failure {
 /// The flags are invalid, or the cluster is not available.
 pub fn status(arguments: &StatusArgs, globals: Globals) -> Result<(), Failure> {
     let settings = globals.settings()?;
-    let mut streams = Streams { input: &mut io::empty(), out: &mut io::stdout().lock(), err: &mut io::stderr() };
+    let mut streams = Streams { input: &mut io::empty(), out: &mut terminal::stdout(), err: &mut terminal::stderr() };
     runtime()?.block_on(status::command::run(arguments, &settings, &mut streams))
 }
 
@@ -108,7 +108,7 @@ pub fn status(arguments: &StatusArgs, globals: Globals) -> Result<(), Failure> {
 /// The flags are invalid, or the request failed.
 pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
     let settings = globals.settings()?;
-    runtime()?.block_on(top::run(arguments, &settings, &mut io::stdout().lock()))
+    runtime()?.block_on(top::run(arguments, &settings, &mut terminal::stdout()))
 }
 
 /// Runs `sinew backup`.
@@ -117,7 +117,7 @@ pub fn top(arguments: &TopArgs, globals: Globals) -> Result<(), Failure> {
 /// The flags are invalid, or the archive or the cluster cannot be used.
 pub fn backup(arguments: &BackupArgs, globals: Globals, snapshots: &'static dyn SnapshotFiles) -> Result<(), Failure> {
     let settings = globals.settings()?;
-    runtime()?.block_on(backup::run(arguments, settings, snapshots, &mut io::stdout().lock(), &mut io::stderr()))
+    runtime()?.block_on(backup::run(arguments, settings, snapshots, &mut terminal::stdout(), &mut terminal::stderr()))
 }
 
 /// Runs `sinew migrate`.
@@ -130,7 +130,7 @@ pub fn migrate(
     snapshots: &'static dyn SnapshotFiles,
 ) -> Result<(), Failure> {
     let settings = globals.settings()?;
-    runtime()?.block_on(migrate::run(arguments, settings, snapshots, &mut io::stdout().lock(), &mut io::stderr()))
+    runtime()?.block_on(migrate::run(arguments, settings, snapshots, &mut terminal::stdout(), &mut terminal::stderr()))
 }
 
 /// Runs `sinew verify`.
@@ -139,7 +139,7 @@ pub fn migrate(
 /// The flags are invalid, the stores cannot be compared, or they differ.
 pub fn verify(arguments: &VerifyArgs, globals: Globals) -> Result<(), Failure> {
     let settings = globals.settings()?;
-    runtime()?.block_on(verify::run(arguments, settings, &mut io::stdout().lock()))
+    runtime()?.block_on(verify::run(arguments, settings, &mut terminal::stdout()))
 }
 
 /// A single thread is enough, because clients mostly wait for responses.

@@ -1,7 +1,7 @@
 //! `sinew top`: the load on the cluster, by key prefix and by client.
 
 use std::cmp::Reverse;
-use std::io::{IsTerminal as _, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use api::sinew::v1::{Caller, ClientLoad, LongWait, Prefix, TopResponse};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use clap::Args;
 use connect::flags::duration;
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Format, Settings, for_each, key_name as name};
+use connect::{Client, Failure, Format, Settings, for_each, key_name as name, terminal};
 
 use crate::print::{Object, bytes, list, rate};
 use crate::quote::{escaped, printable};
@@ -62,7 +62,7 @@ pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn 
             return Err(Failure::Usage("top supports only -w simple, table or json".to_owned()));
         }
     };
-    if arguments.once || settings.style.format == Format::Json || !std::io::stdout().is_terminal() {
+    if arguments.once || settings.style.format == Format::Json || !terminal::stdout().is_terminal() {
         let report = Report::gather(settings, arguments.limit).await?;
         out.write_all(text(&report).as_bytes())?;
         return Ok(out.flush()?);
@@ -74,15 +74,16 @@ pub(crate) async fn run(arguments: &TopArgs, settings: &Settings, out: &mut dyn 
             Err(Failure::Request(reason) | Failure::Server(_, reason)) => format!("{reason}\n"),
             Err(other) => return Err(other),
         };
-        out.write_all(screen(&text).as_bytes())?;
-        out.flush()?;
+        let mut stdout = terminal::stdout();
+        stdout.unescaped().write_all(screen(&text).as_bytes())?;
+        stdout.flush()?;
         tokio::time::sleep(arguments.interval).await;
     }
 }
 
-/// Wraps `text` so that it replaces the contents of the terminal.
+/// Escapes `text`, and wraps it so that it replaces the contents of the terminal.
 fn screen(text: &str) -> String {
-    format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"))
+    format!("\x1b[H{}\x1b[J", terminal::printable_lines(text.as_bytes()).replace('\n', "\x1b[K\n"))
 }
 
 /// The merged statistics of all members.
@@ -124,7 +125,7 @@ impl Report {
         for (member, response) in members.iter().zip(results.await) {
             match response {
                 Ok(response) => responses.push(response),
-                Err(reason) if std::io::stdout().is_terminal() => silent.push(format!("{}: {reason}", member.name)),
+                Err(reason) if terminal::stdout().is_terminal() => silent.push(format!("{}: {reason}", member.name)),
                 Err(reason) => silent.push(format!("{} does not tell: {reason}", member.name)),
             }
         }

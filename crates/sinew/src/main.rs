@@ -18,11 +18,11 @@ mod signals;
 mod sim;
 mod snapshot;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::process::ExitCode;
 
 use cli::Invocation;
-use connect::Failure;
+use connect::{Failure, terminal};
 use snapshot::LocalSnapshots;
 
 /// Exit code for a rejected request or a server failure.
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
         Ok(Invocation::Edge(flags, sources)) => exit(serve::run_edge(&flags, &sources)),
         Ok(Invocation::Demo(arguments)) => exit(demo::run(&arguments)),
         Ok(Invocation::Recover(arguments)) => exit(recover::run(&arguments)),
-        Ok(Invocation::Cert(arguments)) => exit(cert::run(&arguments, &mut io::stdout().lock())),
+        Ok(Invocation::Cert(arguments)) => exit(cert::run(&arguments, &mut terminal::stdout())),
         Ok(Invocation::Bench(arguments)) => bench::run(*arguments),
         Ok(Invocation::Sim(arguments)) => exit(sim::run(&arguments)),
         Ok(Invocation::CompareProtocols(arguments)) => exit(sim::compare::run(&arguments)),
@@ -63,10 +63,15 @@ fn main() -> ExitCode {
         ),
         Ok(Invocation::Verify(arguments, globals)) => exit(ctl::verify(&arguments, *globals)),
         Ok(Invocation::Client(command, globals)) => exit(ctl::run(*command, *globals, &LocalSnapshots)),
-        Err(error) => {
-            // clap chooses the stream. If it is closed, the error cannot be reported anywhere.
-            let _ = error.print();
-            if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS }
+        Err(error) if error.use_stderr() => {
+            // The error quotes arguments, so clap must not print it. If the stream is closed, the exit code remains.
+            let _ = write!(terminal::stderr(), "{}", error.render());
+            ExitCode::from(EXIT_USAGE)
+        }
+        Err(help) => {
+            // If standard output is closed, nobody is reading the help.
+            let _ = help.print();
+            ExitCode::SUCCESS
         }
     }
 }
@@ -81,6 +86,6 @@ fn exit(result: Result<(), Failure>) -> ExitCode {
         Err(Failure::Request(text) | Failure::Server(_, text)) => (EXIT_FAILURE, text),
     };
     // If standard error is closed, the exit code still reports the failure.
-    let _ = writeln!(io::stderr(), "Error: {text}");
+    let _ = writeln!(terminal::stderr(), "Error: {text}");
     ExitCode::from(code)
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use base::GroupId;
 use clap::Args;
-use connect::{Failure, private_files};
+use connect::{Failure, private_files, terminal};
 use node::backup::BUMP_REVISION;
 use offline::{RecoverOptions, Recovered, RecoverySource};
 
@@ -87,7 +87,7 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<(), Failure> {
         dry_run: arguments.dry_run,
     };
     let recovered = offline::recover(&options).map_err(|fault| Failure::Request(fault.to_string()))?;
-    Ok(std::io::stdout().lock().write_all(report(&options, &recovered).as_bytes())?)
+    Ok(terminal::stdout().write_all(report(&options, &recovered).as_bytes())?)
 }
 
 fn report(options: &RecoverOptions<'_>, recovered: &Recovered) -> String {

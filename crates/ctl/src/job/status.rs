@@ -1,11 +1,10 @@
 //! `job status` and `job list`: the progress of jobs.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
-use connect::{Failure, Format, Settings, grouped};
+use connect::{Failure, Format, Settings, grouped, terminal};
 use jobs::keys::{Group, State};
 use jobs::record::{TaskHistory, decode};
 use jobs::{Counts, JobRecord, JobState, Task, count, cron, keys, txn};
@@ -67,10 +66,10 @@ pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &m
         if is_json {
             writeln!(streams.out, "{}", json(&known, counts))?;
         } else if is_over {
-            clear(streams, shown)?;
+            clear(shown)?;
             write!(streams.out, "{}", summary(&connection, &known, counts).await?)?;
         } else {
-            clear(streams, shown)?;
+            clear(shown)?;
             let text = format!("{}\n{}\n{}", progress(&known, counts, rate), sum(counts), repeated(counts));
             shown = text.lines().count();
             write!(streams.out, "{text}")?;
@@ -87,9 +86,10 @@ pub(super) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &m
 }
 
 /// Erases the previously printed lines, if the output is a terminal.
-fn clear(streams: &mut Streams<'_>, lines: usize) -> Result<(), Failure> {
-    if lines > 0 && std::io::stdout().is_terminal() {
-        write!(streams.out, "\x1b[{lines}A\x1b[J")?;
+fn clear(lines: usize) -> Result<(), Failure> {
+    let mut stdout = terminal::stdout();
+    if lines > 0 && stdout.is_terminal() {
+        write!(stdout.unescaped(), "\x1b[{lines}A\x1b[J")?;
     }
     Ok(())
 }

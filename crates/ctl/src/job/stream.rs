@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is as RequestKind;
 use base::Revision;
-use connect::Failure;
+use connect::{Failure, terminal};
 use jobs::record::{Holder, Queued, Slots, TaskHistory};
 use jobs::{End, JobRecord, LaneKeys, Run, Task};
 use sinew_client::raw::AttemptError;
@@ -73,7 +73,7 @@ async fn drain_until_interrupted(stopper: &Stopper) {
         () = terminate() => stopper.advance(Phase::Draining),
     }
     // A closed standard error must not end the running tasks.
-    let _ = writeln!(std::io::stderr(), "finishing the running tasks; SIGINT stops them");
+    let _ = writeln!(terminal::stderr(), "finishing the running tasks; SIGINT stops them");
     interrupted.await;
 }
 

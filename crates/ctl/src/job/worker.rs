@@ -14,7 +14,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use connect::Failure;
+use connect::{Failure, terminal};
 use jobs::{End, LaneKeys, Run, txn};
 use parking_lot::Mutex;
 use rustix::io::ioctl_fionread;
@@ -244,6 +244,8 @@ async fn capture(
     });
     let (mut output, mut errors, mut chunk) = (Vec::new(), Vec::new(), [0; 4096]);
     let (mut stdin_open, mut stdout_open, mut stderr_open) = (true, true, true);
+    // One stream for the whole run, because a chunk can end within a character.
+    let mut forwarded = terminal::stderr();
     let mut exited: Option<ExitStatus> = None;
     let mut drained = std::pin::pin!(tokio::time::sleep(drain_timeout));
     let status = loop {
@@ -261,7 +263,7 @@ async fn capture(
             count = stderr.read(&mut chunk), if stderr_open => {
                 let count = count?;
                 stderr_open = count > 0;
-                forward_errors(&chunk[..count], &mut errors);
+                forward_errors(&chunk[..count], &mut forwarded, &mut errors);
             }
         }
         if output.len() > bytes_max {
@@ -269,7 +271,7 @@ async fn capture(
         }
     };
     output.extend(read_pending(&stdout)?);
-    forward_errors(&read_pending(&stderr)?, &mut errors);
+    forward_errors(&read_pending(&stderr)?, &mut forwarded, &mut errors);
     Ok(if output.len() > bytes_max { Captured::TooLarge } else { Captured::Exited { status, output, errors } })
 }
 
@@ -313,9 +315,9 @@ fn tempfile_for_changes(task: &Assignment) -> Result<ChangesFile, String> {
 }
 
 /// Forwards a command's standard error, and retains its tail.
-fn forward_errors(bytes: &[u8], kept: &mut Vec<u8>) {
+fn forward_errors(bytes: &[u8], forwarded: &mut terminal::Stream, kept: &mut Vec<u8>) {
     // If our standard error is closed, the reason is still reported to the cluster.
-    let _ = io::stderr().write_all(bytes);
+    let _ = forwarded.write_all(bytes);
     kept.extend_from_slice(bytes);
     if kept.len() > 2 * ERROR_BYTES_MAX {
         kept.drain(..kept.len() - ERROR_BYTES_MAX);

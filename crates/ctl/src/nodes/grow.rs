@@ -10,7 +10,7 @@ use api::sinew::v1::grow_request::Action;
 use api::sinew::v1::{CancelGrowth, GrowRequest, GrowResponse, MergePartitions, PlannedSplit, SplitKeys};
 use clap::{Args, value_parser};
 use connect::client::Kind;
-use connect::{Client, Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings, terminal};
 use placement::{Factor, PARTITIONS_MAX, Rule};
 use serde_json::json;
 
@@ -294,7 +294,7 @@ fn describe(plan: &GrowResponse, old_factor: &str, stage: Stage) -> String {
             let line = |it: &PlannedSplit| {
                 let source = match it.partition {
                     // Elsewhere, 0 is the group that holds no keys.
-                    0 if std::io::IsTerminal::is_terminal(&std::io::stdout()) => "the only partition".to_owned(),
+                    0 if terminal::stdout().is_terminal() => "the only partition".to_owned(),
                     number => format!("partition {number}"),
                 };
                 format!("{source}: split into {}, about {}\n", it.targets, bytes(it.bytes))

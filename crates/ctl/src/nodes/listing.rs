@@ -2,7 +2,6 @@
 //!
 //! Invariant: names and zones are chosen by users, so text output escapes their control characters.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use api::sinew::v1::node::{Role, State};
@@ -13,7 +12,7 @@ use api::sinew::v1::{
 use connect::assessment::{ServerText, lost_partition_remedy};
 use connect::client::Kind;
 use connect::server_error::ServerError;
-use connect::{Client, Failure};
+use connect::{Client, Failure, terminal};
 use serde_json::{Value, json};
 
 use super::growth;
@@ -107,7 +106,7 @@ impl Listing {
         }
         failure.map_text(|text| {
             let parsed = self.parse(&text);
-            if std::io::stderr().is_terminal() {
+            if terminal::stderr().is_terminal() {
                 return parsed.render(|id| self.name(id));
             }
             let named = self.response.nodes.iter().filter(|it| !it.name.is_empty() && parsed.mentions(it.id));
@@ -296,7 +295,7 @@ pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
     format!(
         "replication factor {}{provisional}, grace period {}{}{}{leader_zones}",
         settings.replication_factor,
-        readable(Duration::from_millis(settings.grace_period_ms), &std::io::stdout()),
+        readable(Duration::from_millis(settings.grace_period_ms), &terminal::stdout()),
         if settings.paused { ", moves are paused" } else { "" },
         settings
             .auto

@@ -20,7 +20,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use connect::client::{Kind, UnaryRequest};
 use connect::flags::duration;
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings, terminal};
 use placement::Factor;
 use serde_json::json;
 
@@ -238,7 +238,7 @@ async fn token(ttl: Duration, settings: &Settings, streams: &mut Streams<'_>) ->
     writeln!(
         streams.err,
         "The token is valid for {}. On each new machine, run:\n  {}",
-        readable(ttl, &std::io::stderr()),
+        readable(ttl, &terminal::stderr()),
         printable(&command.join(" "))
     )?;
     if created.settings_differ {

@@ -3,12 +3,11 @@
 //! Invariant: what may be lost is printed before anything changes, and nothing changes without `--unsafe`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
 
 use api::sinew::v1::{RecoverPartitionRequest, RecoverPartitionResponse};
 use clap::Args;
 use connect::client::Kind;
-use connect::{Client, Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings, terminal};
 use serde_json::json;
 
 use super::advise;
@@ -62,7 +61,7 @@ pub(crate) async fn run(
     }
     // With JSON, standard output has only the results.
     let warnings = if is_json { &mut *streams.err } else { &mut *streams.out };
-    let is_terminal = if is_json { std::io::stderr().is_terminal() } else { std::io::stdout().is_terminal() };
+    let is_terminal = if is_json { terminal::stderr().is_terminal() } else { terminal::stdout().is_terminal() };
     for (partition, recovery) in &recoveries {
         write!(warnings, "{}", describe_loss(*partition, recovery, &listing, is_terminal))?;
     }

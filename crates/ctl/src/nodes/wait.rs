@@ -267,7 +267,7 @@ impl Display<'_> {
     /// `obstacle` is empty if nothing blocks the moves. It gets a line of its own, because the bar would truncate it.
     fn show(&mut self, position: u64, text: &str, obstacle: &str) -> Result<(), Failure> {
         self.bar.set_position(position);
-        self.bar.set_message(text.to_owned());
+        self.bar.set_message(crate::quote::printable(text));
         let is_new_obstacle = self.printed.as_ref().is_none_or(|(_, _, printed)| printed != obstacle);
         let is_due =
             self.printed.as_ref().is_none_or(|(at, printed, _)| printed != text && at.elapsed() >= LINE_INTERVAL);

@@ -265,7 +265,7 @@ pub(crate) fn rounded(time: Duration) -> String {
 }
 
 /// A duration for this stream: rounded on a terminal, and otherwise exact, as scripts expect it.
-pub(crate) fn readable(time: Duration, stream: &impl std::io::IsTerminal) -> String {
+pub(crate) fn readable(time: Duration, stream: &connect::terminal::Stream) -> String {
     if stream.is_terminal() { rounded(time) } else { duration(time) }
 }
 

@@ -2,14 +2,14 @@
 //!
 //! Invariant: `--wait` and `can-stop` succeed only on a complete report, never because something is unknown.
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
 use connect::assessment::Hazard;
 use connect::flags::duration;
 use connect::server_error::ServerError;
-use connect::{Client, Failure, Format, Settings};
+use connect::{Client, Failure, Format, Settings, terminal};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Report;
@@ -52,7 +52,7 @@ pub struct StatusArgs {
 /// # Errors
 /// No member responds, the cluster is not available for both reads and writes, or the wait has failed.
 pub(crate) async fn run(arguments: &StatusArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let is_summary = arguments.summary || settings.style.format == Format::Simple && std::io::stdout().is_terminal();
+    let is_summary = arguments.summary || settings.style.format == Format::Simple && terminal::stdout().is_terminal();
     let text = match (settings.style.format, is_summary) {
         (Format::Simple | Format::Table, true) => Report::summary,
         (Format::Simple | Format::Table, false) => Report::text,

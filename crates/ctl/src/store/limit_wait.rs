@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use api::ErrorCode;
 use api::etcdserverpb::{RangeRequest, RangeResponse};
-use connect::Failure;
 use connect::client::UnaryRequest;
+use connect::{Failure, terminal};
 use futures_util::FutureExt as _;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
@@ -79,7 +79,7 @@ impl<'a> LimitWait<'a> {
         }
         if !self.is_reported.replace(true) {
             writeln!(
-                io::stderr(),
+                terminal::stderr(),
                 "The limit {} refused a request; retrying for {}.",
                 refusal.limit,
                 rounded(timeout)

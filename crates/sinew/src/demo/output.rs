@@ -2,11 +2,11 @@
 
 use std::io::{self, Write as _};
 
-use connect::Failure;
+use connect::{Failure, terminal};
 
 /// Prints a line, or several without another thread's output between them.
 pub(super) fn print_line(text: &str) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
+    let mut out = terminal::stdout();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
         // The cluster keeps running even if the reader has closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),

@@ -1,6 +1,7 @@
 //! Logging through `tracing`, for `serve`, `demo` and backups.
 
 mod audit;
+mod fields;
 mod file;
 mod json;
 
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use connect::Failure;
+use connect::{Failure, terminal};
 use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -17,6 +18,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub(crate) use audit::AuditFile;
+use fields::PrintableFields;
 use file::LogFile;
 pub(crate) use file::Rotation;
 
@@ -37,13 +39,17 @@ pub(crate) fn install(
         "json" => true,
         _ => return Err(Failure::Usage(format!("--log-format: unknown format '{format}'; use console or json"))),
     };
-    let outputs = Arc::new(Outputs::open(outputs, rotation).map_err(Failure::Usage)?);
+    let mut outputs = Outputs::open(outputs, rotation).map_err(Failure::Usage)?;
+    outputs.is_coloured &= !is_json;
+    let outputs = Arc::new(outputs);
     let builder = tracing_subscriber::fmt()
         .with_max_level(level)
-        .with_ansi(outputs.is_terminal())
+        .with_ansi(outputs.is_coloured)
         .with_writer(Arc::clone(&outputs));
-    let installed =
-        if is_json { builder.json().map_event_format(json::WithEtcdKeys::new).try_init() } else { builder.try_init() };
+    let installed = match is_json {
+        true => builder.json().map_event_format(json::WithEtcdKeys::new).try_init(),
+        false => builder.fmt_fields(PrintableFields).try_init(),
+    };
     installed.map_err(|error| Failure::Request(format!("cannot initialise logging: {error}")))?;
     Ok(outputs)
 }
@@ -55,9 +61,9 @@ pub(crate) fn install(
 pub(crate) fn install_without(level: &str, omitted: &str) -> Result<(), Failure> {
     let level = parse_level(level).map_err(Failure::Usage)?;
     let outputs = Arc::new(Outputs::open("stderr", None).map_err(Failure::Usage)?);
-    let builder = tracing_subscriber::fmt().with_max_level(level).with_ansi(outputs.is_terminal()).with_writer(outputs);
+    let builder = tracing_subscriber::fmt().with_max_level(level).with_ansi(outputs.is_coloured).with_writer(outputs);
     let filter = Targets::new().with_default(level).with_target(omitted, LevelFilter::OFF);
-    let installed = builder.finish().with(filter).try_init();
+    let installed = builder.fmt_fields(PrintableFields).finish().with(filter).try_init();
     installed.map_err(|error| Failure::Request(format!("cannot initialise logging: {error}")))
 }
 
@@ -75,16 +81,18 @@ fn parse_level(text: &str) -> Result<LevelFilter, String> {
 
 /// One log destination.
 enum Output {
-    Stderr(io::Stderr),
-    Stdout(io::Stdout),
+    Standard(terminal::Stream),
     File(LogFile),
 }
 
 impl Output {
-    fn writer(&mut self) -> &mut dyn Write {
+    fn writer(&mut self, is_coloured: bool) -> &mut dyn Write {
         match self {
-            Self::Stderr(stderr) => stderr,
-            Self::Stdout(stdout) => stdout,
+            Self::Standard(stream) => match is_coloured {
+                // `PrintableFields` has escaped everything but the colours.
+                true => stream.unescaped(),
+                false => stream,
+            },
             Self::File(file) => file,
         }
     }
@@ -93,13 +101,13 @@ impl Output {
 /// All log destinations.
 pub(crate) struct Outputs {
     all: Mutex<Vec<Output>>,
-    only_terminal: bool,
+    /// Whether the log is text, and is written only to terminals.
+    is_coloured: bool,
 }
 
 impl Outputs {
     fn open(list: &str, rotation: Option<Rotation>) -> Result<Self, String> {
         let mut all = Vec::new();
-        let mut only_terminal = true;
         let names = list.split(',').map(str::trim).filter(|name| !name.is_empty()).map(|name| match name {
             // The journal captures the standard error of a service.
             "default" | "systemd/journal" => "stderr",
@@ -108,16 +116,9 @@ impl Outputs {
         // A destination that is listed twice receives each line once.
         for name in names.collect::<BTreeSet<_>>() {
             match name {
-                "stderr" => {
-                    only_terminal &= io::IsTerminal::is_terminal(&io::stderr());
-                    all.push(Output::Stderr(io::stderr()));
-                }
-                "stdout" => {
-                    only_terminal &= io::IsTerminal::is_terminal(&io::stdout());
-                    all.push(Output::Stdout(io::stdout()));
-                }
+                "stderr" => all.push(Output::Standard(terminal::stderr())),
+                "stdout" => all.push(Output::Standard(terminal::stdout())),
                 path => {
-                    only_terminal = false;
                     let file = LogFile::open(path.into(), rotation);
                     let file = file.map_err(|error| format!("--log-outputs: cannot open {path}: {error}"))?;
                     all.push(Output::File(file));
@@ -127,11 +128,8 @@ impl Outputs {
         if all.is_empty() {
             return Err("--log-outputs is empty; use stderr, stdout or a file path".to_owned());
         }
-        Ok(Self { all: Mutex::new(all), only_terminal })
-    }
-
-    fn is_terminal(&self) -> bool {
-        self.only_terminal
+        let is_coloured = all.iter().all(|output| matches!(output, Output::Standard(stream) if stream.is_terminal()));
+        Ok(Self { all: Mutex::new(all), is_coloured })
     }
 
     /// Reopens the files by name, after external rotation.
@@ -156,7 +154,7 @@ impl Outputs {
     fn each(&self, mut act: impl FnMut(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let mut result = Ok(());
         for output in self.all.lock().iter_mut() {
-            let outcome = act(output.writer());
+            let outcome = act(output.writer(self.is_coloured));
             if result.is_ok() {
                 result = outcome;
             }
@@ -226,7 +224,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("temporary directory");
         let path = |name: &str| directory.path().join(name).to_str().expect("text").to_owned();
         let outputs = Outputs::open(&format!("{},{},{}", path("a"), path("b"), path("a")), None).expect("opens");
-        assert!(!outputs.is_terminal());
+        assert!(!outputs.is_coloured);
         (&outputs).write_all(b"line\n").expect("writes");
         std::fs::rename(path("a"), path("a.1")).expect("moved away");
         (&outputs).write_all(b"late\n").expect("writes");

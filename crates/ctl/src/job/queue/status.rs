@@ -2,12 +2,11 @@
 //!
 //! Invariant: only `result` prints stored bytes unchanged. Other text from producers and workers is escaped.
 
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use bytes::Bytes;
-use connect::{Failure, Format, Settings, grouped};
+use connect::{Failure, Format, Settings, grouped, terminal};
 use jobs::keys::Group;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -73,7 +72,7 @@ pub(super) async fn result(
         writeln!(streams.out, "{}", task_json(queue, &task))?;
     } else {
         streams.out.write_all(&task.result)?;
-        if task.result.last().is_some_and(|last| *last != b'\n') && std::io::stdout().is_terminal() {
+        if task.result.last().is_some_and(|last| *last != b'\n') && terminal::stdout().is_terminal() {
             writeln!(streams.out)?;
         }
     }
