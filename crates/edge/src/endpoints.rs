@@ -72,7 +72,7 @@ impl HttpEndpoints for EdgeEndpoints {
         text(StatusCode::OK, "ok\n")
     }
 
-    fn metrics(&self) -> Response<Full<Bytes>> {
+    fn metrics(&self, _: &http::Request<()>) -> Response<Full<Bytes>> {
         let (edge, standing) = (&*self.0, self.0.standing());
         let gauges = EdgeGauges {
             is_following: standing.link == LinkState::Following,

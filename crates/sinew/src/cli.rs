@@ -7,7 +7,7 @@ mod flag_order;
 mod groups;
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::Path;
 
 use bench::BenchArgs;
@@ -174,7 +174,7 @@ pub(crate) fn parse(args: Vec<OsString>, lookup: &dyn Fn(&str) -> Option<OsStrin
     if !matches!(cli.action, Action::Serve(_) | Action::Edge(_)) {
         for note in &sources.notes {
             // If standard error is closed, the command can still do its work.
-            let _ = writeln!(io::stderr(), "Warning: {note}");
+            let _ = writeln!(connect::terminal::stderr(), "Warning: {note}");
         }
     }
     let globals = || Globals::from_arg_matches(innermost(&matches)).map(Box::new);

@@ -115,7 +115,7 @@ impl Source<'_> {
         let scratch = Scratch::temporary()?;
         let path = scratch.path().join("seed.snap");
         let extraction = Extraction { archive: &archive, target, snapshots: self.snapshots, scratch: &scratch };
-        let extracted = extraction.write(&path, &mut std::io::stderr()).await?;
+        let extracted = extraction.write(&path, &mut connect::terminal::stderr()).await?;
         info!(keys = extracted.keys, "extracted {}", extracted.describe());
         Ok(open(&path, receipt.clone().zip(contents))?)
     }
