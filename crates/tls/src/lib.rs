@@ -13,6 +13,7 @@
 //! | [`messages`] | error messages for failed handshakes that say what to do |
 //! | [`reload`] | the current certificates, read again when the files change |
 //! | [`socket`] | a connection with or without TLS |
+//! | [`Session`] | a connection with TLS, which ends when its certificate is revoked |
 //! | [`Stream`] | the connection below TLS: TCP or a Unix socket |
 //! | [`dial`] | opens TCP connections by name |
 //! | [`UnixUrl`] | `unix://` and `unixs://` URLs, and the name that their certificates need |
@@ -33,6 +34,7 @@ mod normalize;
 mod rejection;
 pub mod reload;
 pub mod rules;
+mod session;
 pub mod settings;
 pub mod socket;
 mod stream;
@@ -42,6 +44,7 @@ mod verify;
 pub use certificate::CertificateInfo;
 pub use coalesced::Coalesced;
 pub use reload::{LoadedCertificate, Refreshed, Tls};
+pub use session::Session;
 pub use settings::{Allowed, Certificate, Pair, Settings, Suites};
 pub use socket::Socket;
 pub use stream::Stream;

@@ -14,6 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig, StreamOwned};
+use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -22,11 +23,16 @@ use crate::chain::Authorities;
 use crate::messages::{Side, explain};
 use crate::rejection::Rejection;
 use crate::rules::Rules;
-use crate::settings::{Certificate, Pair, Settings};
+use crate::session::Session;
+use crate::settings::{Allowed, Certificate, Pair, Settings};
 use crate::socket::Socket;
 use crate::stream::Stream;
 use crate::verify::{ClientVerifier, PeerCertificate, ServerVerifier};
 use crate::{files, issue};
+
+/// The error for a port that requires a certificate, and restricts neither its issuer nor its name.
+const ANY_PUBLIC_CERTIFICATE: &str = "a certificate from any public CA would be accepted: name your CA with \
+                                      --trusted-ca-file for clients, and with --peer-trusted-ca-file for members";
 
 /// The TLS configuration of one kind of port or of one client, which can be reloaded from its files.
 pub struct Tls {
@@ -34,6 +40,8 @@ pub struct Tls {
     /// The files of its own certificate.
     own: Option<Pair>,
     state: RwLock<State>,
+    /// The current rules, for the connections that are open.
+    rules: watch::Sender<Arc<Rules>>,
 }
 
 struct State {
@@ -68,7 +76,7 @@ pub struct LoadedCertificate {
 pub enum Refreshed {
     /// The files are the same.
     Unchanged,
-    /// New connections use the new files.
+    /// New connections use the new files, and open ones the new revocation list.
     Renewed,
     /// The new files are unusable for this reason; the old certificates stay in use.
     Failed(String),
@@ -105,7 +113,8 @@ impl Tls {
         };
         let last_read = stamps(&settings, own.as_ref());
         let current = Arc::new(Material::read(&settings, own.as_ref())?);
-        Ok(Self { settings, own, state: RwLock::new(State { current, last_read }) })
+        let rules = watch::Sender::new(Arc::clone(&current.rules));
+        Ok(Self { settings, own, state: RwLock::new(State { current, last_read }), rules })
     }
 
     /// Reads the files again if they have changed. This blocks.
@@ -120,6 +129,7 @@ impl Tls {
         match read {
             Ok(material) => {
                 state.current = Arc::new(material);
+                self.rules.send_replace(Arc::clone(&state.current.rules));
                 Refreshed::Renewed
             }
             Err(reason) => Refreshed::Failed(reason),
@@ -144,12 +154,13 @@ impl Tls {
     /// Why the handshake failed.
     pub async fn accept(&self, stream: impl Into<Stream>, protocols: &[&[u8]]) -> Result<Socket, Refused> {
         let stream = stream.into();
+        let rules = self.rules.subscribe();
         let (config, shown) = match self.accepting(protocols) {
             Ok(ready) => ready,
             Err(reason) => return Err(Refused { reason, stream }),
         };
         match TlsAcceptor::from(Arc::new(config)).accept(stream).into_fallible().await {
-            Ok(stream) => Ok(Socket::Secure(Box::new(stream.into()))),
+            Ok(stream) => Ok(Socket::Secure(Box::new(Session::new(stream, rules)))),
             Err((error, stream)) => {
                 Err(Refused { reason: explain(&error, shown.take().as_ref(), Side::Accepting), stream })
             }
@@ -161,9 +172,10 @@ impl Tls {
     /// # Errors
     /// Why the handshake failed.
     pub async fn connect(&self, stream: impl Into<Stream>, host: &str, protocols: &[&[u8]]) -> Result<Socket, String> {
+        let rules = self.rules.subscribe();
         let (config, shown) = self.dialling(protocols)?;
         match TlsConnector::from(Arc::new(config)).connect(server_name(host)?, stream.into()).await {
-            Ok(stream) => Ok(Socket::Secure(Box::new(stream.into()))),
+            Ok(stream) => Ok(Socket::Secure(Box::new(Session::new(stream, rules)))),
             Err(error) => Err(explain(&error, shown.take().as_ref(), Side::Dialling)),
         }
     }
@@ -253,6 +265,9 @@ impl Material {
         }
         let revoked = settings.revoked.as_deref().map(files::revoked).transpose()?.unwrap_or_default();
         let requires = own.is_some() && (settings.requires_certificate || trusted.is_some());
+        if requires && trusted.is_none() && settings.allowed == Allowed::All {
+            return Err(ANY_PUBLIC_CERTIFICATE.to_owned());
+        }
         let needs_roots = requires || !settings.skip_verify;
         let authorities = needs_roots.then(|| authorities(settings, trusted.as_deref())).transpose()?.map(Arc::new);
         let of_clients = authorities.clone().filter(|_| requires);

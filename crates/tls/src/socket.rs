@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::TlsStream;
 
 use crate::certificate::CertificateInfo;
 use crate::messages::{Side, explain};
+use crate::session::Session;
 use crate::stream::Stream;
 
 /// The first byte that a TLS client sends.
@@ -20,15 +20,15 @@ pub enum Socket {
     /// Not encrypted.
     Plain(Stream),
     /// Encrypted, and verified according to the settings.
-    Secure(Box<TlsStream<Stream>>),
+    Secure(Box<Session>),
 }
 
 impl Socket {
     /// The certificate that the peer presented.
     #[must_use]
     pub fn shown(&self) -> Option<CertificateInfo> {
-        let Self::Secure(stream) = self else { return None };
-        CertificateInfo::read(stream.get_ref().1.peer_certificates()?.first()?).ok()
+        let Self::Secure(session) = self else { return None };
+        CertificateInfo::read(session.shown().first()?).ok()
     }
 }
 
@@ -45,7 +45,7 @@ impl AsyncRead for Socket {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             // With TLS 1.3, a client learns only here that its certificate was rejected.
-            Self::Secure(stream) => Pin::new(stream).poll_read(context, buffer).map_err(explained),
+            Self::Secure(session) => session.checked()?.poll_read(context, buffer).map_err(explained),
         }
     }
 }
@@ -54,7 +54,7 @@ impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Self::Secure(stream) => Pin::new(stream).poll_write(context, bytes),
+            Self::Secure(session) => session.checked()?.poll_write(context, bytes),
         }
     }
 
@@ -65,21 +65,21 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-            Self::Secure(stream) => Pin::new(stream).poll_write_vectored(context, slices),
+            Self::Secure(session) => session.checked()?.poll_write_vectored(context, slices),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Self::Secure(stream) => Pin::new(stream).poll_flush(context),
+            Self::Secure(session) => session.checked()?.poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Self::Secure(stream) => Pin::new(stream).poll_shutdown(context),
+            Self::Secure(session) => session.checked()?.poll_shutdown(context),
         }
     }
 

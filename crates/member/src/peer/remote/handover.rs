@@ -28,7 +28,7 @@ impl Detached {
         let mut socket = self.0;
         let stream = match &mut socket {
             Socket::Plain(stream) => stream,
-            Socket::Secure(secure) => secure.get_mut().0,
+            Socket::Secure(session) => session.transport_mut(),
         };
         stream.move_to_this_runtime()?;
         Ok(Coalesced::new(socket))
