@@ -15,7 +15,8 @@ The flags of [`sinew serve`](#sinew-serve) and [`sinew edge`](#sinew-edge), and 
 are ignored or refused. For everything else, see [commands](commands.md).
 
 - A flag overrides its [variable](variables.md). `serve` also reads each variable with `ETCD_` in place of `SINEW_`.
-- With `--config-file`, all other flags and variables are ignored.
+- With `--config-file`, all other flags and variables are ignored. They are an error if they name the data directory or
+  a security setting that the file lacks.
 - A switch also takes a value, as in `--enable-log-rotation=false`.
 - A [duration](../times.md#durations) has a unit, as in `500ms`, `1m30s` or `30d`.
 - A URL is `http://HOST:PORT`, `https://HOST:PORT`, `unix://PATH`, or `unixs://PATH` for TLS on a Unix socket.

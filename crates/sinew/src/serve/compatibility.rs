@@ -33,6 +33,8 @@ enum Handling {
 use Handling::{Advise, Refuse, Warn};
 
 const PEER_PORTS: &str = "members communicate only through their peer ports; use --peer-cert-file";
+const NO_ADDRESS_CHECK: &str = "the address of a peer is not compared with its certificate; remove this flag, and \
+                                restrict the peers with --peer-cert-allowed-cn or --peer-cert-allowed-hostname";
 const NO_DISCOVERY: &str = "discovery is not available; list the members with --initial-cluster";
 const NO_PROXY: &str =
     "the v2 proxy is not supported, and this command would start a member; point clients at the members";
@@ -53,8 +55,8 @@ const TABLE: &[Row] = &[
     ("client-cert-file", Value, Advise(PEER_PORTS), NONE),
     ("client-key-file", Value, Advise(PEER_PORTS), NONE),
     // A member is identified by its certificate and its handshake, not by its source address.
-    ("peer-skip-client-san-verification", Switch, Warn, BOTH),
-    ("experimental-peer-skip-client-san-verification", Switch, Warn, BOTH),
+    ("peer-skip-client-san-verification", Switch, Refuse(NO_ADDRESS_CHECK), ON),
+    ("experimental-peer-skip-client-san-verification", Switch, Refuse(NO_ADDRESS_CHECK), ON),
     // Discovery and the v2 API.
     ("discovery", Value, Refuse(NO_DISCOVERY), NONE),
     ("discovery-token", Value, Refuse(NO_DISCOVERY), NONE),

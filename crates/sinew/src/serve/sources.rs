@@ -8,7 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use clap::{Args as _, Command};
-use connect::flags::with_environment;
+use connect::flags::{go_bool, with_environment};
 use connect::{Failure, Globals};
 
 use super::file;
@@ -30,6 +30,41 @@ const CREDENTIALS: [&str; 9] = [
     "against-password",
     "upstream-user",
     "upstream-password",
+];
+
+/// How a flag asks for a protection.
+#[derive(Clone, Copy)]
+enum Protects {
+    /// With any value that is not empty.
+    WithValue,
+    /// As a switch with this value.
+    If(bool),
+}
+
+/// The flags that a configuration file must not cancel, since the member would start without its data, or admit more
+/// callers than intended.
+const PROTECTIONS: &[(&str, Protects)] = &[
+    ("data-dir", Protects::WithValue),
+    ("cert-file", Protects::WithValue),
+    ("auto-tls", Protects::If(true)),
+    ("client-cert-auth", Protects::If(true)),
+    ("trusted-ca-file", Protects::WithValue),
+    ("client-crl-file", Protects::WithValue),
+    ("client-cert-allowed-hostname", Protects::WithValue),
+    ("peer-cert-file", Protects::WithValue),
+    ("peer-auto-tls", Protects::If(true)),
+    ("peer-client-cert-auth", Protects::If(true)),
+    ("peer-trusted-ca-file", Protects::WithValue),
+    ("peer-crl-file", Protects::WithValue),
+    ("peer-cert-allowed-cn", Protects::WithValue),
+    ("peer-cert-allowed-hostname", Protects::WithValue),
+    ("cipher-suites", Protects::WithValue),
+    ("tls-min-version", Protects::WithValue),
+    ("host-whitelist", Protects::WithValue),
+    ("enable-grpc-gateway", Protects::If(false)),
+    ("enable-console", Protects::If(false)),
+    ("require-auth", Protects::If(true)),
+    ("audit-log", Protects::WithValue),
 ];
 
 /// The origin of each setting, and warnings to emit once logging is initialised.
@@ -92,7 +127,7 @@ impl Sources {
 /// configuration file replaces all other settings.
 ///
 /// # Errors
-/// Fails if the configuration file is unreadable or invalid.
+/// Fails if the configuration file is unreadable or invalid, or cancels one of the [`PROTECTIONS`].
 pub(crate) fn gather(
     args: Vec<OsString>,
     command: &Command,
@@ -121,13 +156,47 @@ pub(crate) fn gather(
     if settings.flags.is_empty() {
         sources.notes.push(format!("{shown} contains no settings; using the defaults"));
     }
-    gathered.truncate(2);
-    sources.written.clear();
+    let replaced = gathered.split_off(2);
+    let replaced_variables = std::mem::take(&mut sources.written);
     for (flag, key, value) in settings.flags {
         gathered.push(format!("--{flag}={value}").into());
         sources.written.insert(flag, format!("{key} in {shown}"));
     }
+    let names: Vec<String> = cancelled_protections(&replaced, &gathered[2..])
+        .map(|flag| replaced_variables.get(flag).cloned().unwrap_or_else(|| format!("--{flag}")))
+        .collect();
+    if !names.is_empty() {
+        return Err(format!(
+            "{shown} overrides all other settings, so these would have no effect: {}; move them into the file, or \
+             remove them",
+            names.join(", ")
+        ));
+    }
     Ok((gathered, sources))
+}
+
+/// The [`PROTECTIONS`] that `replaced` asks for, and `used` does not.
+fn cancelled_protections(replaced: &[OsString], used: &[OsString]) -> impl Iterator<Item = &'static str> {
+    let is_cancelled =
+        |(flag, protects): &&(&str, Protects)| protects.is_among(replaced, flag) && !protects.is_among(used, flag);
+    PROTECTIONS.iter().filter(is_cancelled).map(|(flag, _)| *flag)
+}
+
+impl Protects {
+    fn is_among(self, args: &[OsString], flag: &str) -> bool {
+        match self {
+            Self::WithValue => value_of(args, flag).is_some_and(|value| !value.is_empty()),
+            Self::If(expected) => switch_of(args, flag) == Some(expected),
+        }
+    }
+}
+
+/// The value of a switch; the last valid one counts.
+fn switch_of(args: &[OsString], flag: &str) -> Option<bool> {
+    args.iter().rev().find_map(|arg| match arg.to_str()?.strip_prefix("--")?.strip_prefix(flag)? {
+        "" => Some(true),
+        rest => go_bool(rest.strip_prefix('=')?).ok(),
+    })
 }
 
 /// Strips the quotes and line endings that `docker --env-file` and similar tools keep but a shell would remove. They
@@ -232,13 +301,13 @@ mod tests {
         let directory = tempfile::tempdir().expect("temporary directory");
         let path = directory.path().join("etcd.yml");
         let path = path.to_str().expect("text");
-        std::fs::write(path, "name: one\ndata_dir: x\n").expect("a file");
+        std::fs::write(path, "name: one\ndata-dir: e\ndata_dir: x\n").expect("a file");
         for (args, variables) in [
             (&["--config-file", path, "--name=two"][..], &[("ETCD_DATA_DIR", "d")][..]),
             (&["--name=two"], &[("ETCD_CONFIG_FILE", path), ("ETCD_DATA_DIR", "d")]),
         ] {
             let (args, sources) = gathered(args, variables).expect("fine");
-            assert_eq!(args, ["--name=one"]);
+            assert_eq!(args, ["--name=one", "--data-dir=e"]);
             assert_eq!(sources.substitute("--name: no"), format!("name in {path}: no"));
             let [overruled, unknown] = &sources.notes[..] else { panic!("{:?}", sources.notes) };
             assert!(overruled.ends_with("ignored: --name, ETCD_DATA_DIR"), "{overruled}");
@@ -246,6 +315,29 @@ mod tests {
         }
         let error = gathered(&["--config-file=/nowhere/etcd.yml"], &[]).map(|_| ()).expect_err("no such file");
         assert!(error.contains("/nowhere/etcd.yml"), "{error}");
+    }
+
+    #[test]
+    fn a_protection_is_cancelled_unless_the_file_has_it_too() {
+        let split = |text: &str| text.split_whitespace().map(OsString::from).collect::<Vec<_>>();
+        for (replaced, used, expected) in [
+            ("--client-cert-auth --data-dir d --name n", "", "data-dir client-cert-auth"),
+            ("--client-cert-auth=1", "--client-cert-auth=false", "client-cert-auth"),
+            ("--enable-console=false", "", "enable-console"),
+            ("--client-cert-auth --data-dir=d", "--client-cert-auth=true --data-dir=e", ""),
+            ("--client-cert-auth --client-cert-auth=false --enable-console --trusted-ca-file=", "", ""),
+        ] {
+            let cancelled: Vec<_> = cancelled_protections(&split(replaced), &split(used)).collect();
+            assert_eq!(cancelled.join(" "), expected, "{replaced}, replaced by {used}");
+        }
+    }
+
+    #[test]
+    fn every_protection_is_a_flag() {
+        let command = crate::serve::ServeFlags::augment_args(Command::new("serve"));
+        for (flag, _) in PROTECTIONS {
+            assert!(command.get_arguments().any(|argument| argument.get_long() == Some(flag)), "{flag}");
+        }
     }
 
     #[test]
