@@ -1,5 +1,5 @@
 //! Decides whether a request on a listening address reaches the services: it must pass the guard against browsers, and
-//! be of a kind that the address serves.
+//! be of a kind that the address serves. Until a required authentication is enabled, it must also be local.
 //!
 //! The guard also covers the paths of gRPC methods, because the services ignore the content type, and a page could
 //! send a gRPC message as plain text.
@@ -22,6 +22,8 @@ const CONSOLE_DISABLED: &str = "the console is disabled on this member (--enable
 const GATEWAY_DISABLED: &str = "the JSON gateway is disabled on this member (--enable-grpc-gateway=false)";
 const GATEWAY_ELSEWHERE: &str = "this member serves the JSON gateway only at its --listen-client-http-urls";
 const GRPC_ELSEWHERE: &str = "this URL serves only health, metrics and JSON; for gRPC, use one of --listen-client-urls";
+const AUTHENTICATION_PENDING: &str = "sinew: this member serves only its own address until authentication is enabled \
+                                      (--require-auth); run `sinew auth init` there";
 
 /// What an address is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +49,8 @@ pub struct Admission {
 pub(super) struct Sender {
     pub(super) address: SocketAddr,
     pub(super) uses_tls: bool,
+    /// Whether it has connected to its own IP address, or to a Unix socket.
+    pub(super) is_local: bool,
 }
 
 /// What happens to a request.
@@ -68,7 +72,7 @@ impl Admission {
         Self { port, role, guard: Guard::new(config, advertised_urls), gateway_refusal, has_console: config.console }
     }
 
-    pub(super) fn check<B>(&self, request: &Request<B>, sender: Sender) -> Verdict {
+    pub(super) fn check<B>(&self, request: &Request<B>, sender: Sender, awaits_authentication: bool) -> Verdict {
         let respond = |response| Verdict::Respond(Box::new(response));
         // A browser sends this content type to another origin only after a preflight, which the guard checks. Proxies
         // for gRPC-Web forward the `Origin` of pages that they have checked themselves.
@@ -91,6 +95,15 @@ impl Admission {
         };
         if request.method() == Method::OPTIONS {
             return respond(cors.preflight(request.headers()));
+        }
+        if awaits_authentication && !sender.is_local {
+            if is_grpc {
+                return respond(tonic::Status::unavailable(AUTHENTICATION_PENDING).into_http());
+            }
+            let reason = AUTHENTICATION_PENDING.to_owned();
+            let mut response = Refusal { status: StatusCode::SERVICE_UNAVAILABLE, reason }.response();
+            cors.add_to(response.headers_mut());
+            return respond(response);
         }
         match self.misplaced(request) {
             None => Verdict::Serve(cors),

@@ -130,6 +130,7 @@ async fn connection(
         debug!(%address, %error, "client connection is already closed");
         return;
     }
+    let is_local = is_local(&stream, address);
     let greeting = admission.port.greet(stream, address, connection::HEADER_TIMEOUT, &connection::CLIENTS);
     let Some(stream) = greeting.await else { return };
     let certificate = stream.shown().map(|shown| CertificateName(shown.common_name.into()));
@@ -140,14 +141,14 @@ async fn connection(
     let builder = connection::builder(streams_max, services.common().client_ping);
     let connected = services.common().clients.connected(address);
     let connection = Arc::clone(&connected.connection);
-    let sender = Sender { address, uses_tls: matches!(stream, Socket::Secure(_)) };
+    let sender = Sender { address, uses_tls: matches!(stream, Socket::Secure(_)), is_local };
     let (io, presence) = connection::io(stream);
     let service = service_fn(|mut request: Request<Incoming>| {
         services.identify(&mut request, address, certificate.as_ref());
         if request.version() < Version::HTTP_2 {
             request.extensions_mut().insert(presence.clone());
         }
-        let admitted = match admission.check(&request, sender) {
+        let admitted = match admission.check(&request, sender, services.awaits_authentication()) {
             Verdict::Serve(cors) => Ok((cors, respond(Arc::clone(&services), &connection, request))),
             Verdict::Respond(response) => Err(Box::pin(after_body(request.into_body(), *response))),
         };
@@ -173,6 +174,17 @@ async fn connection(
     };
     if let Err(error) = ended {
         debug!(%address, %error, "client connection ended");
+    }
+}
+
+/// Whether the client at `address` has connected to its own IP address, or to a Unix socket. Other loopback addresses
+/// do not count, because a sidecar proxy forwards remote clients from those.
+fn is_local(stream: &Stream, address: SocketAddr) -> bool {
+    match stream {
+        Stream::Tcp(stream) => {
+            stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == address.ip().to_canonical())
+        }
+        Stream::Unix(_) => true,
     }
 }
 

@@ -30,6 +30,11 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
+    /// Whether only clients at the address of this process may be served, so that they can enable authentication.
+    fn awaits_authentication(&self) -> bool {
+        false
+    }
+
     /// Adds to a request what the service needs to know about its connection.
     fn identify(&self, request: &mut Request<Incoming>, address: SocketAddr, certificate: Option<&CertificateName>);
 

@@ -17,6 +17,8 @@ pub struct AccessConfig {
     pub bcrypt_cost: u32,
     /// Whether a client without a token is authenticated by its certificate's common name.
     pub certificates_name_users: bool,
+    /// Whether clients at other addresses are refused while authentication is disabled.
+    pub requires_authentication: bool,
     /// The audit log, if there is one.
     pub audit_log: Option<AuditLog>,
 }
@@ -28,6 +30,7 @@ impl Default for AccessConfig {
             token_ttl: Duration::from_secs(300),
             bcrypt_cost: 10,
             certificates_name_users: false,
+            requires_authentication: false,
             audit_log: None,
         }
     }
@@ -54,7 +57,8 @@ impl TokenKind {
         let (kind, options) = text.split_once(',').unwrap_or((text, ""));
         match kind {
             "" if options.is_empty() => Ok(Self::None),
-            "simple" => Ok(Self::Simple),
+            "simple" if options.is_empty() => Ok(Self::Simple),
+            "simple" => Err(format!("simple has no options; remove '{options}', and see --auth-token-ttl")),
             "jwt" => TokenKeys::parse(options, duration).map(|keys| Self::Jwt(Arc::new(keys))),
             _ => Err(format!("'{text}' is neither simple nor jwt,sign-method=METHOD,priv-key=FILE")),
         }

@@ -47,6 +47,7 @@ pub struct Access {
     pub audit: Option<AuditLog>,
     /// Whether a client without a token is authenticated by its certificate's common name.
     pub certificates_name_users: bool,
+    requires_authentication: bool,
     kind: TokenKind,
     simple: SimpleTokens,
 }
@@ -59,6 +60,7 @@ impl Access {
             passwords: Passwords::new(config.bcrypt_cost),
             audit: config.audit_log.clone(),
             certificates_name_users: config.certificates_name_users,
+            requires_authentication: config.requires_authentication,
             kind: config.token.clone(),
             simple: SimpleTokens::new(config.token_ttl),
         }
@@ -67,6 +69,11 @@ impl Access {
     /// Whether callers must be identified: authentication or auditing is on.
     pub fn is_on(&self) -> bool {
         self.state.is_enabled() || self.audit.is_some()
+    }
+
+    /// Whether authentication is required, but not enabled.
+    pub fn awaits_authentication(&self) -> bool {
+        self.requires_authentication && !self.state.is_enabled()
     }
 
     /// The JWT keys, if any; they must be reloaded when their files change.
