@@ -19,15 +19,14 @@ RUN apt-get update \
     && for name in etcd etcdctl etcdutl; do ln -s sinew "/usr/local/bin/$name"; done
 COPY --from=binary /LICENSE* /usr/share/doc/sinew/
 COPY --from=binary /sinew /usr/local/bin/sinew
+COPY deploy/entrypoint.sh /usr/local/bin/entrypoint.sh
 # This fails if the binary is for another architecture, or needs a newer C library.
-RUN sinew --version
+RUN chmod 755 /usr/local/bin/entrypoint.sh && sinew --version
 USER 10001:10001
 WORKDIR /var/lib/sinew
 EXPOSE 2379 2380
 # Process 1 ignores signals that have no handler, and a node that waits for its cluster has none yet.
-ENTRYPOINT ["tini", "--", "sinew"]
-CMD ["serve", "--data-dir=/var/lib/sinew/data", \
-     "--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://127.0.0.1:2379"]
+ENTRYPOINT ["tini", "--", "entrypoint.sh", "/var/lib/sinew/data"]
 
 # kubeadm's pod names no user, and only root can read its keys and its data directory.
 FROM runtime AS kubeadm

@@ -4,6 +4,7 @@ mod credentials;
 mod disclosure;
 mod leases;
 mod matrix;
+mod protections;
 mod refused_certificates;
 mod tls;
 mod tls_in_service;

@@ -377,7 +377,7 @@ mod slow {
                     || async { cluster.output(0).contains(expected).then_some(()).ok_or("not in the log".to_owned()) };
                 eventually(expected, is_logged).await;
             }
-            client.put("a", "2").await.expect("a connection outlives what is decided about new ones");
+            client.put("a", "2").await.expect_err("an open connection ends with its certificate");
         });
     }
 }

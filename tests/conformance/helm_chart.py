@@ -89,6 +89,9 @@ def defaults() -> None:
     version = subprocess.check_output([os.environ["SINEW"], "serve", "--version"], text=True).split()[-1]
     same("the image's tag", version, container["image"].split(":")[-1])
     same("the pause before a stop", ["sleep", "5"], container["lifecycle"]["preStop"]["exec"]["command"])
+    required = {"name": "SINEW_REQUIRE_AUTH", "value": "true"}
+    same("authentication by default", False, required in container["env"])
+    same("authentication with a password", True, required in node("auth.rootPasswordSecret=root")["env"])
     same("automatic partitions", ["auto"], flag(node("partitions=auto"), "partitions"))
     for replicas in (1, 5):
         same(f"the pods of {replicas} replicas", pod(objects), pod(render(f"replicas={replicas}")))

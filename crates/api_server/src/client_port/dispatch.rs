@@ -188,6 +188,10 @@ impl Service for Services {
         Some(&self.console)
     }
 
+    fn awaits_authentication(&self) -> bool {
+        self.state.access.awaits_authentication()
+    }
+
     fn identify(&self, request: &mut Request<Incoming>, address: SocketAddr, certificate: Option<&CertificateName>) {
         if self.state.access.is_on() {
             let call = request.uri().path().into();

@@ -192,7 +192,8 @@ fn access(flags: &ServeFlags) -> Result<AccessConfig, String> {
         seconds => Duration::from_secs(seconds),
     };
     let certificates_name_users = flags.tls.client_cert_auth;
-    Ok(AccessConfig { token, token_ttl, bcrypt_cost, certificates_name_users, ..defaults })
+    let requires_authentication = flags.require_auth;
+    Ok(AccessConfig { token, token_ttl, bcrypt_cost, certificates_name_users, requires_authentication, ..defaults })
 }
 
 /// This member's advertised peer URLs and the initial members, which are used to create or join a cluster.

@@ -20,7 +20,8 @@ use super::tls_flags::TlsFlags;
 Every flag can also be set with an environment variable. For example, --data-dir
 can be set with SINEW_DATA_DIR or ETCD_DATA_DIR. Flags take precedence over
 SINEW_ variables, which take precedence over ETCD_ variables. With
---config-file, all other flags and variables are ignored.
+--config-file, all other flags and variables are ignored, and an error if they
+name the data directory or a security setting that the file lacks.
 
 A URL is http://HOST:PORT, https://HOST:PORT, or for a Unix socket unix://PATH
 or, with TLS, unixs://PATH.
@@ -216,6 +217,9 @@ pub(crate) struct ServeFlags {
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
 
+    /// While authentication is disabled, serve only clients at this member's own address, which can enable it
+    #[arg(long, help_heading = "Authentication and auditing")]
+    pub(crate) require_auth: bool,
     /// Type of token issued to authenticated clients: simple, or jwt,sign-method=RS256,priv-key=FILE,...
     #[arg(long, value_name = "KIND", default_value = "simple", help_heading = "Authentication and auditing")]
     pub(crate) auth_token: String,

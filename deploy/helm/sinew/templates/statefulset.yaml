@@ -147,6 +147,8 @@ spec:
             - name: ROOT_PASSWORD
               valueFrom: {{- include "sinew.rootPassword" . | nindent 16 }}
             - {name: SINEW_USER, value: "root:$(ROOT_PASSWORD)"}
+            # A pod has an address before it is ready. Only the startup probe may use it without authentication.
+            - {name: SINEW_REQUIRE_AUTH, value: "true"}
             {{- end }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
