@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::tools::{AETCD, ETCD3, PYTEST, etcd_program};
 use super::{run_command, scratch};
-use crate::{cargo, release, say, target};
+use crate::{cargo, say, target};
 
 /// Its name on the command line.
 pub(super) const NAME: &str = "python";
@@ -22,7 +22,6 @@ pub(super) fn run(root: &Path, work: &Path, binary: &Path, is_soak: bool) -> Res
     pytest.env("SINEW_TEST_BINARY", binary).env("SINEW_TEST_ETCD", etcd_program(work, "etcd")?);
     pytest.env("SINEW_TEST_ETCD3_PYTHON", ETCD3.install(work)?.join("bin/python"));
     pytest.env("SINEW_TEST_AETCD_PYTHON", AETCD.install(work)?.join("bin/python"));
-    pytest.env("SINEW_TEST_PREVIOUS", root.join(release::build(root, release::PREVIOUS)?));
     pytest.env(PARTICIPANT, rust_participant(root)?);
     if !is_soak {
         pytest.args(["-m", "not soak"]);
