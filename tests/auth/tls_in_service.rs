@@ -194,10 +194,10 @@ mod slow {
         run(async {
             let certificates = Certificates::new();
             let mut cluster = Cluster::prepare(2, &["--partitions=2", "--replication-factor=1"]);
-            for at in 0..2 {
-                with_tls(&mut cluster.nodes[at].flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
+            for node in &mut cluster.nodes {
+                with_tls(&mut node.flags, &[PEER_URLS[0], PEER_URLS[1], "--initial-cluster"]);
                 let flags = certificates.flags("peer-").into_iter().map(|flag| flag.replace("/server.", "/client."));
-                cluster.nodes[at].flags.extend(flags);
+                node.flags.extend(flags);
             }
             // Only the first node's outbound connections need the certificate that expires.
             for (kind, file) in [("cert", "server.crt"), ("key", "server.key")] {

@@ -242,7 +242,7 @@ mod slow {
             ] {
                 // Keys are created, changed and deleted meanwhile. Some writes time out at the switch.
                 let writes = async {
-                    for number in 0_usize.. {
+                    for number in 0..usize::MAX {
                         drop(client.put(&format!("q/{:02}", number * 7 % 50), vec![7; number % 300]).await);
                         drop(client.delete(&format!("q/{:02}", number * 13 % 47)).await);
                     }

@@ -159,7 +159,7 @@ impl NewStores {
         let found = rows(&mut |key, value| {
             let value = match continuation {
                 Continuation::Compacted { from } => mvcc::restored(&key, value, self.start.0.saturating_sub(from.0))?,
-                Continuation::Unchanged => Some(value).filter(|_| !mvcc::is_dropped_on_restore(&key)),
+                Continuation::Unchanged => (!mvcc::is_dropped_on_restore(&key)).then_some(value),
             };
             builder.ingest(value.map(|value| (key, value)))
         })?;

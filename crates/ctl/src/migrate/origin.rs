@@ -74,7 +74,7 @@ pub(super) async fn check(source: &Store, target: &Store, cursor: i64, events: &
     let mut has_put = false;
     for event in events.iter().take_while(|event| revision_of(event) == cursor).take(EVENTS_MAX) {
         let Some(pair) = &event.kv else { continue };
-        let expected = Some(pair).filter(|_| event.r#type() == EventType::Put);
+        let expected = (event.r#type() == EventType::Put).then_some(pair);
         let read = RangeRequest { key: pair.key.clone(), revision: cursor, ..RangeRequest::default() };
         if target.call(read).await?.kvs.first() != expected {
             return Err(mismatch(&format!("the key {} differs at revision {cursor}", quoted(&pair.key))));

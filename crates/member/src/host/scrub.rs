@@ -186,7 +186,7 @@ impl ScrubThread {
         }
         let damage = damage_of(engine.scrub(&mut read))?.or(in_log);
         scrubs.bytes_left.store(0, Ordering::Relaxed);
-        Ok(Some(Scrubbed { bytes: verified, damage }).filter(|_| !is_interrupted()))
+        Ok((!is_interrupted()).then_some(Scrubbed { bytes: verified, damage }))
     }
 }
 

@@ -86,7 +86,7 @@ impl State {
         if revision < self.compacted {
             return Err(Reject::Compacted);
         }
-        Ok(Some(revision.0).filter(|_| revision < self.revision))
+        Ok((revision < self.revision).then_some(revision.0))
     }
 
     /// The revision the next change will get.

@@ -139,7 +139,7 @@ impl<H: Host> Importer<'_, H> {
     /// Notes the partition for every lease that it has keys of.
     async fn note_leases(&self, partition: GroupId, revision: Revision) -> Step<(), H> {
         let expect = |response| if let Response::Leases(leases) = response { Some(leases) } else { None };
-        let mut next = Some(LeaseId(i64::MIN)).filter(|_| !planted(Defect::ImportWithoutNotes));
+        let mut next = (!planted(Defect::ImportWithoutNotes)).then_some(LeaseId(i64::MIN));
         while let Some(first) = next {
             let query = Query::ImportedLeases { revision, first };
             let leases = scatter(self.host, &[partition], &query, expect).await.map_err(Stop::Failed)?.concat();

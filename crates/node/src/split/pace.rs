@@ -59,7 +59,7 @@ impl Pace {
     /// `None` if that failed. The pairs at `floor` are a fixed amount, so they need no haste.
     pub(super) fn on_position(&mut self, floor: Revision, position: Position, round: Option<Round>) -> bool {
         let Position { copied, complete, newest } = position;
-        let last = std::mem::replace(&mut self.last, Some(position).filter(|_| round.is_some() && copied >= floor));
+        let last = std::mem::replace(&mut self.last, (round.is_some() && copied >= floor).then_some(position));
         let at_end = round.filter(|round| round.has_reached_end);
         if let Some(last) = last.filter(|_| round.is_some() && at_end.is_none()) {
             self.adapt(copied.0 - last.copied.0, complete.0 - last.complete.0);

@@ -159,7 +159,7 @@ impl<'a> Candidate<'a> {
         // A replica that the planner added has everything from before its addition once it has that entry.
         let is_complete = id.0 == node.0 || remains.mark.membership.contains(id) || is_lost;
         let (store, index) = (GroupEngine::new(Arc::clone(&copy.engine), space), mark.position.index);
-        let index = Some(index).filter(|_| !is_lost);
+        let index = (!is_lost).then_some(index);
         Ok(is_complete.then_some(Self {
             survivor,
             id,

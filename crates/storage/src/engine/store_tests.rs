@@ -28,7 +28,7 @@ const TAGS: [char; 3] = ['c', 'k', 'l'];
 
 fn batch(at: u64) -> Batch {
     let row = |sub: u64| {
-        let value = Some(Bytes::from(format!("{at}"))).filter(|_| !(at + sub).is_multiple_of(4));
+        let value = (!(at + sub).is_multiple_of(4)).then(|| Bytes::from(format!("{at}")));
         let tag = TAGS[usize::try_from(sub % 3).expect("below 3")];
         (Bytes::from(format!("{tag}{:03}", (at * 7 + sub * 3) % 40)), value)
     };

@@ -102,8 +102,8 @@ pub(crate) fn write_header(
     block[..8].copy_from_slice(MAGIC);
     block[8..12].copy_from_slice(&WAL_FORMAT.to_le_bytes());
     let fields = [identity.cluster.0, identity.node.0, identity.incarnation, number, segment_bytes];
-    for (field, place) in fields.iter().zip(block[16..HEADER_BYTES].chunks_exact_mut(8)) {
-        place.copy_from_slice(&field.to_le_bytes());
+    for (field, place) in fields.iter().zip(block[16..HEADER_BYTES].as_chunks_mut().0) {
+        *place = field.to_le_bytes();
     }
     let crc = header_checksum(&block);
     block[12..16].copy_from_slice(&crc.to_le_bytes());

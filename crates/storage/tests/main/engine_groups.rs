@@ -244,7 +244,7 @@ fn child_that_installs_until_it_is_killed() {
     let Ok(directory) = std::env::var(CHILD) else { return };
     let engine = Arc::new(open_latest(&directory, TINY).expect("open"));
     let (mut other, own) = (persisted(&engine, 2), persisted(&engine, 1));
-    for at in own + 1.. {
+    for at in own + 1..u64::MAX {
         for _ in 0..20 {
             other += 1;
             store(&engine, 2).write(batch(7, 2, other)).expect("write");

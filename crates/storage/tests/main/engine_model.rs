@@ -194,7 +194,7 @@ fn child_that_writes_until_it_is_killed() {
                 engine.maintain().expect("maintain");
             }
         });
-        for at in start + 1.. {
+        for at in start + 1..u64::MAX {
             engine.write(batch(7, at)).expect("write");
         }
     });

@@ -166,7 +166,7 @@ impl World<Splits> {
         };
         let changes: Vec<_> = self.store.changes.iter().filter(is_here).cloned().map(Arc::new).collect();
         let slow = self.hub.counts().slow_watchers;
-        self.hub.applied_in(partition, before, after, Some(&changes[..]).filter(|_| !is_lost));
+        self.hub.applied_in(partition, before, after, (!is_lost).then_some(&changes[..]));
         seen.lost += u64::from(is_lost);
         seen.fell_behind += u64::from(self.hub.counts().slow_watchers > slow);
     }
