@@ -373,8 +373,7 @@ mod slow {
                 "revocation list",
             ] {
                 // The client may hear of a refusal before the line is written.
-                let is_logged =
-                    || async { cluster.output(0).contains(expected).then_some(()).ok_or("not in the log".to_owned()) };
+                let is_logged = || async { cluster.output(0).contains(expected).ok_or("not in the log".to_owned()) };
                 eventually(expected, is_logged).await;
             }
             client.put("a", "2").await.expect_err("an open connection ends with its certificate");

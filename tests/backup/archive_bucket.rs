@@ -47,7 +47,7 @@ async fn cluster_with(values: usize) -> Cluster {
 }
 
 async fn receives(bucket: &Bucket, count: usize, filter: Filter) {
-    eventually("requests", || async { (bucket.count(filter) >= count).then_some(()).ok_or_else(String::new) }).await;
+    eventually("requests", || async { (bucket.count(filter) >= count).ok_or_else(String::new) }).await;
 }
 
 #[test]

@@ -91,8 +91,7 @@ async fn back_up_a_bank(archive: &TestArchive, mut store: Option<&mut Minio>) ->
     let faults = async {
         let progress = async || {
             let wanted = transfers.get() + 15;
-            eventually("transfers", || async { (transfers.get() >= wanted).then_some(()).ok_or_else(String::new) })
-                .await;
+            eventually("transfers", || async { (transfers.get() >= wanted).ok_or_else(String::new) }).await;
         };
         let changes = ["split --at=account/10 --replication-factor=3", "split --at=account/05", "merge 2 4"];
         for (round, change) in changes.into_iter().enumerate() {

@@ -75,6 +75,6 @@ fn the_unfinished_snapshot_of_a_killed_process_is_removed_without_a_long_wait() 
         let file = fs::create_dir(&snapshots).and_then(|()| File::create(&draft)).expect("a draft");
         file.set_modified(SystemTime::now() - Duration::from_secs(10)).expect("a time");
         let _backup = archive.start(&cluster, "");
-        eventually("the draft is removed", || async { (!draft.exists()).then_some(()).ok_or_else(String::new) }).await;
+        eventually("the draft is removed", || async { (!draft.exists()).ok_or_else(String::new) }).await;
     });
 }

@@ -81,7 +81,7 @@ fn the_retention_deletes_only_old_objects_of_its_own_and_only_for_an_intact_snap
         let write_until = async |what, condition: &dyn Fn() -> bool| {
             eventually(what, || async {
                 put(&cluster.client(0), "k", "v").await;
-                condition().then_some(()).ok_or_else(String::new)
+                condition().ok_or_else(String::new)
             })
             .await;
         };

@@ -96,7 +96,7 @@ impl Site {
         eventually("a decision", || async {
             let log = backup.output();
             assert!(!log.contains(RESTORABLE), "{log}");
-            log.contains("is the backup of another cluster").then_some(()).ok_or(log)
+            log.contains("is the backup of another cluster").ok_or(log)
         })
         .await;
         let ended = backup.ended().await;
@@ -279,7 +279,7 @@ mod slow {
             assert_eq!(metrics(&site.cluster, 0).await.sum("sinew_backup_failing"), 1.0);
             eventually("the metric of the process", || async {
                 let (_, scraped) = http::get(port, "/metrics").expect("a response");
-                scraped.contains("\nsinew_backup_failing_duties 1\n").then_some(()).ok_or(scraped)
+                scraped.contains("\nsinew_backup_failing_duties 1\n").ok_or(scraped)
             })
             .await;
             fs::remove_file(ballast).expect("a file");

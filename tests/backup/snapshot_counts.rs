@@ -1,5 +1,7 @@
 //! Key counts: snapshots with valid checksums but incorrect counts, and counts of thousands of keys in a transaction.
 
+use std::assert_matches;
+
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{RangeRequest, RequestOp, SnapshotResponse, StatusResponse, TxnRequest};
@@ -128,6 +130,6 @@ fn a_transaction_counts_thousands_of_keys_at_a_past_revision() {
         let page = RangeRequest { limit: 1, revision: past, ..prefix_request("k") };
         let read = RequestOp { request: Some(Request::RequestRange(page)) };
         let response = txn(vec![read, put_op("z", "3")]).await.responses.remove(0).response;
-        assert!(matches!(&response, Some(Response::ResponseRange(page)) if page.count == 3000), "{response:?}");
+        assert_matches!(&response, Some(Response::ResponseRange(page)) if page.count == 3000);
     });
 }

@@ -314,10 +314,7 @@ fn wrong_directories_flags_and_loops_are_reported() {
         edge.flags[0] = format!("--upstream={}", other.endpoint());
         edge.restart();
         other.restart();
-        eventually("the loop", || async {
-            other.output().contains("form a loop").then_some(()).ok_or_else(String::new)
-        })
-        .await;
+        eventually("the loop", || async { other.output().contains("form a loop").ok_or_else(String::new) }).await;
         other.wait_status("/livez", 200).await;
         other.wait_status("/readyz?consistency=eventual", 503).await;
         assert_eq!(read(&other.client(), "eventual", "k").await.expect_err("no copy").code(), Code::Unavailable);
@@ -400,10 +397,7 @@ mod slow {
             let next = put(&direct, "a/2", "next").await;
             assert_eq!(revisions(&stream.events(1).await), [next]);
             let old_copy = far.data_dir().join("copy-1");
-            eventually("the removal of the old copy", || async {
-                (!old_copy.exists()).then_some(()).ok_or_else(String::new)
-            })
-            .await;
+            eventually("the removal of the old copy", || async { (!old_copy.exists()).ok_or_else(String::new) }).await;
 
             relay.set(Mode::Cut);
             far.kill();

@@ -1,5 +1,7 @@
 //! The JSON gateway's streams: chunked lines, HTTP/2 and WebSocket, and their end when either side leaves.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
@@ -153,7 +155,7 @@ fn a_websocket_carries_every_kind_of_call() {
             assert_eq!((&created["created"], &created["watch_id"]), (&json!(true), &id));
         }
         watcher.0.send(Message::Ping(Bytes::new())).await.expect("sent");
-        assert!(matches!(watcher.0.next().await, Some(Ok(Message::Pong(_)))));
+        assert_matches!(watcher.0.next().await, Some(Ok(Message::Pong(_))));
 
         let mut writer = connect("/v3/kv/put").await;
         writer.send(json!({"key": base64("b"), "value": base64(vec![1; 200_000])})).await;

@@ -125,7 +125,7 @@ async fn check_settled(endpoint: &str, prefix: &str, change: impl Future<Output 
     // In a partition, a refused commit takes a revision too.
     eventually("the late commit arrives", || async {
         db.get(&late_key).await.expect("a read");
-        (db.session_revision() > before).then_some(()).ok_or_else(String::new)
+        (db.session_revision() > before).ok_or_else(String::new)
     })
     .await;
     for (key, revision) in [(late_key, late.1), (lost_key, lost.1)] {
@@ -209,7 +209,7 @@ mod slow {
             Box::pin(check_settled(&cluster.endpoints()[0], "keys", async {})).await;
             start_last(&mut cluster, absent).await;
             eventually("the client notices the upgrade", || async {
-                (records_left(&db).await == 0).then_some(()).ok_or_else(String::new)
+                (records_left(&db).await == 0).ok_or_else(String::new)
             })
             .await;
         });

@@ -31,7 +31,7 @@ async fn check(
         async move { Ok(finishing.changed().await.map(|()| task.done(""))?) }
     };
     let worker = tokio::spawn(async move { job.work(1, handler).await });
-    eventually("a run", || async { (finish.receiver_count() > 1).then_some(()).ok_or_else(String::new) }).await;
+    eventually("a run", || async { (finish.receiver_count() > 1).ok_or_else(String::new) }).await;
     has_keys(&db, "awaited/", 2).await;
     write(&kept, name, "before").await?;
     cache.wait_for(events.next().await?.revision).await?;
@@ -115,9 +115,6 @@ fn a_disconnected_cache_reports_its_age_and_reloads_after_a_compaction() {
         assert_eq!(cache.snapshot().into_keys().collect::<Vec<_>>(), ["config/new"]);
         assert_eq!(kind(events.next().await), Some(ErrorKind::Compacted));
         let loaded = Instant::now();
-        eventually("a confirmation", || async {
-            (loaded.elapsed() > cache.age()).then_some(()).ok_or_else(String::new)
-        })
-        .await;
+        eventually("a confirmation", || async { (loaded.elapsed() > cache.age()).ok_or_else(String::new) }).await;
     });
 }

@@ -195,7 +195,7 @@ async fn a_worker_drops_a_cancelled_run_and_drains_the_other(db: &Client) -> Res
         move |task| chain(queue.clone(), gate.subscribe(), task)
     };
     let stop = async {
-        eventually("two runs", || async { (gate.receiver_count() == 2).then_some(()).ok_or_else(String::new) }).await;
+        eventually("two runs", || async { (gate.receiver_count() == 2).ok_or_else(String::new) }).await;
         assert!(stuck.cancel().await.expect("a cancellation"));
         gate.send_replace(true);
     };

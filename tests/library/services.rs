@@ -21,7 +21,7 @@ fn check(scenario: impl AsyncFnOnce(&mut Cluster, Client) -> Result<(), Error>) 
 }
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
-    eventually(what, || async { holds().then_some(()).ok_or_else(String::new) }).await;
+    eventually(what, || async { holds().ok_or_else(String::new) }).await;
 }
 
 #[test]

@@ -41,8 +41,7 @@ async fn start_two_runs(job: &Job) -> (watch::Sender<()>, JoinHandle<Result<Tall
 }
 
 async fn has_runs(finish: &watch::Sender<()>, count: usize) {
-    eventually("the runs", || async { (finish.receiver_count() == count + 1).then_some(()).ok_or_else(String::new) })
-        .await;
+    eventually("the runs", || async { (finish.receiver_count() == count + 1).ok_or_else(String::new) }).await;
 }
 
 /// Expects all remaining tasks to succeed in their first attempts.

@@ -125,10 +125,8 @@ fn an_added_member_gets_no_replica_until_its_address_leads_to_it() {
         cluster.restart(new);
         // The planner records that a node has started together with its first orders.
         let has_started = |list: &ListNodesResponse| list.nodes.iter().all(|node| node.state() == State::Serving);
-        eventually("the node has started", || async {
-            has_started(&list(&cluster, 0).await).then_some(()).ok_or_else(String::new)
-        })
-        .await;
+        eventually("the node has started", || async { has_started(&list(&cluster, 0).await).ok_or_else(String::new) })
+            .await;
         let started = list(&cluster, 0).await;
         assert_eq!(started.nodes.iter().map(|node| node.replicas).collect::<Vec<_>>(), [2, 0]);
         assert!(started.partitions.iter().all(|partition| partition.moves.is_empty()), "{started:?}");

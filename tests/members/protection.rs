@@ -100,7 +100,7 @@ fn a_joined_node_does_not_restart_with_a_default_that_bypasses_certificates() {
         let before = cluster.output(0).len();
         start_with_certificates(&mut cluster, &certificates);
         eventually("the member listens", || async {
-            cluster.output(0)[before..].contains("health_and_metrics").then_some(()).ok_or_else(String::new)
+            cluster.output(0)[before..].contains("health_and_metrics").ok_or_else(String::new)
         })
         .await;
         new.join(&cluster, &token).fails(1, CLIENT_FLAGS);

@@ -55,7 +55,7 @@ fn a_standby_from_an_extracted_snapshot_gets_the_limits_that_were_archived_befor
                 let stored = archive::Encoded(std::fs::read(path).unwrap_or_default().into()).decode(sequence);
                 stored.is_ok_and(|stored| stored.segment.settings.is_some_and(|settings| !settings.limits.is_empty()))
             });
-            has_limit.then_some(()).ok_or_else(String::new)
+            has_limit.ok_or_else(String::new)
         })
         .await;
         put(&source.client(0), "k", "v").await;

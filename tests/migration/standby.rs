@@ -115,7 +115,7 @@ mod slow {
                 let leased = api::etcdserverpb::PutRequest { lease, ..put_request("leased", "") };
                 client.put_request(leased).await.map_err(|status| status.to_string())?;
                 fence(standby).await.expect("a fence");
-                (client.get("leased").await.expect("a get").count == 1).then_some(()).ok_or_else(String::new)
+                (client.get("leased").await.expect("a get").count == 1).ok_or_else(String::new)
             })
             .await;
             assert_eq!(fence(standby + 1).await.expect_err("a conflict").code(), Code::FailedPrecondition);
@@ -125,7 +125,7 @@ mod slow {
             check(0, &format!("{} --unfence-source", migrate(&source, &target)), "accepts writes").await;
             put(&client, "k", "again").await;
             eventually("the lease expires", || async {
-                (client.get("leased").await.expect("a get").count == 0).then_some(()).ok_or_else(String::new)
+                (client.get("leased").await.expect("a get").count == 0).ok_or_else(String::new)
             })
             .await;
 

@@ -197,7 +197,7 @@ fn a_comparison_that_leaves_out_a_member_is_reported_as_incomplete() {
                 incomplete += metrics(&cluster, at).await.sum("sinew_member_comparisons_incomplete_total");
             }
             let is_logged = cluster.running().iter().any(|at| cluster.output(*at).contains("member was not compared"));
-            (incomplete > 0.0 && is_logged).then_some(()).ok_or_else(|| format!("{incomplete} so far"))
+            (incomplete > 0.0 && is_logged).ok_or_else(|| format!("{incomplete} so far"))
         })
         .await;
     });

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use base::ClusterVersion;
 use futures_util::future::{join_all, select_all};
 use futures_util::{SinkExt as _, StreamExt as _};
 use h2::RecvStream;

@@ -32,7 +32,7 @@ async fn write_until(clients: Vec<Client>, stop: Arc<AtomicBool>) -> Vec<Write> 
     for number in (0usize..).take_while(|_| !stop.load(Ordering::SeqCst)) {
         let (client, key) = (&clients[number % clients.len()], format!("w{}/{}/k", number % 4, number % 5));
         let previous = values.remove(&key);
-        let was = previous.map_or(String::new(), |value| format!(" was {value}"));
+        let was = previous.map_or_default(|value| format!(" was {value}"));
         let (at, event) = if previous.is_some() && number % 7 == 0 {
             (revision(client.delete(&key).await.expect("a deletion").header.as_ref()), format!("-{key}"))
         } else {

@@ -159,8 +159,7 @@ async fn kill_during_commits(
         })
     };
     let (before, writers) = (commits(cluster), pairs.iter().map(write).collect::<Vec<_>>());
-    eventually("commits", || async { (commits(cluster) > before + 200).then_some(()).ok_or("too few".to_owned()) })
-        .await;
+    eventually("commits", || async { (commits(cluster) > before + 200).ok_or("too few".to_owned()) }).await;
     killed.iter().for_each(|at| cluster.kill(*at));
     let mut acknowledged = Vec::new();
     for writer in writers {

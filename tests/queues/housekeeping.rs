@@ -1,5 +1,7 @@
 //! The leader's housekeeping of queues, and the calls for jobs that a queue refuses.
 
+use std::assert_matches;
+
 use api::etcdserverpb::TxnRequest;
 use api::sinew::v1 as pb;
 use api::sinew::v1::change_request::Action;
@@ -73,7 +75,7 @@ async fn check_retry_and_removal(client: &Client) {
     queue.change(Action::Pause).await.expect("a pause");
     queue.change(Action::Remove).await.expect("a removal");
     let last = worker.receive().await;
-    assert!(matches!(last, work_response::Is::Ended(_)), "{last:?}");
+    assert_matches!(last, work_response::Is::Ended(_));
     wait_for_count(client, "sinew-jobs/-/job/failing", 0).await;
     wait_for_count(client, "sinew-jobs/failing:", 0).await;
 }

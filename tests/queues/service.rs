@@ -1,5 +1,7 @@
 //! Additions and the `Queues` service, as any gRPC client sees them.
 
+use std::assert_matches;
+
 use api::ErrorCode;
 use api::authpb::Permission;
 use api::authpb::permission::Type;
@@ -140,7 +142,7 @@ async fn a_removed_queue_accepts_nothing(client: &Client) {
     old.add("a", "", 0).await.expect("an addition");
     old.change(Action::Remove).await.expect("a removal");
     let status = refusal(client, vec![addition("old", "b", "", 0)]).await;
-    assert!(matches!(status.code(), Code::FailedPrecondition | Code::NotFound), "{status}");
+    assert_matches!(status.code(), Code::FailedPrecondition | Code::NotFound, "{status}");
     assert_eq!(old.finished("a").await.expect_err("a removed task").code(), Code::NotFound);
     eventually("its keys are deleted", || async {
         let kvs = client.range(prefix_request("sinew-jobs/old:")).await.expect("a read").kvs;

@@ -254,7 +254,7 @@ impl Cluster {
 
     /// Everything a node has printed.
     pub(crate) fn output(&self, at: usize) -> String {
-        fs::read(&self.nodes[at].log).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+        fs::read(&self.nodes[at].log).map_or_default(String::from_utf8_lossy_owned)
     }
 
     /// The running node that leads, as soon as the running nodes agree on one.

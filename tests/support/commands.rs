@@ -81,7 +81,7 @@ pub(crate) async fn apply(cluster: &Cluster, lines: &str) {
 pub(crate) async fn status_shows(cluster: &Cluster, expected: &str) {
     eventually(expected, || async {
         let output = Cli::new(["status"]).endpoints(&cluster.endpoints()).spawn().ended().await.output;
-        output.contains(expected).then_some(()).ok_or(output)
+        output.contains(expected).ok_or(output)
     })
     .await;
 }

@@ -155,7 +155,7 @@ pub(crate) async fn read_at(client: &Client, level: &str, key: &str, at: i64) ->
     let (metadata, response, _) = client.kv().range(request).await?.into_parts();
     let staleness = metadata.get("sinew-staleness-ms").map(|ms| ms.to_str().expect("text").parse().expect("a number"));
     Ok(Read {
-        value: response.kvs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()).unwrap_or_default(),
+        value: response.kvs.first().map_or_default(|pair| String::from_utf8_lossy(&pair.value).into_owned()),
         revision: revision(response.header.as_ref()),
         staleness: staleness.map(Duration::from_millis),
     })

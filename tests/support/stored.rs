@@ -119,7 +119,7 @@ pub(crate) async fn restore_archive(stored: &str, flags: &str) -> (Cluster, Writ
 pub(crate) async fn value_at(client: &Client, key: &str, revision: i64) -> Result<String, String> {
     let response = client.range(RangeRequest { revision, ..get_request(key) }).await;
     let pairs = response.map_err(|status| status.message().to_owned())?.kvs;
-    Ok(pairs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned()).unwrap_or_default())
+    Ok(pairs.first().map_or_default(|pair| String::from_utf8_lossy(&pair.value).into_owned()))
 }
 
 /// The keys with this prefix and their values. A count must agree with them.

@@ -125,7 +125,7 @@ pub(crate) fn from(start_revision: i64, create: WatchCreateRequest) -> WatchCrea
 fn short(event: &Event) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let kv = event.kv.as_ref().expect("every event has a key");
-    let before = event.prev_kv.as_ref().map_or(String::new(), |kv| format!(" was {}", text(&kv.value)));
+    let before = event.prev_kv.as_ref().map_or_default(|kv| format!(" was {}", text(&kv.value)));
     match event.r#type {
         0 => format!("{}={}@{}{before}", text(&kv.key), text(&kv.value), kv.mod_revision),
         _ => format!("-{}@{}{before}", text(&kv.key), kv.mod_revision),

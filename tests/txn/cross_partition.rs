@@ -1,5 +1,7 @@
 //! Cross-partition transactions, as clients and operators see them.
 
+use std::assert_matches;
+
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request as AnyRequest;
 use api::etcdserverpb::response_op::Response as AnyResponse;
@@ -209,7 +211,7 @@ fn interactive_transactions_are_serializable() {
         let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
         let mut open = clients[0].begin().await.expect("a transaction");
         (0..4).for_each(|account| open.put(format!("acc/{account}"), "100"));
-        assert!(matches!(open.commit().await, Ok(client::Outcome::Done(_))));
+        assert_matches!(open.commit().await, Ok(client::Outcome::Done(_)));
         // Each client moves money between all accounts, and looks at the sum.
         let balance = |text: &[u8]| String::from_utf8_lossy(text).parse::<i64>().expect("a number");
         let work = clients.iter().enumerate().map(|(number, client)| async move {
@@ -241,7 +243,7 @@ fn interactive_transactions_are_serializable() {
             } else {
                 writer.delete("seen/1")
             }
-            assert!(matches!(writer.commit().await, Ok(client::Outcome::Done(_))));
+            assert_matches!(writer.commit().await, Ok(client::Outcome::Done(_)));
             reader.put("elsewhere", before.to_string());
             assert_eq!(reader.commit().await.expect("an answer"), client::Outcome::NotDone);
         }
@@ -252,7 +254,7 @@ fn interactive_transactions_are_serializable() {
         late.set_id(id.clone());
         late.put("late", "1");
         assert_eq!(clients[1].outcome(&id).await.expect("an answer"), client::Recorded::NotRecently);
-        assert!(matches!(late.commit().await, Err(client::Error::IdClosed(_))));
+        assert_matches!(late.commit().await, Err(client::Error::IdClosed(_)));
         let mut soon = clients[0].begin().await.expect("a transaction");
         let id = client::TxnId::random();
         soon.set_id(id.clone());

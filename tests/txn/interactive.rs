@@ -1,5 +1,6 @@
 //! Edge cases of interactive transactions: restricted users, lost responses, lost records, and the limit on guards.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -95,15 +96,15 @@ fn a_lost_response_never_makes_a_transaction_run_twice() {
             (received, plain.get("app/key").await.expect("a read").kvs.first().map_or(0, |kv| kv.version))
         };
         let (random, fixed) = (|| Some(TxnId::random()), || Some(TxnId::new("fixed")));
-        assert!(matches!(check(Mishap::ResponseLost, || None).await, (Err(Error::Unknown(None)), 1)));
-        assert!(matches!(check(Mishap::ResponseLost, fixed).await, (Ok(_), 1)));
-        assert!(matches!(check(Mishap::ResponseLost, fixed).await, (Err(Error::IdUsed { .. }), 0)));
-        assert!(matches!(check(Mishap::ResponseAndRecordLost, random).await, (Err(Error::Unknown(Some(_))), 1)));
+        assert_matches!(check(Mishap::ResponseLost, || None).await, (Err(Error::Unknown(None)), 1));
+        assert_matches!(check(Mishap::ResponseLost, fixed).await, (Ok(_), 1));
+        assert_matches!(check(Mishap::ResponseLost, fixed).await, (Err(Error::IdUsed { .. }), 0));
+        assert_matches!(check(Mishap::ResponseAndRecordLost, random).await, (Err(Error::Unknown(Some(_))), 1));
         update(&client, random).await.expect("the revoked lease is replaced");
-        assert!(matches!(check(Mishap::RequestLost, random).await, (Ok(_), 1)));
-        assert!(matches!(check(Mishap::RequestLost, fixed).await, (Err(Error::IdClosed(_)), 0)));
-        assert!(matches!(check(Mishap::SentAgain, || None).await, (Ok(_), 2)), "the planted defect does not show");
-        assert!(matches!(check(Mishap::SentAgain, random).await, (Ok(_), 1)), "a record protects even from that");
+        assert_matches!(check(Mishap::RequestLost, random).await, (Ok(_), 1));
+        assert_matches!(check(Mishap::RequestLost, fixed).await, (Err(Error::IdClosed(_)), 0));
+        assert_matches!(check(Mishap::SentAgain, || None).await, (Ok(_), 2), "the planted defect does not show");
+        assert_matches!(check(Mishap::SentAgain, random).await, (Ok(_), 1), "a record protects even from that");
     });
 }
 
@@ -119,7 +120,7 @@ fn a_transaction_that_always_conflicts_stops_at_the_attempt_limit() {
             txn.put("written", "1");
             Ok(())
         });
-        assert!(matches!(done.await, Err(Error::Conflicts(3))));
+        assert_matches!(done.await, Err(Error::Conflicts(3)));
         assert_eq!(plain.get("read").await.expect("a read").kvs[0].version, 3);
         assert!(plain.get("written").await.expect("a read").kvs.is_empty());
     });
@@ -183,10 +184,10 @@ fn a_range_needs_a_guard_and_so_does_each_of_its_keys() {
             keys.for_each(|key| txn.put(format!("many/{key}"), "1"));
             txn.commit().await
         };
-        assert!(matches!(add(0..127, Isolation::Serializable).await, Ok(Outcome::Done(_))));
-        assert!(matches!(add(127..128, Isolation::Serializable).await, Ok(Outcome::Done(_))));
-        assert!(matches!(add(0..1, Isolation::Serializable).await, Err(Error::TooLarge { guards: 129, writes: 1 })));
-        assert!(matches!(add(0..1, Isolation::Snapshot).await, Ok(Outcome::Done(_))));
+        assert_matches!(add(0..127, Isolation::Serializable).await, Ok(Outcome::Done(_)));
+        assert_matches!(add(127..128, Isolation::Serializable).await, Ok(Outcome::Done(_)));
+        assert_matches!(add(0..1, Isolation::Serializable).await, Err(Error::TooLarge { guards: 129, writes: 1 }));
+        assert_matches!(add(0..1, Isolation::Snapshot).await, Ok(Outcome::Done(_)));
     });
 }
 
@@ -197,7 +198,7 @@ fn connecting_to_a_silent_server_times_out() {
         let address = format!("http://{}", silent.local_addr().expect("an address"));
         let short = Duration::from_millis(50);
         let connected = Client::connect_with(&address, Options { connect_timeout: short, ..as_user("a", "b") }).await;
-        assert!(matches!(connected, Err(Error::Address(_))), "{connected:?}");
+        assert_matches!(connected, Err(Error::Address(_)));
         let client = Client::connect_with(&address, Options { request_timeout: short, ..Options::default() }).await;
         client.expect("the system accepts the connection").begin().await.expect_err("no answer");
     });

@@ -183,7 +183,7 @@ mod slow {
             let history = history_id(&source.client(0)).await.get();
             eventually("the standby stores the history of its source", || async {
                 let stored = replication_status(&target.client(0)).await.source_history_id;
-                (stored == history).then_some(()).ok_or_else(|| follower.output())
+                (stored == history).ok_or_else(|| follower.output())
             })
             .await;
             check(0, &format!("{} --finish --fence-source", migrate(&source, &target)), "The import is finished").await;

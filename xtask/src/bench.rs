@@ -165,7 +165,7 @@ fn describe_run(options: &Options, has_etcd_cases: bool) -> Result<Value, String
         let versions = options.against.iter().map(|other| version(other, "--against takes a Sinew binary"));
         Some(versions.collect::<Result<Vec<_>, _>>()?.join(" and "))
     };
-    let compared = reference.as_ref().map(|reference| format!(", compared with {reference}")).unwrap_or_default();
+    let compared = reference.as_ref().map_or_default(|reference| format!(", compared with {reference}"));
     print(&format!("{sinew}{compared}\n\n"))?;
     if let Some(warning) = reference.as_deref().filter(|_| options.against.is_empty()).and_then(etcd_version::warning) {
         say(&warning);

@@ -192,8 +192,7 @@ fn start_cluster(
     flags: &[&str],
     security: Option<&Security>,
 ) -> Result<Cluster, String> {
-    let mut arguments =
-        protocol.map_or_else(Vec::new, |protocol| [&["serve", "--consensus", protocol], flags].concat());
+    let mut arguments = protocol.map_or_default(|protocol| [&["serve", "--consensus", protocol], flags].concat());
     if protocol == Some(PARTITIONED) {
         arguments.extend(["--partitions", "16", "--partition-rule", "=keys"]);
     }

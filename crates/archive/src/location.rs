@@ -24,7 +24,7 @@ impl Location {
     pub fn parse(text: &str) -> Result<Self, String> {
         let path = match text.split_once("://") {
             Some(("s3", rest)) => return Self::of_bucket(rest),
-            None | Some(("file", _)) => text.strip_prefix("file://").unwrap_or(text),
+            None | Some(("file", _)) => text.trim_prefix("file://"),
             Some(_) => {
                 return Err("an archive is s3://BUCKET/PREFIX or a directory; to use a server other than AWS, set \
                             AWS_ENDPOINT_URL"

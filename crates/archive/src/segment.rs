@@ -288,6 +288,8 @@ impl Stored {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const MESSAGE: &[u8] = b"\x08\x03\x10\x02\x18\x01\x20\x09\x2a\x01d\x30\x04\x38\x06\
@@ -365,7 +367,7 @@ mod tests {
             altered[at] ^= 1;
             assert!(is_damaged(whole.slice(..at), 3) && is_damaged(altered.into(), 3), "byte {at}");
         }
-        assert!(matches!(object(b"SINEWSG2", MESSAGE).decode(3), Err(Error::Refused(_))));
+        assert_matches!(object(b"SINEWSG2", MESSAGE).decode(3), Err(Error::Refused(_)));
     }
 
     #[test]
@@ -381,7 +383,7 @@ mod tests {
         for change in changes {
             let mut segment = sample();
             change(&mut segment);
-            assert!(matches!(object(MAGIC, &segment.encode_to_vec()).decode(3), Err(Error::Damaged(_))), "{segment:?}");
+            assert_matches!(object(MAGIC, &segment.encode_to_vec()).decode(3), Err(Error::Damaged(_)), "{segment:?}");
         }
     }
 

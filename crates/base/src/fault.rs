@@ -20,7 +20,7 @@ pub enum Fault {
         is_disk_full: bool,
     },
     /// Stored data is corrupt. A member that can repair it reports only the [`Fault::finding`].
-    #[error("damaged data in {place}: {detail}{}", .remedy.as_ref().map(|it| format!("; {it}")).unwrap_or_default())]
+    #[error("damaged data in {place}: {detail}{}", .remedy.as_ref().map_or_default(|it| format!("; {it}")))]
     Corrupt {
         /// File and offset, or the row.
         place: String,

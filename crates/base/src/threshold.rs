@@ -5,6 +5,7 @@
 //! Like a planted defect, the values belong to the thread: a simulated cluster runs on one.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 use std::ops::RangeInclusive;
 
 use crate::{Prng, limits};
@@ -147,18 +148,10 @@ impl Thresholds {
 
     /// Calls `run` with these values in effect on this thread, and reports which sides of them it reached.
     pub fn apply<T>(self, run: impl FnOnce() -> T) -> (T, Coverage) {
-        /// Restores the previous values, also after a panic.
-        struct Restore(Option<(Thresholds, Coverage)>);
-
-        impl Drop for Restore {
-            fn drop(&mut self) {
-                ACTIVE.set(self.0.take());
-            }
-        }
-
-        let _restore = Restore(ACTIVE.replace(Some((self, Coverage::default()))));
+        let previous = ACTIVE.replace(Some((self, Coverage::default())));
+        let _restore = DropGuard::new(previous, |previous| ACTIVE.set(previous));
         let result = run();
-        (result, ACTIVE.take().map(|(_, coverage)| coverage).unwrap_or_default())
+        (result, ACTIVE.take().map_or_default(|(_, coverage)| coverage))
     }
 }
 

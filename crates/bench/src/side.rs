@@ -170,7 +170,7 @@ async fn authenticate(endpoints: &[Arc<Endpoint>], plan: &Plan) -> Result<(), St
     let result = tokio::time::timeout(timeout, token::authenticate(endpoints, &plan.identity)).await;
     result.unwrap_or_else(|_| {
         let problem = endpoints.iter().find_map(|endpoint| tls::dial::lookup_problem(endpoint.address().authority()));
-        let problem = problem.map(|problem| format!(", and {problem}")).unwrap_or_default();
+        let problem = problem.map_or_default(|problem| format!(", and {problem}"));
         Err(format!("authentication: no response within {timeout:?}{problem}"))
     })
 }

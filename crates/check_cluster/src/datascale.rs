@@ -138,5 +138,5 @@ async fn metrics(mut channel: Channel) -> Result<String, String> {
             return Err(format!("/metrics exceeds {} MiB", METRICS_BYTES_MAX >> 20));
         }
     }
-    Ok(String::from_utf8_lossy(&text).into_owned())
+    Ok(String::from_utf8_lossy_owned(text))
 }

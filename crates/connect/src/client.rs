@@ -390,6 +390,8 @@ pub fn set_consistency<M>(request: &mut Request<M>, level: Consistency) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -419,8 +421,8 @@ mod tests {
         };
         let missing = std::env::temp_dir().join(format!("sinew-missing-{}/socket", std::process::id()));
         let error = put(&format!("unix://{}", missing.display())).await;
-        assert!(matches!(error, AttemptError::Unreachable(_)), "{error:?}");
+        assert_matches!(error, AttemptError::Unreachable(_));
         let error = put(&fake_server::start(|_, _| fake_server::Reply::HangUp).await).await;
-        assert!(matches!(error, AttemptError::Refused(_)), "{error:?}");
+        assert_matches!(error, AttemptError::Refused(_));
     }
 }

@@ -86,7 +86,7 @@ pub fn go_bool(text: &str) -> Result<bool, String> {
 /// etcd's flags need all of Go's syntax, so jiff's parser cannot be used: it rejects `.5s`, `30s1m` and `1.5h30m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    let mut rest = text.trim_prefix('+');
     if rest == "0" {
         return Ok(Duration::ZERO);
     }
@@ -102,7 +102,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         if after.is_empty() {
             return Duration::try_from_secs_f64(seconds).map_err(|_| "the duration is too long".to_owned());
         }
-        rest = after.strip_prefix(',').unwrap_or(after).trim_start();
+        rest = after.trim_prefix(',').trim_start();
     }
 }
 
@@ -166,7 +166,7 @@ pub fn go_size<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
 fn go_integer<T: TryFrom<i128>>(text: &str) -> Result<T, String> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
-        None => (1, text.strip_prefix('+').unwrap_or(text)),
+        None => (1, text.trim_prefix('+')),
     };
     let lower = digits.to_lowercase();
     let with_base = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)]

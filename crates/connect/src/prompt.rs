@@ -3,33 +3,23 @@
 //! `rpassword` is not used because it drops or interprets control characters, such as a tab, even in piped input.
 
 use std::io::{self, BufRead as _, Write as _};
+use std::mem::DropGuard;
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::{Failure, terminal};
 
-/// Disables terminal echo until it is dropped.
-struct EchoGuard(Option<Termios>);
-
-impl EchoGuard {
-    /// Has no effect if standard input is not a terminal.
-    fn new() -> Self {
-        let before = tcgetattr(io::stdin()).ok();
-        if let Some(mut hidden) = before.clone() {
-            hidden.local_modes.remove(LocalModes::ECHO);
-            // On failure the password is echoed, but only to the person who types it.
-            let _ = tcsetattr(io::stdin(), OptionalActions::Now, &hidden);
-        }
-        Self(before)
-    }
-}
-
-impl Drop for EchoGuard {
-    fn drop(&mut self) {
-        if let Some(before) = &self.0 {
-            let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
-        }
-    }
+/// Disables echo until the result is dropped. Has no effect if standard input is not a terminal.
+fn disable_echo() -> Option<impl Sized> {
+    // On failure the password is echoed, but only to the person who types it.
+    let apply = |settings: Termios| {
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &settings);
+    };
+    let before = tcgetattr(io::stdin()).ok()?;
+    let mut hidden = before.clone();
+    hidden.local_modes.remove(LocalModes::ECHO);
+    apply(hidden);
+    Some(DropGuard::new(before, apply))
 }
 
 /// Reads one line without echo. The prompt goes to standard error, so that it does not mix with the output.
@@ -39,7 +29,7 @@ pub fn password(prompt: &str) -> Result<String, Failure> {
     stderr.flush()?;
     let mut line = String::new();
     {
-        let _guard = EchoGuard::new();
+        let _guard = disable_echo();
         io::stdin().lock().read_line(&mut line)?;
     }
     writeln!(stderr)?;

@@ -429,7 +429,7 @@ pub(crate) fn span(operands: &[OsString], prefix: bool, from_key: bool) -> Resul
     if operands.len() > 1 && (prefix || from_key) {
         return Err(usage("too many arguments, only accept one argument when `--prefix` or `--from-key` is set"));
     }
-    let key = operands.first().map(bytes_of).unwrap_or_default();
+    let key = operands.first().map_or_default(bytes_of);
     if (prefix || from_key) && key.is_empty() {
         return Ok((Bytes::from_static(FROM_KEY), Bytes::from_static(FROM_KEY)));
     }
@@ -438,7 +438,7 @@ pub(crate) fn span(operands: &[OsString], prefix: bool, from_key: bool) -> Resul
     } else if from_key {
         FROM_KEY.to_vec()
     } else {
-        operands.get(1).map(bytes_of).unwrap_or_default()
+        operands.get(1).map_or_default(bytes_of)
     };
     Ok((key.into(), end.into()))
 }
@@ -471,6 +471,8 @@ pub(crate) fn bytes_of(argument: &OsString) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clap::{FromArgMatches, Parser};
 
     use super::*;
@@ -498,7 +500,7 @@ mod tests {
         for (line, input) in
             [(&[][..], &b"x"[..]), (&["k"], b""), (&["k", "v", "w"], b""), (&["k", "v", "--lease=zz"], b"")]
         {
-            assert!(matches!(request(line, input), Err(Failure::Usage(_))), "{line:?}");
+            assert_matches!(request(line, input), Err(Failure::Usage(_)), "{line:?}");
         }
         assert!(request(&["k", "v", "--ignore-value"], b"").is_err());
     }
@@ -513,7 +515,7 @@ mod tests {
         for line in
             [&["--from-revision=7"][..], &["k", "v", "--from-revision=7"], &["k", "--snapshot=f", "--ignore-value"]]
         {
-            assert!(matches!(parse::<PutArgs>(line).old_value_request(), Err(Failure::Usage(_))), "{line:?}");
+            assert_matches!(parse::<PutArgs>(line).old_value_request(), Err(Failure::Usage(_)), "{line:?}");
         }
     }
 
@@ -523,7 +525,7 @@ mod tests {
         assert!(request(&["k", "--limit=3", "--rev=9", "--snapshot=f"]).is_ok());
         assert!(request(&["k", "--prefix", "--limit=3"]).is_ok());
         for line in [&["k", "--prefix", "--print-value-only"][..], &["k", "--keys-only"], &["k", "--order=descend"]] {
-            assert!(matches!(request(line), Err(Failure::Usage(_))), "{line:?}");
+            assert_matches!(request(line), Err(Failure::Usage(_)), "{line:?}");
         }
         assert!(parse::<GetArgs>(&["k", "--history"]).request().is_err(), "in a transaction");
     }
@@ -581,7 +583,7 @@ mod tests {
             &["a", "--consistency=x"],
             &["a", "--min-mod-rev=5", "--max-mod-rev=4"],
         ] {
-            assert!(matches!(parse::<GetArgs>(line).request(), Err(Failure::Usage(_))), "{line:?}");
+            assert_matches!(parse::<GetArgs>(line).request(), Err(Failure::Usage(_)), "{line:?}");
         }
         let mut style = Style { format: Format::Json, hex: false, values_only: false };
         assert!(parse::<GetArgs>(&["a", "--count-only"]).check_format(&mut style).is_err());

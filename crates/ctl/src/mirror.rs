@@ -4,7 +4,6 @@
 //! that was written, and a write that fails ends the command, because its outcome may be unknown.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,12 +90,7 @@ pub(crate) async fn run(arguments: &MirrorArgs, settings: Settings, streams: &mu
     }
 }
 
-async fn copy(
-    source: &Store,
-    range: (Bytes, Bytes),
-    from: i64,
-    destination: &Destination,
-) -> Result<Infallible, Error> {
+async fn copy(source: &Store, range: (Bytes, Bytes), from: i64, destination: &Destination) -> Result<!, Error> {
     let mut copied = match from > 1 {
         true => from - 1,
         false => copy_keys(source, range.clone(), destination).await?,
@@ -121,7 +115,7 @@ async fn copy(
             Ended::Closed => Status::unavailable("the watch ended"),
             Ended::Canceled(reason) => Status::unavailable(format!("the watch was canceled: {reason}")),
         };
-        match source.release_if_failed(&link, Err::<Infallible, _>(link.error(status))) {
+        match source.release_if_failed(&link, Err::<!, _>(link.error(status))) {
             Err(Error::Unavailable(_)) => sleep(RETRY_BACKOFF).await,
             Err(error) => return Err(error),
         }
@@ -161,8 +155,8 @@ async fn copy_changes(mut follow: Follow, copied: &mut i64, destination: &Destin
 
 impl Destination {
     fn new(arguments: &MirrorArgs, settings: &Settings) -> Result<Self, Failure> {
-        let source_prefix = arguments.prefix.as_ref().map(bytes_of).unwrap_or_default();
-        let replacement = arguments.dest_prefix.as_ref().map(bytes_of).unwrap_or_default();
+        let source_prefix = arguments.prefix.as_ref().map_or_default(bytes_of);
+        let replacement = arguments.dest_prefix.as_ref().map_or_default(bytes_of);
         let prefix = match (arguments.no_dest_prefix, replacement.is_empty()) {
             (true, false) => {
                 return Err(Failure::Usage(

@@ -36,7 +36,7 @@ fn parse_at(text: &str, now_ms: u64) -> Result<u64, String> {
     }
     let examples = format!("{EXPECTED}, such as \"2027-01-31 09:58 UTC\" or 2027-01-31T10:58:00+01:00");
     if !text.contains([':', '-', '/']) {
-        let ago = duration(text.strip_suffix(" ago").unwrap_or(text));
+        let ago = duration(text.trim_suffix(" ago"));
         let ago = ago.map_err(|advice| format!("{examples}, or a duration before now: {advice}"))?;
         return Ok(now_ms.saturating_sub(ago.as_millis().try_into().unwrap_or(u64::MAX)));
     }

@@ -267,6 +267,8 @@ fn usage(text: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn plan(arguments: &[&str]) -> Result<Plan, Failure> {
@@ -299,7 +301,7 @@ mod tests {
     #[test]
     fn contradictions_are_refused() {
         for arguments in [&[][..], &["a", "b", "c"], &["a", "b", "--prefix"], &["--", "echo"]] {
-            assert!(matches!(plan(arguments), Err(Failure::Usage(_))), "{arguments:?}");
+            assert_matches!(plan(arguments), Err(Failure::Usage(_)), "{arguments:?}");
         }
         let arguments = WatchArgs::from_line(vec!["a".into()]).expect("fine");
         assert!(arguments.plan(&Preset(vec!["k".into()])).is_err());

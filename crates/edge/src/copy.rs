@@ -296,6 +296,8 @@ impl LocalCopy {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use mvcc::{ImportBatcher, ImportEvent, KeyValue, RangeRequest, Reject};
 
     use super::*;
@@ -322,7 +324,7 @@ mod tests {
         store.set_kept(true);
         put(&store, 3, 15, 15).expect("imported");
         store.engine.flush_all().expect("flushed");
-        assert!(matches!(put(&store, 9, 20, 20), Err(ReadError::Reject(Reject::ImportDiverged))));
+        assert_matches!(put(&store, 9, 20, 20), Err(ReadError::Reject(Reject::ImportDiverged)));
         put(&store, 4, 21, 30).expect("imported");
         store.record_confirmation(77).expect("recorded");
         drop(store);

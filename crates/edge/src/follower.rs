@@ -8,7 +8,6 @@
 //! cleared only after an anonymous watch has been accepted. The permissions of clients are looked up after the revision
 //! of a new copy has been chosen, and before that copy is served.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,7 +89,7 @@ impl Follower {
     }
 
     /// Follows until there is a fault. May be dropped at any time.
-    pub(crate) async fn run(&mut self) -> Result<Infallible, Fault> {
+    pub(crate) async fn run(&mut self) -> Result<!, Fault> {
         let edge = Arc::clone(&self.edge);
         loop {
             let endpoint = &edge.config.following.endpoints[self.failover.current];
@@ -139,7 +138,7 @@ impl Follower {
     }
 
     /// Runs one link.
-    async fn follow(&mut self, edge: &EdgeState, client: &Client, upstream: &str) -> Result<Infallible, Interruption> {
+    async fn follow(&mut self, edge: &EdgeState, client: &Client, upstream: &str) -> Result<!, Interruption> {
         let mut link = Link::connect(edge, client, upstream).await?;
         let has_auth = link.has_auth().await?;
         if has_auth {

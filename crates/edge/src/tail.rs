@@ -7,7 +7,6 @@
 //! until a round of `lookups` has ended that began after they arrived, and every confirmation includes such a round.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -92,7 +91,7 @@ impl<'a> Tail<'a> {
         }
     }
 
-    pub(crate) async fn run(mut self, link: &Link<'_>, first: Confirmation) -> Result<Infallible, Interruption> {
+    pub(crate) async fn run(mut self, link: &Link<'_>, first: Confirmation) -> Result<!, Interruption> {
         let edge = self.edge;
         let has_auth = self.directory.has_auth();
         let next_heartbeat = || time::Instant::now() + HEARTBEAT_INTERVAL;

@@ -149,7 +149,7 @@ fn width(txn: &Txn) -> usize {
 pub fn split_results(result: TxnResult, own: usize, shared: usize) -> Vec<TxnResult> {
     let mut all = results(result);
     let together = if shared > 0 && all.len() > own { all.pop() } else { None };
-    let found = together.filter(|together| together.succeeded).map(results).unwrap_or_default();
+    let found = together.filter(|together| together.succeeded).map_or_default(results);
     // If the shared guard failed, so did all of its parts.
     let failed = std::iter::repeat_with(TxnResult::default).take(shared - found.len().min(shared));
     all.extend(found);

@@ -183,7 +183,7 @@ impl Cron {
     #[must_use]
     pub fn local(&self, time_ms: u64) -> String {
         let time = i64::try_from(time_ms).ok().and_then(|time| Timestamp::from_millisecond(time).ok());
-        time.map_or_else(String::new, |time| {
+        time.map_or_default(|time| {
             let offset = self.zone.to_offset(time);
             format!("{}{offset}", offset.to_datetime(time))
         })
@@ -194,7 +194,7 @@ impl Cron {
 #[must_use]
 pub fn utc(time_ms: u64) -> String {
     let time = i64::try_from(time_ms).ok().and_then(|time| Timestamp::from_millisecond(time).ok());
-    time.map_or_else(String::new, |time| time.to_string())
+    time.map_or_default(|time| time.to_string())
 }
 
 /// A time as part of a name: `20261222T1830Z`.

@@ -56,20 +56,13 @@ pub fn read(bytes: &[u8], payload_max: usize) -> Result<Vec<Task>, Vec<String>> 
 /// # Errors
 /// The file has another encoding, or is corrupt.
 pub fn text(bytes: &[u8]) -> Result<String, String> {
-    let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        if !rest.len().is_multiple_of(2) {
-            return Err("the UTF-16 file ends in the middle of a character".to_owned());
-        }
-        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units)
-            .map_err(|_| "the file has a UTF-16 byte order mark but is not valid UTF-16".to_owned())
-    };
+    let invalid = |_| "the UTF-16 file is truncated or corrupt: save it again as UTF-8".to_owned();
     match bytes {
-        [0xff, 0xfe, rest @ ..] => return units(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => return units(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => return String::from_utf16le(rest).map_err(invalid),
+        [0xfe, 0xff, rest @ ..] => return String::from_utf16be(rest).map_err(invalid),
         _ => {}
     }
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let bytes = bytes.trim_prefix("\u{feff}".as_bytes());
     match std::str::from_utf8(bytes) {
         Ok(text) if text.contains('\0') => Err("the file has zero bytes: save it as UTF-8".to_owned()),
         Ok(text) => Ok(text.to_owned()),
@@ -148,7 +141,7 @@ fn explained(line: &str, error: &serde_json::Error) -> String {
 
 /// Undoes CSV quoting: the whole line in quotes, with each inner quote doubled.
 fn unquoted(line: &str) -> Option<String> {
-    let inner = line.strip_prefix('"')?.strip_suffix('"')?;
+    let inner = line.strip_circumfix('"', '"')?;
     let is_cell = (inner.starts_with("{\"\"") || inner.starts_with("\"\"")) && !inner.replace("\"\"", "").contains('"');
     is_cell.then(|| inner.replace("\"\"", "\""))
 }

@@ -1,6 +1,7 @@
 //! Tests of plans that Raft never produces: adopting voters' entries, restamping, overwriting a slot while keeping the
 //! suffix, and transferring a candidacy. The tests build the plans, and the kernel executes them.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,10 +105,10 @@ fn a_winner_adopts_and_restamps_entries_of_voters() {
     // Slots 2 and 3 were durable, but not as accepted in this ballot; the records say so in order.
     assert_eq!(replica.log.persisted(), Index(1));
     let records = replica.ready(Lsn(3)).records;
-    assert!(matches!(records[0], Record::HardState { accepted, .. } if accepted == own));
+    assert_matches!(records[0], Record::HardState { accepted, .. } if accepted == own);
     assert_eq!(records[1], Record::Truncate { from: Index(4) });
-    assert!(matches!(&records[2], Record::Append(entries) if entries.len() == 3 && entries[0].index == Index(3)));
-    assert!(matches!(&records[3], Record::Append(entries) if entries.len() == 1 && entries[0].index == Index(6)));
+    assert_matches!(&records[2], Record::Append(entries) if entries.len() == 3 && entries[0].index == Index(3));
+    assert_matches!(&records[3], Record::Append(entries) if entries.len() == 1 && entries[0].index == Index(6));
     assert_eq!(records.len(), 4);
     replica.persisted(NOW, Synced::attest(Lsn(3)));
     assert_eq!(replica.log.persisted(), Index(6));

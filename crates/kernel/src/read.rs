@@ -231,7 +231,7 @@ impl Replica {
     pub(crate) fn fail_reads(&mut self, leadership: Leadership) {
         let ReadRounds { round, queued } = leadership.reads;
         let refusal = Err(self.not_leader());
-        let readers = round.map_or_else(Vec::new, |round| round.readers);
+        let readers = round.map_or_default(|round| round.readers);
         self.respond_to_readers(&readers, refusal);
         self.respond_to_readers(&queued, refusal);
     }

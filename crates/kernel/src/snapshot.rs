@@ -112,6 +112,7 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use base::{Ballot, GroupId, Instant, Lsn, NodeId, ReplicaId, Synced};
@@ -132,7 +133,7 @@ mod tests {
         };
         let mut replica = Replica::new(config, Recovered::default(), Instant(0)).unwrap();
         replica.snapshot_offered();
-        assert!(matches!(replica.ready(Lsn(1)).records[..], [Record::HardState { promised: Ballot::ZERO, .. }]));
+        assert_matches!(replica.ready(Lsn(1)).records[..], [Record::HardState { promised: Ballot::ZERO, .. }]);
         assert!(!replica.may_install());
         replica.persisted(Instant(0), Synced::attest(Lsn(1)));
         assert!(replica.may_install());

@@ -10,6 +10,7 @@ mod members;
 #[path = "cluster/versions.rs"]
 mod versions;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -105,7 +106,7 @@ fn revision(completion: &Completion) -> i64 {
         Completion::Applied(outcome) => outcome.clone(),
         Completion::Node(other) => panic!("no outcome: {other:?}"),
     };
-    assert!(matches!(outcome.result, OutcomeResult::Put(_)), "{outcome:?}");
+    assert_matches!(outcome.result, OutcomeResult::Put(_), "{outcome:?}");
     outcome.revision.0
 }
 

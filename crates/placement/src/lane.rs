@@ -34,7 +34,7 @@ pub fn ordered_name(key: &[u8]) -> Cow<'_, [u8]> {
 
 /// The directory that a directory of jobs is colocated with, if its lane names one.
 pub(crate) fn directory_beside(directory: &[u8]) -> Option<Vec<u8>> {
-    let lane = directory.strip_prefix(JOBS_PREFIX)?.strip_prefix(b"@")?.strip_suffix(b"/")?;
+    let lane = directory.strip_prefix(JOBS_PREFIX)?.strip_circumfix(b"@", b"/")?;
     let mut named = Vec::with_capacity(lane.len());
     let mut rest = lane;
     while let Some((first, behind)) = rest.split_first() {

@@ -191,7 +191,7 @@ fn identify_from_data_dir(config: &Config, identity: &Identity) -> Result<Member
             let peers = KnownPeers::open(disk)?;
             let is_known = |member: &Member| member.id == identity.node || peers.noted().contains_key(&member.id);
             let listed = founders(&config.initial_cluster, &config.initial_cluster_token, Founding::default());
-            (listed.map(|(_, members)| members.into_iter().filter(is_known).collect()).unwrap_or_default(), false)
+            (listed.map_or_default(|(_, members)| members.into_iter().filter(is_known).collect()), false)
         }
     };
     let member_list = Arc::new(MemberList::known(config, identity.cluster, identity.node, members, is_founder));

@@ -67,7 +67,7 @@ pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool,
 
 /// The groups that damage keeps a start from loading, and the remains of deleted replicas, which a start must remove.
 fn blocking_groups(data_dir: &Path, engine: &LsmEngine) -> Result<Vec<Space>, Fault> {
-    let replicas = DataDir::identity_of(data_dir)?.map(|identity| identity.replicas).unwrap_or_default();
+    let replicas = DataDir::identity_of(data_dir)?.map_or_default(|identity| identity.replicas);
     let listed: BTreeSet<Space> = replicas.iter().map(|(group, ..)| Space::of(*group)).collect::<Result<_, _>>()?;
     let mut blocking = Vec::new();
     for &space in listed.union(&engine.groups().into_iter().collect()) {

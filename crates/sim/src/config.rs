@@ -403,7 +403,7 @@ impl Config {
     /// The topology that the founders start with.
     pub(crate) fn founding(&self) -> Topology {
         let founding = |factor| Topology::founding((1..=self.nodes).map(NodeId), self.partitions, factor);
-        self.factor.map(founding).unwrap_or_default()
+        self.factor.map_or_default(founding)
     }
 
     /// The initial voters of a group.

@@ -1,5 +1,6 @@
 //! Executes one run, from its configuration to its report.
 
+use std::mem::DropGuard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::config::Config;
@@ -13,7 +14,8 @@ use crate::world::World;
 #[must_use]
 pub fn run(config: &Config) -> Report {
     let plan = config.plan.clone().unwrap_or_else(|| plan(config));
-    let planted = Planted::new(config);
+    base::planted::plant(config.defect);
+    let planted = DropGuard::new(None, base::planted::plant);
     let run = || catch_unwind(AssertUnwindSafe(|| World::new(config, &plan).run()));
     let (result, coverage) = plan.shape.thresholds.apply(run);
     drop(planted);
@@ -34,20 +36,4 @@ pub fn run(config: &Config) -> Report {
             lines: Vec::new(),
         }
     })
-}
-
-/// Keeps the configured defect planted until it is dropped.
-struct Planted;
-
-impl Planted {
-    fn new(config: &Config) -> Self {
-        base::planted::plant(config.defect);
-        Self
-    }
-}
-
-impl Drop for Planted {
-    fn drop(&mut self) {
-        base::planted::plant(None);
-    }
 }

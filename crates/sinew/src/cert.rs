@@ -179,6 +179,8 @@ pub(crate) fn for_clients(ca: &Path, client: &Pair) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -198,7 +200,7 @@ mod tests {
         let alice = tls::files::certificates(&folder.join("alice.crt")).expect("read");
         assert_eq!(tls::CertificateInfo::read(&alice[0]).expect("valid").common_name, "alice");
         let arguments = CertArgs { client: vec!["ca".into()], ..arguments };
-        assert!(matches!(run(&arguments, &mut Vec::new()), Err(Failure::Usage(_))));
+        assert_matches!(run(&arguments, &mut Vec::new()), Err(Failure::Usage(_)));
     }
 
     #[test]

@@ -389,6 +389,8 @@ fn innermost(matches: &ArgMatches) -> &ArgMatches {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn no_environment(_: &str) -> Option<OsString> {
@@ -539,7 +541,7 @@ mod tests {
         }
         assert!(read(&["sinew", "comp", "2"]).is_err(), "compaction, or compare-protocols?");
         assert!(read(&["sinew", "", "2"]).is_err());
-        assert!(matches!(read(&["sinew", "ma", "pages"]), Ok(Invocation::Manual(_))));
+        assert_matches!(read(&["sinew", "ma", "pages"]), Ok(Invocation::Manual(_)));
         let Ok(Invocation::Check(arguments, _)) = read(&["sinew", "check", "cl"]) else { panic!("a file called cl") };
         assert!(format!("{arguments:?}").contains("\"cl\""), "{arguments:?}");
     }

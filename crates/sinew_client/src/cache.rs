@@ -5,7 +5,6 @@
 //! connection, because nothing less would reveal reverted disks whose revision has caught up.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use api::mvccpb::KeyValue;
@@ -169,11 +168,7 @@ async fn maintain(client: &Client, prefix: &Bytes, state: &watch::Sender<State>,
 }
 
 /// Applies changes. `complete` repeats the revision, because a receiver of `state` would keep the task alive.
-async fn follow(
-    mut feed: Feed,
-    state: &watch::Sender<State>,
-    complete: watch::Sender<i64>,
-) -> Result<Infallible, Error> {
+async fn follow(mut feed: Feed, state: &watch::Sender<State>, complete: watch::Sender<i64>) -> Result<!, Error> {
     loop {
         let (events, revision) = match feed.next().await {
             Ok(changes) => changes,
@@ -200,7 +195,7 @@ async fn confirm(
     prefix: &Bytes,
     state: &watch::Sender<State>,
     mut reached: watch::Receiver<i64>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let epoch = state.borrow().epoch;
     loop {
         sleep(POLL_INTERVAL).await;

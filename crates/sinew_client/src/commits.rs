@@ -169,5 +169,5 @@ fn shortest_written_key(txn: &TxnRequest) -> Bytes {
         Some(Request::RequestDeleteRange(delete)) => Some((false, &delete.key)),
         _ => None,
     });
-    keys.min_by_key(|(adds_task, key)| (*adds_task, key.len())).map(|(_, key)| key.clone()).unwrap_or_default()
+    keys.min_by_key(|(adds_task, key)| (*adds_task, key.len())).map_or_default(|(_, key)| key.clone())
 }

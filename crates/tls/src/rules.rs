@@ -76,7 +76,7 @@ pub(crate) fn is_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
 /// A wildcard stands for the whole first label. Unlike `webpki`, Go lets a single label follow it (`*.store`), which is
 /// how the pods of a headless Kubernetes service are named.
 fn matches(pattern: &str, host: &str) -> bool {
-    let host = host.strip_suffix('.').unwrap_or(host);
+    let host = host.trim_suffix('.');
     match (pattern.strip_prefix("*."), host.split_once('.')) {
         (Some(domain), Some((first, rest))) => !first.is_empty() && domain.eq_ignore_ascii_case(rest),
         _ => pattern.eq_ignore_ascii_case(host),

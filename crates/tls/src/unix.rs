@@ -28,7 +28,7 @@ impl UnixUrl {
             "unixs" => true,
             _ => return Ok(None),
         };
-        let path = rest.strip_prefix("//").unwrap_or(rest);
+        let path = rest.trim_prefix("//");
         if path.is_empty() || path.ends_with('/') {
             return Err(String::from("does not name a socket file"));
         }

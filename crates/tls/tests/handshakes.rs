@@ -58,7 +58,7 @@ async fn meet_as(host: &str, accepting: &Tls, dialling: &Tls) -> Result<String, 
             Ok(mut socket) => {
                 socket.write_all(b"x").await.expect("written");
                 socket.flush().await.expect("sent");
-                Ok(socket.shown().map(|shown| shown.common_name).unwrap_or_default())
+                Ok(socket.shown().map_or_default(|shown| shown.common_name))
             }
             Err(refused) => Err(refused.reason),
         }

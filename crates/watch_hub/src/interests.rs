@@ -40,7 +40,7 @@ impl Hub {
 
     /// The changes of interest since the last call, in order.
     pub fn take_interests(&mut self) -> Vec<Interest> {
-        self.interests.as_mut().map(std::mem::take).unwrap_or_default()
+        self.interests.as_mut().map_or_default(std::mem::take)
     }
 
     /// Records that the steps contain all changes of a watch's keys above `revision`.

@@ -149,7 +149,7 @@ impl SmallClient {
 
     fn release_lock(&self) -> Result<(), String> {
         let is_held = self.call("kv/deleterange", &json!({ "key": self.lock }))?["deleted"] == "1";
-        is_held.then_some(()).ok_or_else(|| format!("the lock with a lease of {TTL_S} s was lost"))
+        is_held.ok_or_else(|| format!("the lock with a lease of {TTL_S} s was lost"))
     }
 
     fn call(&self, path: &str, body: &Value) -> Result<Value, String> {

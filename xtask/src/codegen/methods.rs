@@ -58,7 +58,7 @@ fn arm(package: &str, service: &str, name: &str, kind: &str) -> String {
 
 /// The service and the method, unless the method's name already begins with the service's: `KvPut`, `LeaseGrant`.
 fn variant(service: &str, method: &str) -> String {
-    rust_name(&format!("{service}{}", method.strip_prefix(service).unwrap_or(method)))
+    rust_name(&format!("{service}{}", method.trim_prefix(service)))
 }
 
 /// A protobuf name as prost spells it. `KV` is the only acronym in these names.

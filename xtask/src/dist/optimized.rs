@@ -32,7 +32,7 @@ pub(super) fn build(root: &Path, pgo: &Pgo) -> Result<PathBuf, String> {
         Pgo::Reuse(path) => Some(fs::canonicalize(path).map_err(|cause| format!("{}: {cause}", path.display()))?),
         Pgo::Off => None,
     };
-    let built = compile(root, &work, &profile.map_or_else(String::new, |path| format!("{USE}{}", path.display())))?;
+    let built = compile(root, &work, &profile.map_or_default(|path| format!("{USE}{}", path.display())))?;
     let binary = packages.join("sinew");
     let copied = fs::create_dir_all(&packages).and_then(|()| fs::copy(built, &binary));
     copied.map_err(|cause| format!("writing {}: {cause}", binary.display()))?;

@@ -202,7 +202,7 @@ pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
 
 /// Published packages have a prefix, which the workspace's dependencies omit. The package without it re-exports them.
 fn short_name(package: &str) -> &str {
-    package.strip_prefix("sinew-").unwrap_or(package)
+    package.trim_prefix("sinew-")
 }
 
 fn is_async(library: &str) -> bool {

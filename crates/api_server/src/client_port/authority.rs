@@ -273,7 +273,6 @@ fn letter(is_coded: bool, at: usize, length: usize) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use base::Prng;
     use bytes::Bytes;
@@ -310,7 +309,7 @@ mod tests {
         let (seen, mut requested) = mpsc::unbounded_channel();
         let service = service_fn(move |request: Request<Incoming>| {
             seen.send((request.uri().path().to_owned(), request.headers().len())).expect("the test listens");
-            async { Ok::<_, Infallible>(Response::new(Full::<Bytes>::default())) }
+            async { Ok::<_, !>(Response::new(Full::<Bytes>::default())) }
         });
         let io = TokioIo::new(tokio::io::join(AnyAuthority::new(reader), writer));
         let builder = connection::builder(100, ClientPing::default());

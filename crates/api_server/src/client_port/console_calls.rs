@@ -1,6 +1,5 @@
 //! Passes the requests for `/console` to the console, or to the JSON gateway if it serves them unchanged.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{Request, Response, StatusCode};
@@ -24,7 +23,7 @@ pub(super) async fn respond(
     services: Arc<dyn Service>,
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
-) -> Result<Response<OpenBody<ResponseBody>>, Infallible> {
+) -> Result<Response<OpenBody<ResponseBody>>, !> {
     let uncounted = |response: Response<Body>| response.map(|body| OpenBody::uncounted(ResponseBody::from(body)));
     let mut response = match (services.console(), console::gateway_path(&request)) {
         (None, _) => uncounted(text(StatusCode::NOT_FOUND, ON_EDGE).map(Body::new)),

@@ -1,6 +1,5 @@
 //! Registers the gRPC services, with their message size limits and compression, and dispatches each call to one.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -74,7 +73,7 @@ const QUEUES: &str = "/sinew.v1.Queues/";
 const GZIP: CompressionEncoding = CompressionEncoding::Gzip;
 
 /// The future that produces a response. It is boxed, since it is moved several times before it is polled.
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<ResponseBody>, !>> + Send>>;
 /// What a handler of one of the generated traits returns.
 type HandlerFuture<'a, R> = Pin<Box<dyn Future<Output = Result<tonic::Response<R>, tonic::Status>> + Send + 'a>>;
 /// The start of a stream of responses.
@@ -363,7 +362,7 @@ impl Services {
         StandardServices::has_path(path) || api::methods::Method::find(path).is_some()
     }
 
-    async fn any(&self, request: Request<Body>, grpc: bool) -> Result<Response<ResponseBody>, Infallible> {
+    async fn any(&self, request: Request<Body>, grpc: bool) -> Result<Response<ResponseBody>, !> {
         let path = request.uri().path();
         let response = if grpc && path.starts_with(LEASE) {
             self.lease.clone().call(request).await?

@@ -3,7 +3,6 @@
 //! Invariant: a call of the gateway counts as one open call from its headers on. One that could continue
 //! indefinitely ends when its client leaves; any other responds even to a client that has closed its sending side.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{Request, Response};
@@ -23,7 +22,7 @@ pub(super) async fn respond(
     services: Arc<dyn Service>,
     connection: Arc<Connection>,
     mut request: Request<Incoming>,
-) -> Result<Response<OpenBody<ResponseBody>>, Infallible> {
+) -> Result<Response<OpenBody<ResponseBody>>, !> {
     let (common, path) = (services.common(), request.uri().path());
     let is_open_ended = common.gateway.is_open_ended(path);
     let presence = request.extensions_mut().remove::<Presence>();

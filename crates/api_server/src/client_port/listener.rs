@@ -3,7 +3,6 @@
 //! A connection stays on the thread that accepted it, so nothing on the hot path crosses threads but the hand-over to
 //! the node. gRPC (HTTP/2) and plain HTTP/1 share the port.
 
-use std::convert::Infallible;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -155,7 +154,7 @@ async fn connection(
         async move {
             let (cors, responding) = match admitted {
                 Ok(admitted) => admitted,
-                Err(responding) => return Ok::<_, Infallible>(responding.await.map(Either::Right)),
+                Err(responding) => return Ok::<_, !>(responding.await.map(Either::Right)),
             };
             let Ok(mut response) = responding.await;
             cors.add_to(response.headers_mut());

@@ -3,7 +3,6 @@
 //! Orchestrators kill a member whose probe gets no response, so these ports have their own connection limit: clients
 //! that exhaust the client port's limit do not block probes.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +69,7 @@ async fn serve_connection(endpoints: Arc<impl HttpEndpoints>, stream: Stream, ad
     let Some(stream) = port.greet(stream, address, HEADER_TIMEOUT, &PROBES).await else { return };
     let service = service_fn(move |request: Request<Incoming>| {
         let endpoints = Arc::clone(&endpoints);
-        async move { Ok::<_, Infallible>(endpoints.serve(&request.map(drop)).await) }
+        async move { Ok::<_, !>(endpoints.serve(&request.map(drop)).await) }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -1,6 +1,5 @@
 //! What the client port needs from the process behind it, which is a member or an edge.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ use crate::console::Console;
 use crate::gateway::Gateway;
 
 /// The future that produces the response to a call.
-pub type Responding = BoxFuture<'static, Result<Response<OpenBody<ResponseBody>>, Infallible>>;
+pub type Responding = BoxFuture<'static, Result<Response<OpenBody<ResponseBody>>, !>>;
 
 /// Serves the calls of one client thread. It is used as a trait object, so that the HTTP server is compiled only once.
 pub trait Service: Send + Sync + 'static {

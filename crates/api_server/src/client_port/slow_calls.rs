@@ -98,7 +98,7 @@ impl TimedCall {
         let call = SlowCall {
             unix_ms: clock::unix_ms(),
             method: format!("{}/{name}", service.rsplit('.').next().unwrap_or(service)),
-            keys: request.map(|message| named_keys(name, message)).unwrap_or_default(),
+            keys: request.map_or_default(|message| named_keys(name, message)),
             user: self.requester.account().and_then(|account| account.user.as_deref()).unwrap_or_default().to_owned(),
             address: self.address.to_string(),
             code: calls::word(self.code.unwrap_or(Code::Cancelled)).to_owned(),

@@ -1,6 +1,5 @@
 //! gRPC's standard services for health and reflection, which members and edges both serve.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{Request, Response};
@@ -19,7 +18,7 @@ const REFLECTION: &str = "/grpc.reflection.";
 const REFLECTION_V1: &str = "/grpc.reflection.v1.ServerReflection/";
 const REFLECTION_V1_ALPHA: &str = "/grpc.reflection.v1alpha.ServerReflection/";
 
-type Boxed = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+type Boxed = BoxCloneSyncService<Request<Body>, Response<Body>, !>;
 
 /// The services, each with the prefix of its paths.
 pub struct StandardServices([(&'static str, Boxed); 3]);

@@ -142,7 +142,7 @@ where
             (held, _) => held,
         };
         let message = ready!(Pin::new(&mut self.messages).poll_next(context));
-        self.permit = permit.as_ref().map(Arc::downgrade).unwrap_or_default();
+        self.permit = permit.as_ref().map_or_default(Arc::downgrade);
         let message = message.unwrap_or_else(|| Err(Status::ok("")));
         let status = match message.and_then(|(message, memory)| Ok((framed(&message)?, memory))) {
             Ok((bytes, memory)) => {

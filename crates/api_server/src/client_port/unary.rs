@@ -265,7 +265,6 @@ impl Body for UnaryBody {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use api::etcdserverpb::PutRequest;
     use http_body_util::StreamBody;
@@ -289,7 +288,7 @@ mod tests {
     }
 
     async fn echoed_with(headers: &[(&'static str, &'static str)], pieces: Vec<&[u8]>) -> http::Response<UnaryBody> {
-        let frames = pieces.into_iter().map(|piece| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(piece))));
+        let frames = pieces.into_iter().map(|piece| Ok::<_, !>(Frame::data(Bytes::copy_from_slice(piece))));
         let body = StreamBody::new(tokio_stream::iter(frames.collect::<Vec<_>>()));
         let mut request = http::Request::new(body);
         request.headers_mut().insert("fence", HeaderValue::from_static("5"));

@@ -111,7 +111,7 @@ impl LeasePages {
         let Some(first) = found.kvs.first() else { return Ok(None) };
         // The candidates of an election name themselves in their values.
         let holder = self.reader.range(context, recipe::get(&first.key)).await?.response.result.kvs.pop();
-        let value = holder.map(|holder| holder.value).unwrap_or_default();
+        let value = holder.map_or_default(|holder| holder.value);
         let holder = json!({ "value": preview(&value, VALUE_BYTES_MAX), "value_bytes": value.len() });
         Ok(Some(json!({ "name": name, "more": found.more, "queue": queue, "holder": holder })))
     }

@@ -97,7 +97,7 @@ impl View<'_> {
             "reachable": node.reachable,
             "replicas": node.replicas,
             "leaders": node.leaders,
-            "client_urls": member.map(|member| member.client_urls.as_slice()).unwrap_or_default(),
+            "client_urls": member.map_or_default(|member| member.client_urls.as_slice()),
             "lag_entries": lag,
             "lagging": is_lagging,
             "bytes": status.map(|status| status.db_size),

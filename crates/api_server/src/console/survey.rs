@@ -210,7 +210,7 @@ impl Surveyor {
             finished: Instant::now(),
             unix_ms: clock::unix_ms(),
             members,
-            rates: last.map(|last| last.rates_until(&cluster.reports)).unwrap_or_default(),
+            rates: last.map_or_default(|last| last.rates_until(&cluster.reports)),
             reports: cluster.reports,
             is_stale: quorum.is_err(),
             read_failure: quorum.err().or_else(|| self.state.quota.is_corrupt().then(|| errors::corrupt().to_string())),

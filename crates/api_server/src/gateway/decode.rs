@@ -196,12 +196,12 @@ impl<'json> Visitor<'json> for Walk<'_, 'json> {
 
     fn visit_f64<E: de::Error>(self, number: f64) -> Result<(), E> {
         let is_exact = number.abs() < EXACT_FLOAT_LIMIT;
-        is_exact.then_some(()).ok_or_else(|| E::invalid_value(de::Unexpected::Float(number), &self))
+        is_exact.ok_or_else(|| E::invalid_value(de::Unexpected::Float(number), &self))
     }
 
     fn visit_str<E: de::Error>(self, name: &str) -> Result<(), E> {
         let is_known = self.kind.as_enum().is_none_or(|names| names.get_value_by_name(name).is_some());
-        is_known.then_some(()).ok_or_else(|| E::invalid_value(de::Unexpected::Str(name), &self))
+        is_known.ok_or_else(|| E::invalid_value(de::Unexpected::Str(name), &self))
     }
 
     fn visit_seq<A: SeqAccess<'json>>(self, mut list: A) -> Result<(), A::Error> {
@@ -226,7 +226,7 @@ impl<'json> Visitor<'json> for Walk<'_, 'json> {
 impl From<serde_json::Error> for Invalid {
     fn from(error: serde_json::Error) -> Self {
         let (line, column, text) = (error.line(), error.column(), error.to_string());
-        let reason = text.strip_suffix(&format!(" at line {line} column {column}")).unwrap_or(&text);
+        let reason = text.trim_suffix(&format!(" at line {line} column {column}"));
         // The parser reports column 0 for an error before the first character of a line.
         Self { line, column: column.max(1), reason: reason.chars().take(REASON_CHARS_MAX).collect() }
     }

@@ -46,7 +46,7 @@ impl NodeList {
             member_id: self.state.me.0,
             version: topology.version,
             settings: Some(settings(topology)),
-            waiting: cluster.waiting().map(|waiting| waiting.to_string()).unwrap_or_default(),
+            waiting: cluster.waiting().map_or_default(|waiting| waiting.to_string()),
             settled: moves.is_empty() && !lacks_rows && !has_orders && !has_departures && !is_growing,
             growth: topology.growth.as_ref().map(|growth| describe_growth(cluster, growth)),
             leader: leader.unwrap_or_default().0,

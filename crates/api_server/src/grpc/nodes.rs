@@ -252,7 +252,7 @@ impl pb::nodes_server::Nodes for NodesService {
         let change = Change::new(context, String::from("create a join token"), false);
         self.apply(&change, Reports::new(), |cluster| Ok((cluster.add_token(stored, now_ms)?, ()))).await?;
         let me = self.state.member_list.member(self.state.me);
-        let peer_urls = me.map(|me| me.peer_urls).unwrap_or_default();
+        let peer_urls = me.map_or_default(|me| me.peer_urls);
         let (flags, settings_differ) = self.flags_for_new_node().await;
         Ok(Response::new(pb::JoinTokenResponse {
             token,
@@ -330,7 +330,7 @@ impl pb::nodes_server::Nodes for NodesService {
         let (_, Proposal { topology, detail: loss, .. }) = self.apply(&change, reports, decide).await?;
         if !dry_run {
             warn!(partition, ?loss, "an operator has recovered a partition; acknowledged writes may be lost");
-            let name = self.state.member_list.member(loss.node).map(|member| member.name).unwrap_or_default();
+            let name = self.state.member_list.member(loss.node).map_or_default(|member| member.name);
             let from = if loss.survivor.is_some() { "from the replica" } else { "without its keys" };
             let text = format!("partition {partition} was recovered {from} on {name}");
             let reason = "`sinew partition recover`; acknowledged writes may be lost";
@@ -339,7 +339,7 @@ impl pb::nodes_server::Nodes for NodesService {
         Ok(Response::new(pb::RecoverPartitionResponse {
             version: topology.version,
             node_id: loss.node.0,
-            node_name: self.state.member_list.member(loss.node).map(|member| member.name).unwrap_or_default(),
+            node_name: self.state.member_list.member(loss.node).map_or_default(|member| member.name),
             has_survivor: loss.survivor.is_some(),
             last_index: loss.last_index.0,
             bytes: loss.bytes,

@@ -119,8 +119,8 @@ impl pb::partitions_server::Partitions for PartitionsService {
                 (map.partition_of(key), map.placement_of(key).filter(|_| !is_ordered).unzip());
             pb::Location {
                 partition: partition.0.into(),
-                rule: rule.map(ToString::to_string).unwrap_or_default(),
-                directory: directory.flatten().map(bytes::Bytes::copy_from_slice).unwrap_or_default(),
+                rule: rule.map_or_default(ToString::to_string),
+                directory: directory.flatten().map_or_default(bytes::Bytes::copy_from_slice),
                 range: range_of(map, partition).filter(|_| is_root),
             }
         };

@@ -213,8 +213,7 @@ fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
     let absent = |group| TxnPartView { group, progress: TxnProgress::Unknown, at_leader: None };
     let of = |group: &GroupId| part(held.remove(group).unwrap_or_else(|| absent(*group)), me);
     let parts: Vec<_> = view.txn.participants().iter().map(of).collect();
-    let (tries, rounds, took) =
-        view.course.map_or_else(Default::default, |course| (course.tries, course.rounds, course.took));
+    let (tries, rounds, took) = view.course.map_or_default(|course| (course.tries, course.rounds, course.took));
     pb::Transaction {
         id: show_id(view.txn.id),
         coordinator: view.txn.id.node.0,

@@ -222,7 +222,7 @@ async fn failed_page(client: &Client, record: &JobRecord, token: Bytes) -> Resul
     let mut lanes = record.lane_keys().into_iter();
     let lane = lanes.find(|lane| token.is_empty() || token.starts_with(&lane.group(Group::Failed)));
     let lane = lane.ok_or_else(|| Error::invalid("the page token is not from this queue: start without one"))?;
-    let mut next_page_token = lanes.next().map(|next| next.group(Group::Failed)).unwrap_or_default();
+    let mut next_page_token = lanes.next().map_or_default(|next| next.group(Group::Failed));
 
     let prefix = lane.group(Group::Failed);
     let end = txn::end_of(&prefix);

@@ -511,7 +511,7 @@ impl WorkerPoolHost {
             let read = range(&client, RangeRequest { key: target.into(), ..RangeRequest::default() }).await;
             match read {
                 Ok(mut found) => {
-                    let value = found.pop().map_or_else(Default::default, |kv| (kv.value, kv.mod_revision));
+                    let value = found.pop().map_or_default(|kv| (kv.value, kv.mod_revision));
                     Event::Begin(id, pool, run, Some(value))
                 }
                 Err(status) => Event::TargetUnreadable(id, run, status),

@@ -139,6 +139,7 @@ fn http_error(error: reqwest::Error) -> HttpError {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

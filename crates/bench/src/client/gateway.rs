@@ -167,6 +167,8 @@ fn from_json(call: Call, status: StatusCode, body: &[u8]) -> Result<Bytes, CallE
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -201,7 +203,7 @@ mod tests {
             (StatusCode::OK, "{}"),
             (StatusCode::OK, r#"{"header":{"revision":"x"}}"#),
         ] {
-            assert!(matches!(check(status, body), Err(CallError::Gateway(_))), "{body}");
+            assert_matches!(check(status, body), Err(CallError::Gateway(_)), "{body}");
         }
     }
 

@@ -509,7 +509,7 @@ fn check_status(trailers: &HeaderMap) -> Result<(), CallError> {
     }
     let code = code.to_str().ok().and_then(|text| text.parse().ok());
     let code = code.ok_or_else(|| CallError::Protocol("grpc-status is not a number".to_owned()))?;
-    let message = trailers.get(GRPC_MESSAGE).map_or_else(String::new, |text| percent_decoded(text.as_bytes()));
+    let message = trailers.get(GRPC_MESSAGE).map_or_default(|text| percent_decoded(text.as_bytes()));
     Err(CallError::Status(code, message.chars().take(MESSAGE_CHARS_MAX).collect()))
 }
 

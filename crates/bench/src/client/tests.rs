@@ -1,5 +1,6 @@
 //! Tests of the client against a scripted server.
 
+use std::assert_matches;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -156,15 +157,15 @@ fn when_a_server_is_gone_the_next_endpoint_is_used() {
     run(async {
         let dead: Arc<Endpoint> = Arc::new("127.0.0.1:1".parse().unwrap());
         let error = Channel::connect(&[Arc::clone(&dead)], 0).await.map(|_| ()).unwrap_err();
-        assert!(matches!(&error, CallError::Connect(reason) if reason.starts_with("127.0.0.1:1: ")), "{error}");
+        assert_matches!(&error, CallError::Connect(reason) if reason.starts_with("127.0.0.1:1: "), "{error}");
 
         let fragile = start(|_, _| Reply::HangUp).await;
         let healthy = start(|_, _| Reply::Echo).await;
         let channel = Channel::connect(&[fragile, dead, healthy], 0).await.unwrap();
         channel.state.lock().await.next = 1;
         let mut caller = Caller::new(&channel);
-        assert!(matches!(caller.call(Call::Put, frame(b"a")).await, Err(CallError::Lost(_))));
-        assert!(matches!(caller.call(Call::Put, frame(b"a")).await, Err(CallError::Connect(_))));
+        assert_matches!(caller.call(Call::Put, frame(b"a")).await, Err(CallError::Lost(_)));
+        assert_matches!(caller.call(Call::Put, frame(b"a")).await, Err(CallError::Connect(_)));
         assert_eq!(caller.call(Call::Put, frame(b"a")).await, Ok(Bytes::from_static(b"a")));
     });
 }

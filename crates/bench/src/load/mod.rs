@@ -257,12 +257,7 @@ async fn perform(caller: &mut Caller, operation: &Operation) -> Result<Bytes, Ca
 }
 
 /// Shows progress, and ends the phase at its deadline or on an interrupt. The clients then stop by themselves.
-async fn supervise(
-    shared: &Shared,
-    drive: &Drive,
-    progress: &Progress,
-    interrupted: &AtomicBool,
-) -> std::convert::Infallible {
+async fn supervise(shared: &Shared, drive: &Drive, progress: &Progress, interrupted: &AtomicBool) -> ! {
     loop {
         tokio::time::sleep(TICK).await;
         let (started, is_over, done) = {

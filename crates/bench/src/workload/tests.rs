@@ -1,5 +1,7 @@
 //! Tests that decode each request, and build each response, with the full generated message types.
 
+use std::assert_matches;
+
 use api::etcdserverpb::{
     LeaseGrantRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse, compare, request_op, response_op,
@@ -147,9 +149,7 @@ fn expected_revision(generator: &mut Generator) -> (Operation, i64) {
     assert_eq!(condition.target(), compare::CompareTarget::Mod);
     assert_eq!(condition.result(), compare::CompareResult::Equal);
     assert_eq!(inner_put(txn.success[0].clone()).key, condition.key);
-    assert!(
-        matches!(&txn.failure[0].request, Some(request_op::Request::RequestRange(read)) if read.key == condition.key)
-    );
+    assert_matches!(&txn.failure[0].request, Some(request_op::Request::RequestRange(read)) if read.key == condition.key);
     match condition.target_union {
         Some(compare::TargetUnion::ModRevision(revision)) => (operation, revision),
         ref other => panic!("{other:?}"),

@@ -368,7 +368,7 @@ impl<'a> Search<'a> {
         match item.event {
             Event::Unacknowledged => {
                 let maker = self.made.get(&item.revision);
-                maker.map_or_else(Vec::new, |unknown| self.unknowns[*unknown].spans.clone())
+                maker.map_or_default(|unknown| self.unknowns[*unknown].spans.clone())
             }
             Event::Past(_, range, _) => vec![Span::new(&range.key, &range.range_end)],
             // Which keys are attached to a lease is not known before the replay.
@@ -405,7 +405,7 @@ impl<'a> Search<'a> {
             let why = format!("not all assignments of revisions to unknown writes were tried; {}", impossible.reason);
             return Verdict::Undecided { why };
         }
-        let spans = self.timeline.items.get(at).map_or_else(Vec::new, |item| self.spans(item));
+        let spans = self.timeline.items.get(at).map_or_default(|item| self.spans(item));
         let is_vague = |unknown: &&Unknown<'_>| {
             let touches = unknown.spans.iter().any(|one| spans.iter().any(|two| one.overlaps(*two)));
             touches && !unknown.is_reserved && only_key(&unknown.spans).is_none()

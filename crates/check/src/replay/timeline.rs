@@ -69,9 +69,9 @@ impl<'a> Fact<'a> {
 
     /// What was seen, as text.
     pub(super) fn describe(&self, revision: Revision) -> String {
-        let value = self.content.map_or(String::new(), |(value, _)| format!(" = {value}"));
-        let create = self.create_revision.map_or(String::new(), |create| format!(", create {create}"));
-        let version = self.version.map_or(String::new(), |version| format!(", version {version}"));
+        let value = self.content.map_or_default(|(value, _)| format!(" = {value}"));
+        let create = self.create_revision.map_or_default(|create| format!(", create {create}"));
+        let version = self.version.map_or_default(|version| format!(", version {version}"));
         format!("{}{value} was seen with mod {revision}{create}{version}", self.key)
     }
 }

@@ -1,6 +1,7 @@
 //! A builder for hand-written histories: one call per operation, with times as a range and defaults for everything
 //! else.
 
+use std::assert_matches;
 use std::ops::Range as Times;
 
 use check::history::{
@@ -234,7 +235,7 @@ impl Build {
     #[track_caller]
     pub(crate) fn legal_for(&self, property: Property) {
         let verdict = check(&self.0, property, &Options::default());
-        assert!(matches!(verdict, Verdict::Possible { judged } if judged > 0), "{property}: {verdict:?}");
+        assert_matches!(verdict, Verdict::Possible { judged } if judged > 0, "{property}: {verdict:?}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Histories of leases: one with each rule broken, and odd ones that leases may have. Times are in seconds here.
 
+use std::assert_matches;
+
 use check::Property::{self, Lease as Leases};
 use check::history::{DeleteRange, Lease, Op, Outcome, Put, Range, Request, Response, Txn};
 
@@ -210,7 +212,7 @@ fn a_write_to_leased_and_unleased_keys_is_undecided_if_lease_ends_are_unobserved
     let delete = DeleteRange { key: "held/".into(), range_end: "held0".into(), ..DeleteRange::default() };
     h.done(6..7, 4, Request::DeleteRange(delete), Response::DeleteRange { deleted: 2, prev_kvs: Vec::new() });
     let verdict = check::check(&built.0, Property::RevisionOrder, &check::Options::default());
-    assert!(matches!(&verdict, check::Verdict::Undecided { why } if why.contains("operation 4")), "{verdict:?}");
+    assert_matches!(&verdict, check::Verdict::Undecided { why } if why.contains("operation 4"));
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl<'a> Assessment<'a> {
 
     /// Whether writes that need space are refused.
     pub fn refuses_writes(&self) -> bool {
-        let partitions = self.managed().map(|placement| placement.partitions.as_slice()).unwrap_or_default();
+        let partitions = self.managed().map_or_default(|placement| placement.partitions.as_slice());
         // Number 0 is the only partition, which every member holds.
         let holds_data = |id: &u64| {
             partitions.is_empty()
@@ -232,7 +232,7 @@ impl<'a> Assessment<'a> {
 
     /// Of the partitions that the cluster manages, the number without a majority and the total.
     fn lost_partitions(&self) -> (usize, usize) {
-        let partitions = self.managed().map(|placement| placement.partitions.as_slice()).unwrap_or_default();
+        let partitions = self.managed().map_or_default(|placement| placement.partitions.as_slice());
         let reported = partitions.iter().filter(|partition| partition.health() == Health::Unavailable);
         // Under load, reports may just be late. They override a successful read only if the voters are unreachable too.
         let is_confirmed = |voters: &[u64]| self.read_failure.is_some() || self.count_alive(voters) <= voters.len() / 2;

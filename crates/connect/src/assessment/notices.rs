@@ -234,7 +234,7 @@ impl<'a> Diagnosis<'a> {
 
     /// The names of members, each followed by a detail.
     fn list(&self, ids: &[u64], detail: fn(&Node) -> String) -> String {
-        abridged(ids.iter().map(|id| self.name(*id) + &self.node(*id).map(detail).unwrap_or_default()))
+        abridged(ids.iter().map(|id| self.name(*id) + &self.node(*id).map_or_default(detail)))
     }
 }
 

@@ -34,7 +34,7 @@ impl<'a> Assessment<'a> {
         if let Some(reason) = self.read_failure {
             return Some(Hazard::Unavailable(reason));
         }
-        let partitions = self.placement.map(|placement| placement.partitions.as_slice()).unwrap_or_default();
+        let partitions = self.placement.map_or_default(|placement| placement.partitions.as_slice());
         let (mut groups, mut impaired) = (Vec::new(), Vec::new());
         let mut check = |group: u32, voters: &[u64], lagging: &[u64]| {
             let others = voters.iter().copied().filter(|id| !stopped.contains(id));

@@ -117,7 +117,7 @@ fn print(archive: &Archive, survey: &Survey, is_json: bool, out: &mut dyn Write)
             }
         }
         if let Some(policy) = policy {
-            let hold = hold.map_or(String::new(), |hold| format!(", but {hold}"));
+            let hold = hold.map_or_default(|hold| format!(", but {hold}"));
             writeln!(out, "The retention is {}{hold}.", describe_retention(policy))?;
         }
         if let Some(history_id) = ranges.last().and_then(|range| range.history_id) {

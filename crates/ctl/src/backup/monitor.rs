@@ -3,7 +3,6 @@
 //!
 //! Invariant: only a state that can be restored counts as progress, so segments without a snapshot do not.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -145,7 +144,7 @@ const fn lag_ms(mark: Mark, now_ms: u64) -> u64 {
     now_ms.abs_diff(mark.unix_ms)
 }
 
-pub(super) async fn run(process: &Process<'_>) -> Infallible {
+pub(super) async fn run(process: &Process<'_>) -> ! {
     // The metrics must not wait for a cluster that does not respond.
     tokio::select! {
         never = update_metrics(process) => never,
@@ -153,7 +152,7 @@ pub(super) async fn run(process: &Process<'_>) -> Infallible {
     }
 }
 
-async fn update_metrics(process: &Process<'_>) -> Infallible {
+async fn update_metrics(process: &Process<'_>) -> ! {
     let mut had_disagreement = false;
     loop {
         let disagreement = process.clock.disagreement();
@@ -173,7 +172,7 @@ async fn update_metrics(process: &Process<'_>) -> Infallible {
     }
 }
 
-async fn report_changes(process: &Process<'_>) -> Infallible {
+async fn report_changes(process: &Process<'_>) -> ! {
     let (mut reported, mut was_accepted, mut backoff) = (None, true, Backoff::new());
     loop {
         let current = (restorable(process), failures(process));

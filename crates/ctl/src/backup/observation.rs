@@ -42,5 +42,5 @@ pub(crate) async fn has_witness(store: &Store, witness: Option<&KeyValue>, revis
 pub(super) async fn read_witness(store: &Store, key: &Bytes, revision: i64) -> Result<(KeyValue, i64), Error> {
     let (key, range_end) = if key.is_empty() { (ALL_KEYS, ALL_KEYS) } else { (key.clone(), Bytes::new()) };
     let found = store.call(RangeRequest { key, range_end, revision, limit: 1, ..RangeRequest::default() }).await?;
-    Ok((found.kvs.first().map(witness_of).unwrap_or_default(), found.header.unwrap_or_default().revision))
+    Ok((found.kvs.first().map_or_default(witness_of), found.header.unwrap_or_default().revision))
 }

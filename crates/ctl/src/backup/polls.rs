@@ -3,7 +3,6 @@
 //! Invariant: a poll counts only while the cluster is known to continue the archive, and a failed one delays no other.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use archive::Mark;
@@ -20,7 +19,7 @@ const MARKS_MAX: usize = 100_000;
 /// A slow poll is followed by a pause that is this many times as long, which bounds the load on the cluster.
 const PAUSE_FACTOR: u32 = 4;
 
-pub(super) async fn run(process: &Process<'_>) -> Infallible {
+pub(super) async fn run(process: &Process<'_>) -> ! {
     let interval = process.arguments.flush_every;
     let mark_interval = interval.min(MARK_INTERVAL);
     tokio::select! {
@@ -31,12 +30,7 @@ pub(super) async fn run(process: &Process<'_>) -> Infallible {
     }
 }
 
-async fn repeat(
-    process: &Process<'_>,
-    duty: Duty,
-    interval: Duration,
-    poll: impl AsyncFn() -> Result<(), Error>,
-) -> Infallible {
+async fn repeat(process: &Process<'_>, duty: Duty, interval: Duration, poll: impl AsyncFn() -> Result<(), Error>) -> ! {
     loop {
         let (started, mut pause) = (Instant::now(), interval);
         if process.tail.get().is_some() {

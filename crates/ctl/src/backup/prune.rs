@@ -3,7 +3,6 @@
 //! Invariant: nothing is deleted before the snapshot that replaces it has been read back and verified. Nothing is
 //! written to the archive, so a full one can be pruned.
 
-use std::convert::Infallible;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -51,7 +50,7 @@ impl Verified {
 }
 
 /// The retention of `backup run`.
-pub(super) async fn run(process: &Process<'_>) -> Infallible {
+pub(super) async fn run(process: &Process<'_>) -> ! {
     let interval = process.arguments.snapshot_every.min(SURVEY_INTERVAL);
     let mut backoff = Backoff::for_downloads(interval);
     let mut ages = Ages::default();

@@ -199,7 +199,7 @@ impl<'a> Recorder<'a> {
                 duration(requested)
             );
         }
-        let hold = admission.policy.hold(now_ms).map_or(String::new(), |hold| format!(", but {hold}"));
+        let hold = admission.policy.hold(now_ms).map_or_default(|hold| format!(", but {hold}"));
         info!("the retention is {retention}{hold}");
     }
 

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a snapshot names a segment that was stored before it was begun, so the later segments continue it.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ struct Downloaded {
     scratch: Scratch,
 }
 
-pub(super) async fn run(process: &Process<'_>) -> Infallible {
+pub(super) async fn run(process: &Process<'_>) -> ! {
     let (mut backoff, mut taken) = (Backoff::for_downloads(RETRY_DELAY_MAX), None);
     let mut downloaded = None;
     loop {

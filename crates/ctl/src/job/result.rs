@@ -64,7 +64,7 @@ async fn lane(
         let tasks = if failed || is_json { tasks(connection, place, &page.kvs).await? } else { Vec::new() };
         for (at, kv) in page.kvs.iter().enumerate() {
             let Some(Entry::State(_, index)) = place.read(&kv.key) else { continue };
-            let label = tasks.get(at).map_or_else(String::new, |task| label(task, index));
+            let label = tasks.get(at).map_or_default(|task| label(task, index));
             if failed {
                 let past: TaskHistory = readable(decode(kv))?;
                 if is_json {

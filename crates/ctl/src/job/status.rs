@@ -236,7 +236,7 @@ pub(super) async fn list(settings: &Settings, streams: &mut Streams<'_>) -> Resu
         let since = short_duration(Duration::from_millis(now_ms().saturating_sub(known.job.since_ms)));
         let (done, total, state) = (grouped(counts.committed), grouped(counts.total()), known.job.state);
         let shortfall = known.job.shortfall().filter(|_| state == JobState::Ended);
-        let shortfall = shortfall.map_or_else(String::new, |shortfall| format!(": {}", printable(&shortfall)));
+        let shortfall = shortfall.map_or_default(|shortfall| format!(": {}", printable(&shortfall)));
         writeln!(streams.out, "{:<32} {done} of {total}, {state} since {since}{shortfall}", known.name)?;
     }
     if jobs.is_empty() && settings.style.format != Format::Json {

@@ -560,7 +560,7 @@ async fn listen(connection: Connection, pool: usize, all: bytes::Bytes, events: 
 async fn target(connection: &Connection, run: &Run) -> Result<Option<(bytes::Bytes, Revision)>, Failure> {
     let Some(name) = &run.task.target else { return Ok(None) };
     let found = connection.get(bytes::Bytes::from(name.clone())).await?;
-    Ok(Some(found.map_or_else(Default::default, |kv| (kv.value, kv.mod_revision))))
+    Ok(Some(found.map_or_default(|kv| (kv.value, kv.mod_revision))))
 }
 
 async fn open_session(connection: &Connection, place: &LaneKeys, ttl: i64) -> Result<KeptLease, Failure> {

@@ -476,6 +476,7 @@ async fn execute_line(
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[tokio::test]

@@ -3,7 +3,6 @@
 //! Invariant: at most one response of the source and one batch are in memory, however large a revision is. The target
 //! applies a batch only at its cursor; if another process has moved that, copying restarts from there.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use api::sinew::v1::{ImportChangesRequest, ImportStatusResponse};
@@ -55,7 +54,7 @@ impl<'a, 'b> Copier<'a, 'b> {
     }
 
     /// Copies changes as they happen.
-    pub(super) async fn run(&mut self) -> Result<Infallible, Error> {
+    pub(super) async fn run(&mut self) -> Result<!, Error> {
         loop {
             self.step().await?;
         }

@@ -4,7 +4,6 @@
 //! users and settings are retried on their own, so that their failures do not hold up the changes.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use api::ErrorCode;
@@ -118,7 +117,7 @@ async fn repeat(
     duty: Duty,
     has_succeeded: &Cell<bool>,
     mut perform: impl AsyncFnMut() -> Result<(), Error>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     loop {
         let started = Instant::now();
         match perform().await {
@@ -147,7 +146,7 @@ async fn copy_users(context: &Context<'_>, copied: &mut Option<UsersState>) -> R
 }
 
 /// Reports how long ago the source had a revision, as soon as the target has it too.
-async fn report_lag(context: &Context<'_>) -> Result<Infallible, Error> {
+async fn report_lag(context: &Context<'_>) -> Result<!, Error> {
     loop {
         let started = Instant::now();
         let cursor = context.cursor.get();

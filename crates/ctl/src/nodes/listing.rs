@@ -297,10 +297,7 @@ pub(super) fn describe_settings(settings: &PlacementSettings) -> String {
         settings.replication_factor,
         readable(Duration::from_millis(settings.grace_period_ms), &terminal::stdout()),
         if settings.paused { ", moves are paused" } else { "" },
-        settings
-            .auto
-            .map(|auto| format!("\nautomatic partitions: {}", super::auto::describe(&auto)))
-            .unwrap_or_default()
+        settings.auto.map_or_default(|auto| format!("\nautomatic partitions: {}", super::auto::describe(&auto)))
     )
 }
 

@@ -186,13 +186,13 @@ impl Report {
             placement_failure: self.placement.as_ref().err(),
             is_standby: self.import_cursor.as_ref().map(Option::is_some),
             limits: &self.limits,
-            configured: self.listing().map(|listing| listing.response.nodes.as_slice()).unwrap_or_default(),
+            configured: self.listing().map_or_default(|listing| listing.response.nodes.as_slice()),
             replication: self.replication.as_ref(),
         }
     }
 
     fn zone_losses(&self) -> BTreeMap<&str, ZoneLoss> {
-        self.listing().map(|listing| self.assessment().zone_losses(&listing.response.nodes)).unwrap_or_default()
+        self.listing().map_or_default(|listing| self.assessment().zone_losses(&listing.response.nodes))
     }
 
     fn history_id(&self) -> Option<HistoryId> {
@@ -447,13 +447,13 @@ async fn advice(client: &Client) -> Option<AdviseResponse> {
 
 /// As with [`advice`], there are none for some users and servers.
 async fn limits(client: &Client) -> Vec<LimitStatus> {
-    client.call(Kind::Read, ListLimitsRequest {}).await.map(|response| response.limits).unwrap_or_default()
+    client.call(Kind::Read, ListLimitsRequest {}).await.map_or_default(|response| response.limits)
 }
 
 /// As with [`advice`], there are none from some servers.
 async fn warnings(client: &Client) -> Vec<ClusterEvent> {
     let request = ListEventsRequest { after: 0, since_unix_ms: archive::time::now_ms().saturating_sub(3_600_000) };
-    let events = client.call(Kind::Read, request).await.map(|response| response.events).unwrap_or_default();
+    let events = client.call(Kind::Read, request).await.map_or_default(|response| response.events);
     events.into_iter().filter(|event| event.warning).collect()
 }
 

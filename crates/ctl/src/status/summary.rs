@@ -61,7 +61,7 @@ impl Report {
         let caveat = self.advice.iter().filter(|it| !it.caveat.is_empty()).map(|it| printable(&it.caveat));
         add("Advice", advice.chain(caveat).collect());
         let (term, revision) = (self.assessment().term(), self.assessment().revision());
-        let history = self.history_id().map(|id| format!(", history ID {id}")).unwrap_or_default();
+        let history = self.history_id().map_or_default(|id| format!(", history ID {id}"));
         add("Cluster", vec![format!("{:x}, term {term}, revision {revision}{history}", self.cluster)]);
         lines.push(String::new());
         lines.extend(self.node_table(LINES_MAX.saturating_sub(lines.len() + 1)));

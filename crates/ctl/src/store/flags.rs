@@ -97,6 +97,8 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use connect::identity::Identity;
 
     use super::*;
@@ -119,6 +121,6 @@ mod tests {
 
     #[test]
     fn an_empty_endpoint_does_not_select_the_default() {
-        assert!(matches!(check(&[], ""), Err(Failure::Usage(message)) if message.contains("--from")));
+        assert_matches!(check(&[], ""), Err(Failure::Usage(message)) if message.contains("--from"));
     }
 }

@@ -41,7 +41,7 @@ impl<R: Read> Lines<R> {
                  was written"
             ))
         })?;
-        let line = line.strip_prefix('\u{feff}').filter(|_| number == 1).unwrap_or(line);
+        let line = if number == 1 { line.trim_prefix('\u{feff}') } else { line };
         Ok((count > 0).then(|| line.to_owned()))
     }
 

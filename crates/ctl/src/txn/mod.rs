@@ -266,6 +266,8 @@ pub(crate) fn may_write(request: &TxnRequest) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
 
     use super::*;
@@ -338,9 +340,9 @@ mod tests {
         assert_eq!(put("put   'k' v"), (b"k".to_vec(), b"v".to_vec(), 0));
         assert_eq!(put(r#"put "\x00k" "\xff""#), (b"\0k".to_vec(), b"\xff".to_vec(), 0));
         let get = parse_operation("get a --prefix --limit 3").expect("get").request;
-        assert!(matches!(get, Some(Request::RequestRange(range)) if range.limit == 3 && range.range_end == "b"));
+        assert_matches!(get, Some(Request::RequestRange(range)) if range.limit == 3 && range.range_end == "b");
         let del = parse_operation("del a --prev-kv").expect("del").request;
-        assert!(matches!(del, Some(Request::RequestDeleteRange(delete)) if delete.prev_kv));
+        assert_matches!(del, Some(Request::RequestDeleteRange(delete)) if delete.prev_kv);
     }
 
     #[test]
@@ -364,7 +366,7 @@ mod tests {
     #[test]
     fn half_a_transaction_is_refused() {
         for text in ["", "\n\n", "\nput a b", "\nput a b\n\n"] {
-            assert!(matches!(read(text, false).0, Err(Failure::Usage(_))), "{text:?}");
+            assert_matches!(read(text, false).0, Err(Failure::Usage(_)), "{text:?}");
         }
     }
 

@@ -161,7 +161,7 @@ pub(crate) fn state(part: &TransactionPart) -> String {
         State::Committed => format!("committed@{}", part.revision),
         State::Aborted => "aborted".to_owned(),
     };
-    state + &describe_step(part.step()).map(|step| format!(" ({step})")).unwrap_or_default()
+    state + &describe_step(part.step()).map_or_default(|step| format!(" ({step})"))
 }
 
 fn table(transactions: &[Transaction]) -> String {

@@ -180,6 +180,8 @@ fn listed(items: impl Iterator<Item = String>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -195,7 +197,7 @@ mod tests {
             ("lease", KeyValue { lease: 0, ..here.clone() }),
         ] {
             let detail = key(Some(&here), Some(&there)).map(|difference| difference.detail);
-            assert!(matches!(&detail, Some(Detail::Fields(fields)) if fields.len() == 1 && fields[0].name == name));
+            assert_matches!(&detail, Some(Detail::Fields(fields)) if fields.len() == 1 && fields[0].name == name);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Damages databases in specific ways, and checks that each is reported.
 
+use std::assert_matches;
 use std::fs;
 
 use base::{NodeId, Revision};
@@ -23,8 +24,8 @@ fn check(file: &[u8], offset: usize, bytes: &[u8], expected: &str) {
     let mut file = file.to_vec();
     file[offset..offset + bytes.len()].copy_from_slice(bytes);
     let error = read_bytes(&file, &UNCHECKED).unwrap_err();
-    assert!(matches!(error.problem(), Problem::Damaged(what) if what.contains(expected)), "{error}");
-    assert!(matches!(read_bytes(&file, &Options::default()).unwrap_err().problem(), Problem::ChecksumMismatch));
+    assert_matches!(error.problem(), Problem::Damaged(what) if what.contains(expected), "{error}");
+    assert_matches!(read_bytes(&file, &Options::default()).unwrap_err().problem(), Problem::ChecksumMismatch);
 }
 
 fn find(file: &[u8], text: &[u8]) -> usize {
@@ -147,7 +148,7 @@ fn invalid_and_missing_events_are_refused() {
         vec![("short".into(), Bytes::new())],
     ] {
         let error = read_buckets(records, Vec::new()).unwrap_err();
-        assert!(matches!(error.problem(), Problem::Damaged(_)), "{error}");
+        assert_matches!(error.problem(), Problem::Damaged(_), "{error}");
     }
 }
 
@@ -171,16 +172,16 @@ fn only_known_storage_versions_are_read() {
         assert_eq!(open(version).unwrap().metadata().revision, Revision(1));
     }
     for version in ["3.8.0", "3.10.0", "4.0.0"] {
-        assert!(matches!(open(version).unwrap_err().problem(), Problem::NewerVersion(_)));
+        assert_matches!(open(version).unwrap_err().problem(), Problem::NewerVersion(_));
     }
-    assert!(matches!(open("three").unwrap_err().problem(), Problem::Damaged(_)));
+    assert_matches!(open("three").unwrap_err().problem(), Problem::Damaged(_));
 }
 
 #[test]
 fn the_bolt_file_of_another_program_is_refused() {
     let (_dir, path) = scratch();
     write_buckets(&path, vec![("containers", Vec::new())]);
-    assert!(matches!(read(&path, &UNCHECKED).unwrap_err().problem(), Problem::NotEtcd));
+    assert_matches!(read(&path, &UNCHECKED).unwrap_err().problem(), Problem::NotEtcd);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Reads the files that etcd 3.4, 3.5 and 3.6 have made, and compares them with what etcd's API reported.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -104,14 +105,14 @@ fn a_directory_with_a_write_only_in_its_log_is_refused_under_any_name() {
         std::os::unix::fs::symlink(&database, dir.path().join("link")).unwrap();
         for name in ["killed-lagging", "killed-lagging/member", "killed-lagging/member/snap/db", "link"] {
             let error = Source::open(&dir.path().join(name), &UNCHECKED).unwrap_err();
-            assert!(matches!(error.problem(), Problem::Lagging { missing, .. } if missing.ends_with("writes a key")));
+            assert_matches!(error.problem(), Problem::Lagging { missing, .. } if missing.ends_with("writes a key"));
             assert!(error.to_string().contains("etcdctl snapshot save"), "{error}");
         }
         // The advice works.
         let copy = dir.path().join("copy");
         fs::copy(database, &copy).unwrap();
         assert_eq!(recognize(&copy).unwrap(), Some(Kind::Database));
-        assert!(matches!(read(&copy, &Options::default()).unwrap_err().problem(), Problem::NoChecksum));
+        assert_matches!(read(&copy, &Options::default()).unwrap_err().problem(), Problem::NoChecksum);
         let (events, metadata) = read(&copy, &UNCHECKED).unwrap();
         check(&events, &metadata, &expected(dir.path()));
     }
@@ -123,7 +124,7 @@ fn a_locked_database_is_refused_and_an_open_one_cannot_be_locked() {
     let data_dir = dir.path().join("stopped");
     let etcd = File::open(data_dir.join("member/snap/db")).unwrap();
     etcd.lock().unwrap();
-    assert!(matches!(Source::open(&data_dir, &UNCHECKED).unwrap_err().problem(), Problem::Running));
+    assert_matches!(Source::open(&data_dir, &UNCHECKED).unwrap_err().problem(), Problem::Running);
     etcd.unlock().unwrap();
     let _source = Source::open(&data_dir, &UNCHECKED).unwrap();
     assert!(etcd.try_lock().is_err());
@@ -135,14 +136,14 @@ fn a_separate_log_must_be_named_and_must_be_the_members_own() {
     let (data_dir, moved) = (dir.path().join("killed-lagging"), dir.path().join("moved"));
     fs::rename(data_dir.join("member/wal"), &moved).unwrap();
     let open = |data_dir: &Path, wal_dir| Source::open(data_dir, &Options { wal_dir, ..UNCHECKED });
-    assert!(matches!(open(&data_dir, None).unwrap_err().problem(), Problem::NoLog));
-    assert!(matches!(open(&data_dir, Some(moved)).unwrap_err().problem(), Problem::Lagging { .. }));
+    assert_matches!(open(&data_dir, None).unwrap_err().problem(), Problem::NoLog);
+    assert_matches!(open(&data_dir, Some(moved)).unwrap_err().problem(), Problem::Lagging { .. });
 
     let other = fixtures("3.4");
     let foreign = open(&data_dir, Some(other.path().join("stopped/member/wal"))).unwrap_err();
-    assert!(matches!(foreign.problem(), Problem::LogMismatch(why) if why.contains("another cluster")), "{foreign}");
+    assert_matches!(foreign.problem(), Problem::LogMismatch(why) if why.contains("another cluster"), "{foreign}");
     let older = open(&data_dir, Some(dir.path().join("killed-idle/member/wal"))).unwrap_err();
-    assert!(matches!(older.problem(), Problem::LogMismatch(why) if why.contains("ends at")), "{older}");
+    assert_matches!(older.problem(), Problem::LogMismatch(why) if why.contains("ends at"), "{older}");
     open(&dir.path().join("stopped"), Some(dir.path().join("stopped/member/wal"))).unwrap();
 }
 
@@ -169,7 +170,7 @@ fn other_files_are_not_taken_for_etcds() {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/0.2");
     for path in [released.join("snapshot"), released.join("data"), released.join("data/LOCK")] {
         assert_eq!(recognize(&path).unwrap(), None);
-        assert!(matches!(Source::open(&path, &UNCHECKED).unwrap_err().problem(), Problem::NotEtcd));
+        assert_matches!(Source::open(&path, &UNCHECKED).unwrap_err().problem(), Problem::NotEtcd);
     }
     let error = recognize(&released.join("absent")).unwrap_err();
     assert_eq!(error.path(), released.join("absent"));

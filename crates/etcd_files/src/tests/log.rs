@@ -1,5 +1,6 @@
 //! Checks data directories whose logs are made up, for the cases that a real etcd does not produce on demand.
 
+use std::assert_matches;
 use std::fs;
 use std::path::PathBuf;
 
@@ -63,7 +64,7 @@ impl Member {
     #[track_caller]
     fn lags(&self, log: &Log) -> bool {
         self.save(0, 0, &log.file);
-        self.open().inspect_err(|error| assert!(matches!(error.problem(), Problem::Lagging { .. }), "{error}")).is_err()
+        self.open().inspect_err(|error| assert_matches!(error.problem(), Problem::Lagging { .. }, "{error}")).is_err()
     }
 }
 
@@ -292,7 +293,7 @@ fn the_log_continues_across_files_and_a_missing_one_is_noticed() {
     let third = Log::after(second.crc);
     member.save(0, 0, &first.file);
     member.save(2, APPLIED + 2, &third.file);
-    assert!(matches!(member.open().unwrap_err().problem(), Problem::DamagedLog(_)));
+    assert_matches!(member.open().unwrap_err().problem(), Problem::DamagedLog(_));
     member.save(1, APPLIED + 1, &second.file);
     assert!(!member.lags(&first));
     member.save(2, APPLIED + 2, &third.entry(APPLIED + 2, by("root", write("/new"))).file);

@@ -167,7 +167,7 @@ impl Model for State {
         let nodes = |members: &[Replica]| -> String {
             members.iter().map(|it| format!("{}{} ", it.node, if it.is_voter { "" } else { "(learner)" })).collect()
         };
-        let order = row.order().map_or_else(String::new, |order| format!("-> {}", nodes(order)));
+        let order = row.order().map_or_default(|order| format!("-> {}", nodes(order)));
         format!("{step:?}, at topology {}: {}{order}", self.latest().version, nodes(row.members()))
     }
 

@@ -98,7 +98,7 @@ pub fn read(record: &JobRecord, id: &str, result: &TxnResult) -> Result<Option<T
     let index = keys::number_of(id);
     let mut found = task::ranges(result);
     let Some(stored) = found.next().flatten() else { return Ok(None) };
-    let payload = found.next().flatten().map(|kv| kv.value.clone()).unwrap_or_default();
+    let payload = found.next().flatten().map_or_default(|kv| kv.value.clone());
     let run = found.next().flatten().map(|kv| Run::read(index, kv)).transpose()?;
     let (Status { state, past }, result) = split_body::<Status>(stored)?;
     let phase = match run {

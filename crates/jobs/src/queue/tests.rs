@@ -1,5 +1,7 @@
 //! The steps of a queue, applied to the real state machine.
 
+use std::assert_matches;
+
 use base::{Prng, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Engine, KeyValue, Machine, MemEngine, Op, OutcomeResult, Reject, Txn, TxnResult};
@@ -126,8 +128,8 @@ fn opening_changes_only_the_given_settings() {
     queue.apply(step);
     assert_eq!(Settings::of(&queue.record().job), Settings { tries: 2, ..before });
     assert_eq!(open(&queue, Settings::default()), Ok(None));
-    assert!(matches!(open(&queue, Settings { lanes: 2, ..before }), Err(Refusal::Precondition(_))));
-    assert!(matches!(open(&queue, Settings { timeout_ms: u64::MAX, ..before }), Err(Refusal::Invalid(_))));
+    assert_matches!(open(&queue, Settings { lanes: 2, ..before }), Err(Refusal::Precondition(_)));
+    assert_matches!(open(&queue, Settings { timeout_ms: u64::MAX, ..before }), Err(Refusal::Invalid(_)));
 }
 
 #[test]
@@ -135,7 +137,7 @@ fn invalid_tasks_are_refused() {
     let record = Queue::new().record();
     let large = Addition { payload: vec![0; PAYLOAD_BYTES_MAX + 1].into(), ..addition("a", 0) };
     for invalid in [addition("", 0), addition("\n", 0), addition(&"a".repeat(129), 0), addition("a", u64::MAX), large] {
-        assert!(matches!(invalid.step(&record, 0), Err(Refusal::Invalid(_))));
+        assert_matches!(invalid.step(&record, 0), Err(Refusal::Invalid(_)));
     }
 }
 

@@ -291,7 +291,7 @@ impl Script {
             };
             let status = replica.status();
             let leader = status.leader.map_or("nobody".into(), |node| node.to_string());
-            let removed = status.removed.map_or(String::new(), |index| format!(" removed@{index}"));
+            let removed = status.removed.map_or_default(|index| format!(" removed@{index}"));
             writeln!(
                 out,
                 "n{number} {:?} {} of {leader}, last={} commit={} applied={} {}{removed}",

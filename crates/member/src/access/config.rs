@@ -67,13 +67,15 @@ impl TokenKind {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn kinds_are_read_as_etcd_writes_them() {
         let parse = |text: &str| TokenKind::parse(text, &|_| Err("no duration".to_owned()));
-        assert!(matches!(parse("simple"), Ok(TokenKind::Simple)));
-        assert!(matches!(parse(""), Ok(TokenKind::None)));
+        assert_matches!(parse("simple"), Ok(TokenKind::Simple));
+        assert_matches!(parse(""), Ok(TokenKind::None));
         assert!(parse("other").is_err_and(|error| error.contains("neither simple nor jwt")));
         assert!(parse("jwt").is_err_and(|error| error.contains("sign-method")));
     }

@@ -54,7 +54,7 @@ impl AddressCheck {
         }
         let actual = self.actual_urls().await;
         let owner = others.iter().find(|other| actual.is_some_and(|urls| overlap(&other.peer_urls, urls)));
-        let first = owner.map_or_else(String::new, |owner| {
+        let first = owner.map_or_default(|owner| {
             format!("first register {} at another address, if necessary a temporary one, and then ", owner.name)
         });
         Some(format!(

@@ -1,5 +1,7 @@
 //! Tests of the statuses and codes of errors, also after they have passed between members.
 
+use std::assert_matches;
+
 use super::*;
 
 #[test]
@@ -23,7 +25,7 @@ fn an_unknown_outcome_never_invites_a_retry() {
 fn a_reject_from_another_member_keeps_its_variant() {
     for reject in Reject::ALL {
         let received = Error::from_other_member(Error::Rejected(reject).into());
-        assert!(matches!(received, Error::Rejected(decoded) if decoded == reject), "{received:?}");
+        assert_matches!(received, Error::Rejected(decoded) if decoded == reject);
     }
 }
 

@@ -177,7 +177,7 @@ impl Observation {
         for Alarm { member, kind } in &facts.alarms {
             let (name, report) = (self.name(*member), facts.cluster.reports.get(member));
             let (alarm, reason) = match kind {
-                AlarmKind::NoSpace => ("NOSPACE", report.map_or_else(String::new, space_shortage)),
+                AlarmKind::NoSpace => ("NOSPACE", report.map_or_default(space_shortage)),
                 AlarmKind::Corrupt => ("CORRUPT", "its data differs from that of the other members".to_owned()),
             };
             let texts = [

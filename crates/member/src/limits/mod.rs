@@ -92,7 +92,7 @@ impl ClientLimits {
     /// The limits on the bytes of a client's watches: those of its user and of its address.
     pub fn of_watch(&self, requester: &Requester) -> Charges {
         let account = requester.account().filter(|_| self.has_rates());
-        Charges::of_stream(account.map(|account| self.of_client(account)).unwrap_or_default())
+        Charges::of_stream(account.map_or_default(|account| self.of_client(account)))
     }
 
     pub(crate) fn has_rates(&self) -> bool {

@@ -190,6 +190,8 @@ fn malformed(error: impl std::fmt::Display) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -220,7 +222,7 @@ mod tests {
         assert_eq!(failure(b"\x03\x0e\x09no leader"), Failure::Transient("no leader".into()));
         assert_eq!(failure(b"\x03\x05\x02no"), Failure::Suspect("no".into()));
         let older = failure(b"\x03\x09\x1fetcdserver: cluster ID mismatch");
-        assert!(matches!(&older, Failure::Final(reason) if reason.contains("upgrade all members")), "{older:?}");
-        assert!(matches!(failure(b"HTTP/1.1"), Failure::Transient(_)));
+        assert_matches!(&older, Failure::Final(reason) if reason.contains("upgrade all members"));
+        assert_matches!(failure(b"HTTP/1.1"), Failure::Transient(_));
     }
 }

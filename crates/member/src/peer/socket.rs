@@ -217,6 +217,8 @@ pub(crate) async fn read_more(stream: &mut (impl AsyncRead + Unpin), input: &mut
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::peer::join::JoinResponse;
 
@@ -246,7 +248,7 @@ mod tests {
     #[test]
     fn members_and_newcomers_read_that_tls_is_needed() {
         let body = frame::take(&mut BytesMut::from(&wants_tls(&[])[..])).expect("a frame").expect("all of it");
-        assert!(matches!(Welcome::decode(body.clone()), Ok(Welcome::Refused(reason)) if reason.contains("https://")));
-        assert!(matches!(JoinResponse::decode(body), Ok(JoinResponse::Refused(_))));
+        assert_matches!(Welcome::decode(body.clone()), Ok(Welcome::Refused(reason)) if reason.contains("https://"));
+        assert_matches!(JoinResponse::decode(body), Ok(JoinResponse::Refused(_)));
     }
 }

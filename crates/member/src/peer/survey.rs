@@ -4,7 +4,6 @@
 //!
 //! Invariant: a survey changes nothing, and only a node without data responds that it is empty.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -177,7 +176,7 @@ pub fn spawn_responders(
     config: &Config,
     certificates: &Certificates,
     response: Response,
-) -> Result<JoinSet<Infallible>, StartError> {
+) -> Result<JoinSet<!>, StartError> {
     let listeners =
         sockets::listen(&config.listen_peer, certificates.peer.as_ref(), &BindOptions::of(config), "peers")?;
     let listeners = sockets::to_async(listeners)?.into_iter();
@@ -185,7 +184,7 @@ pub fn spawn_responders(
 }
 
 /// Connections for anything but a survey are closed.
-async fn respond_while_waiting(listener: Acceptor, port: Arc<Port>, response: Response) -> Infallible {
+async fn respond_while_waiting(listener: Acceptor, port: Arc<Port>, response: Response) -> ! {
     let mut connections = JoinSet::new();
     loop {
         let (stream, address) = match listener.accept().await {

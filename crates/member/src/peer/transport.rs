@@ -7,7 +7,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -221,7 +220,7 @@ async fn keep_dialling(shared: Rc<Shared>, id: NodeId, outgoing: Rc<Outgoing>) {
 }
 
 /// Reports the refusals at the peer's last address, so that a slow attempt to connect does not delay the elections.
-async fn keep_probing(member: &Member, last_reached: Option<&Destination>, outgoing: &Outgoing) -> Infallible {
+async fn keep_probing(member: &Member, last_reached: Option<&Destination>, outgoing: &Outgoing) -> ! {
     if let Some(Destination::Tcp(address)) = last_reached
         && lookups::is_indirect(&member.peer_urls)
     {

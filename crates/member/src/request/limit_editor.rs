@@ -60,7 +60,7 @@ impl LimitEditor {
     /// Removes a limit.
     pub async fn remove(&self, context: &Context, name: String) -> Result<(), Error> {
         let missing = Error::not_found(format!("sinew: there is no limit {name:?}; see `sinew limit list`"));
-        self.change(context, LimitChange::Remove(name)).await?.then_some(()).ok_or(missing)
+        self.change(context, LimitChange::Remove(name)).await?.ok_or(missing)
     }
 
     /// The limits that this member has applied, with the requests of all members that respond. It needs no quorum.

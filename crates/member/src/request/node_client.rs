@@ -266,6 +266,8 @@ impl NodeClient {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use base::{Ballot, Index};
     use kernel::{Membership, Role, Status};
     use placement::Partitioning;
@@ -310,6 +312,6 @@ mod tests {
         };
         let (result, ()) = tokio::join!(client.reconfigure(Reconfiguration::AddLearner(NodeId(2))), stop_node);
         let error = errors::refused(&result.expect_err("no response"));
-        assert!(matches!(error, Error::Unknown(_)), "{error:?}");
+        assert_matches!(error, Error::Unknown(_));
     }
 }

@@ -66,7 +66,7 @@ pub struct Peers {
 impl Peers {
     /// Opens the connection to a member, unless it is open. That member may have failed since its last response.
     pub async fn open(&self, id: NodeId) -> Result<OtherMember, String> {
-        let urls = || self.member_list.member(id).map(|member| member.peer_urls).unwrap_or_default();
+        let urls = || self.member_list.member(id).map_or_default(|member| member.peer_urls);
         self.connections.open(id).await.map_err(|reason| lookups::explain(reason, &urls()))?;
         Ok(self.member(id))
     }

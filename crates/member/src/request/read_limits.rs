@@ -5,6 +5,7 @@
 //! Invariant: a read holds its permit until it ends. If its client disconnects, it ends at the next row that it scans.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -332,8 +333,8 @@ async fn run<T: Send + 'static>(
     scanned_bytes: Arc<AtomicU64>,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let cancel = CancelOnDrop(Arc::default());
-    let limit = ScanLimit::Cancelled(Arc::clone(&cancel.0), scanned_bytes);
+    let cancelled = DropGuard::new(Arc::<AtomicBool>::default(), |flag| flag.store(true, Ordering::Relaxed));
+    let limit = ScanLimit::Cancelled(Arc::clone(&cancelled), scanned_bytes);
     let read = move || {
         let found = limit.apply(read);
         drop(permit);
@@ -341,14 +342,6 @@ async fn run<T: Send + 'static>(
     };
     let found = tokio::task::spawn_blocking(read).await.map_err(|_| errors::stopped())?;
     Ok(found.expect("a read is not cancelled while it is awaited"))
-}
-
-struct CancelOnDrop(Arc<AtomicBool>);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 pub(super) async fn acquire(queue: &FairQueue, units: usize) -> Result<Permit, Error> {

@@ -167,7 +167,7 @@ impl ReplicationEditor {
         refusal: impl FnOnce() -> Error,
     ) -> Result<(), Error> {
         match self.writer.write(context, &Command::Replication(Box::new(change))).await? {
-            (_, OutcomeResult::Replication(is_accepted)) => is_accepted.then_some(()).ok_or_else(refusal),
+            (_, OutcomeResult::Replication(is_accepted)) => is_accepted.ok_or_else(refusal),
             _ => Err(errors::mismatched_response()),
         }
     }

@@ -202,6 +202,8 @@ impl Outbox {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -219,7 +221,7 @@ mod tests {
         drop(outbox);
         let wait = tokio::spawn(kept.completion());
         Arc::clone(&mailbox).deliver(batches).await;
-        assert!(matches!(wait.await.unwrap(), Some(Completion::Node(Response::ReadReady))));
+        assert_matches!(wait.await.unwrap(), Some(Completion::Node(Response::ReadReady)));
         assert_eq!(mailbox.waiting.lock().len(), 0);
     }
 
@@ -251,6 +253,6 @@ mod tests {
         let open = mailbox.submit(Request::Read { group: GroupId::META });
         events.recv().await.expect("the request");
         drop(events);
-        assert!(matches!(tokio::time::timeout(Duration::from_secs(60), open.completion()).await, Ok(None)));
+        assert_matches!(tokio::time::timeout(Duration::from_secs(60), open.completion()).await, Ok(None));
     }
 }

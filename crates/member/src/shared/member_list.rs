@@ -278,7 +278,7 @@ impl MemberList {
 
     /// The member's client URLs; empty until its first handshake.
     pub fn client_urls(&self, id: NodeId) -> Vec<String> {
-        self.known.lock().advertised.get(&id).map(|advertised| advertised.client_urls.clone()).unwrap_or_default()
+        self.known.lock().advertised.get(&id).map_or_default(|advertised| advertised.client_urls.clone())
     }
 
     /// An id for a new member. `salt` is random, so that in practice no id is given twice.

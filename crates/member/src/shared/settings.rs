@@ -89,7 +89,7 @@ impl Settings {
         // Each setting counts separately, since no two members may have the same quota.
         let agreement = |report: &[String]| reports.iter().flatten().filter(|entry| report.contains(entry)).count();
         let typical = known().max_by_key(|report| (agreement(report), self.arguments(report).len()));
-        let common = typical.map(|report| self.arguments(report)).unwrap_or_default();
+        let common = typical.map_or_default(|report| self.arguments(report));
         let differ = known().any(|report| self.arguments(report) != common);
         (common, differ)
     }

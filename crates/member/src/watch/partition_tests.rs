@@ -1,5 +1,6 @@
 //! Tests of one client thread's watches over two partitions, with a mock revision oracle and mock leaders.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -139,7 +140,7 @@ impl Client {
         let needs_present = self.hub.needs_present(&create).unwrap();
         let present = if needs_present { self.hub.present(&create).await.unwrap() } else { None };
         self.hub.create(self.stream, &create, present).unwrap();
-        assert!(matches!(self.next().await, (_, ResponseKind::Created)));
+        assert_matches!(self.next().await, (_, ResponseKind::Created));
     }
 
     fn put(&self, key: &'static str) -> i64 {

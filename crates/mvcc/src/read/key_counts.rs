@@ -338,6 +338,8 @@ fn grown_since(view: &dyn View, span: &Span, at: i64, events_max: u64) -> Result
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// The choice is part of the data format.
@@ -354,6 +356,6 @@ mod tests {
     fn a_bucket_with_an_impossible_count_is_corrupt() {
         let count = |keys| read((Bytes::new(), encode(keys))).map(|(_, keys)| keys);
         assert_eq!(count(5000), Ok(5000));
-        assert!(matches!(count(u64::MAX), Err(Fault::Corrupt { .. })));
+        assert_matches!(count(u64::MAX), Err(Fault::Corrupt { .. }));
     }
 }

@@ -128,7 +128,7 @@ pub fn describe_rows(range: &Range<Bytes>) -> Vec<String> {
     let has = |kinds: &[u8]| kinds.iter().any(|kind| *range.start < [kind + 1][..] && *range.end > [*kind][..]);
     let key = |bound: &Bytes| {
         let key = bound.strip_prefix(&[keys::CURRENT]).filter(|key| !key.is_empty())?;
-        Some((format!("\"{}\"", key.strip_suffix(b"\0").unwrap_or(key).escape_ascii()), key.ends_with(b"\0")))
+        Some((format!("\"{}\"", key.trim_suffix(b"\0").escape_ascii()), key.ends_with(b"\0")))
     };
     let mut found = Vec::new();
     if has(&[keys::CURRENT]) {

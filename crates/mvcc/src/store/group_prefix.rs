@@ -308,6 +308,8 @@ impl<E: Engine + ?Sized> Engine for GroupEngine<E> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -334,7 +336,7 @@ mod tests {
                 assert_eq!(own_key(placed), own);
             }
         }
-        assert!(matches!(Space::of(GroupId(65_536)), Err(Fault::Refused(text)) if text.contains("65536")));
+        assert_matches!(Space::of(GroupId(65_536)), Err(Fault::Refused(text)) if text.contains("65536"));
     }
 
     #[test]

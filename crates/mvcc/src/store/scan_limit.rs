@@ -7,6 +7,7 @@
 //! Invariant: interrupted work has no result, so a limit never changes a response. The work must have no other effect.
 
 use std::cell::RefCell;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -37,16 +38,8 @@ impl ScanLimit {
 
     /// Runs `work` under this limit instead of any outer one. Returns `None` if it was interrupted.
     pub fn apply<T>(self, work: impl FnOnce() -> T) -> Option<T> {
-        /// Restores the outer limit, also after a panic.
-        struct Restore(Option<Active>);
-
-        impl Drop for Restore {
-            fn drop(&mut self) {
-                ACTIVE.set(self.0.take());
-            }
-        }
-
-        let _restore = Restore(ACTIVE.replace(Some(Active { limit: self, is_reached: false })));
+        let outer = ACTIVE.replace(Some(Active { limit: self, is_reached: false }));
+        let _restore = DropGuard::new(outer, |outer| ACTIVE.set(outer));
         let result = work();
         ACTIVE.take().is_some_and(|active| !active.is_reached).then_some(result)
     }

@@ -101,7 +101,7 @@ fn sweep_retired(view: &dyn View, rows_max: usize) -> Result<Sweep, Fault> {
     let mut rest = retired::discarded(view, first);
     let deleted = rest.by_ref().take(rows_max.max(1)).map(|found| Ok((found?.0, None)));
     let mut rows = deleted.collect::<Result<Vec<_>, Fault>>()?;
-    let next = rest.next().transpose()?.map(|(row_key, _)| row_key).unwrap_or_default();
+    let next = rest.next().transpose()?.map_or_default(|(row_key, _)| row_key);
     rows.push((Bytes::from_static(keys::SWEEP), Some([&[VERSION_RETIRED], &next[..]].concat().into())));
     Ok(Sweep { batch: Batch::joined([Batch { rows }]), done: next.is_empty() })
 }

@@ -1,5 +1,7 @@
 //! Corrupted commands and outcomes are either rejected or executed like any other.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use mvcc::{Command, Engine, Machine, MemEngine, Outcome, OutcomeResult};
 use proptest::strategy::{Strategy, ValueTree};
@@ -67,7 +69,7 @@ fn a_step_of_a_split_is_executed_or_refused() {
             match store.try_apply_all(&commands) {
                 Ok((outcome, _)) => assert_eq!(Outcome::decode(outcome.encode()), Ok(outcome)),
                 // An opening may name a cluster version that this release does not know.
-                Err(fault) => assert!(matches!(fault, base::Fault::Refused(_)), "{fault}"),
+                Err(fault) => assert_matches!(fault, base::Fault::Refused(_), "{fault}"),
             }
             assert_eq!(Machine::open(&store.engine), Ok(store.machine));
         }

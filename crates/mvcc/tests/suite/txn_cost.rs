@@ -1,5 +1,6 @@
 //! The steps of a cross-partition transaction read none of its rows, and the machine's table matches those rows.
 
+use std::assert_matches;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -76,7 +77,7 @@ fn the_vote_of_a_finished_transaction_is_read_from_its_row() {
     let [prepare, _, finish, veto, forget] = commands();
     let mut store = Group::open(&Arc::new(MemEngine::new()), 1);
     let vote = check(&mut store, &[prepare], false);
-    assert!(matches!(vote, Some(Response::Prepared(_))));
+    assert_matches!(vote, Some(Response::Prepared(_)));
     check(&mut store, &[finish], false);
     assert_eq!(check(&mut store, std::slice::from_ref(&veto), true), vote);
     assert_eq!(check(&mut store, &[forget, veto], false), Some(Response::Refused { is_late: true }));

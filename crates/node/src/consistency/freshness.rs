@@ -452,7 +452,7 @@ impl Freshness {
 
     /// A revision up to which a tracked partition lacks only the writes of open transactions.
     fn applied_to(&self, group: GroupId) -> Revision {
-        let newest = self.states.get(&group).map(|state| self.capped(state.newest())).unwrap_or_default();
+        let newest = self.states.get(&group).map_or_default(|state| self.capped(state.newest()));
         newest.max(self.frontier.reached()).max(self.partitions[&group].readable_to(Some(&[])))
     }
 

@@ -1,6 +1,8 @@
 //! A lease never ends early, whichever node leads and however clocks drift; it ends soon after its time; and the work
 //! does not grow with the number of leases.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -64,7 +66,7 @@ fn a_renewal_saves_a_lease_that_is_due_and_not_yet_proposed() {
     clock.change(at(0), granted(1, 5));
     clock.tick(at(6_000));
     assert!(clock.has_due());
-    assert!(matches!(clock.renew(at(6_000), LeaseId(1)), Renewal::Renewed(_)));
+    assert_matches!(clock.renew(at(6_000), LeaseId(1)), Renewal::Renewed(_));
     assert!(!clock.has_due());
     assert!(over(&mut clock, 10_900).is_empty());
     assert_eq!(over(&mut clock, 11_100), [1]);
@@ -119,7 +121,7 @@ fn a_renewal_is_acknowledged_after_its_checkpoint_is_cleared() {
     assert_eq!(clock.renew(at(301_003), LeaseId(1)), Renewal::Wait, "the note is there");
     assert_eq!(clock.take_checkpoints(at(301_004), 9), [(LeaseInstance { id: LeaseId(1), instance: 1 }, 0)]);
     clock.change(at(301_005), LeaseChange::Checkpointed { id: LeaseId(1), remaining_s: 0 });
-    assert!(matches!(clock.renew(at(301_006), LeaseId(1)), Renewal::Renewed(_)));
+    assert_matches!(clock.renew(at(301_006), LeaseId(1)), Renewal::Renewed(_));
 }
 
 #[test]
@@ -128,7 +130,7 @@ fn a_renewed_or_short_lease_is_never_checkpointed() {
     clock.change(at(0), granted(1, 600));
     clock.change(at(0), granted(2, 300));
     for minute in 1..60 {
-        assert!(matches!(clock.renew(at(minute * 60_000), LeaseId(1)), Renewal::Renewed(_)));
+        assert_matches!(clock.renew(at(minute * 60_000), LeaseId(1)), Renewal::Renewed(_));
         assert_eq!(clock.take_checkpoints(at(minute * 60_000), 9), []);
     }
 }

@@ -1,5 +1,7 @@
 //! Imports into two partitions, through members that hold both, one or none, and that crash after any step.
 
+use std::assert_matches;
+
 use base::{GroupId, Index, LeaseId, Revision};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -126,20 +128,20 @@ fn an_interrupted_finish_accepts_no_writes_and_can_be_repeated() {
         assert!(interrupt(&cluster, member, Import::Finish(Revision(3)), proposals).is_err());
         let put = Command::Put(Put { key: "k".into(), lease: LEASE, ..Put::default() });
         assert_eq!(run(&cluster, member, &put), Ok(OutcomeResult::Rejected(Reject::Importing)));
-        assert!(matches!(
+        assert_matches!(
             import(&cluster, 4, changes(&cluster, 3, 4)),
             Ok(OutcomeResult::Rejected(Reject::ImportFrozen))
-        ));
+        );
         let leases = ImportLeases { leases: vec![LeaseGrant { id: LEASE, ttl_s: 60 }], removed: Vec::new() };
         assert_eq!(import(&cluster, 4, Import::Leases(leases)), reached(3));
         let listed = attached_keys(&cluster.member(4), LEASE, 100).now_or_never().unwrap().unwrap().1;
-        assert!(matches!(listed, AttachedKeys::Found(keys) if keys.len() == 2));
+        assert_matches!(listed, AttachedKeys::Found(keys) if keys.len() == 2);
 
         assert_eq!(import(&cluster, 4, Import::Finish(Revision(3))), reached(3));
         let lease = cluster.lease(GroupId::META, LEASE).unwrap();
         let copies = PARTITIONS.map(|partition| (partition, cluster.lease(partition, LEASE).unwrap().instance));
         assert_eq!((lease.ttl_s, lease.noted), (60, copies.to_vec()));
-        assert!(matches!(run(&cluster, member, &put), Ok(OutcomeResult::Put(_))));
+        assert_matches!(run(&cluster, member, &put), Ok(OutcomeResult::Put(_)));
     }
 }
 

@@ -117,7 +117,7 @@ async fn request_copy<H: Host>(
     let exists = host.lease(lease, kind).await;
     // The leader of group 0 may have applied the switch before this member.
     if exists.is_err() && if_leader_responds(host, Box::pin(host.catch_up())).await.is_some() {
-        host.partitions().contains(&partition).then_some(()).ok_or(Failure::Rejected(Reject::Moved))?;
+        host.partitions().contains(&partition).ok_or(Failure::Rejected(Reject::Moved))?;
     }
     exists
 }

@@ -394,6 +394,8 @@ pub(crate) fn end_of_window(start: Revision, window: u64, index: Index) -> Revis
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const A: Ballot = Ballot::new(1, NodeId(1));
@@ -524,7 +526,7 @@ mod tests {
         let mut allocator = leading(1, 4, A, 1);
         allocator.decided(Index(2), A, Some(Revision(i64::MIN)));
         assert_eq!(allocate(&mut allocator, 1), None);
-        assert!(matches!(allocator.wants_extension(true), Some(Extension::Reserve(_))));
+        assert_matches!(allocator.wants_extension(true), Some(Extension::Reserve(_)));
     }
 
     #[test]

@@ -58,6 +58,8 @@ impl<W, R> RevisionOracle<W, R> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use base::{Ballot, NodeId, Revision};
     use txn::TxnId;
 
@@ -80,7 +82,7 @@ mod tests {
         oracle.request_revisions(&mut actions);
         oracle.abandon_requests();
         oracle.request_revisions(&mut actions);
-        assert!(matches!(actions[..], [_, Action::Send(_, Message::Allocate { number: 1, count: 8 })]), "{actions:?}");
+        assert_matches!(actions[..], [_, Action::Send(_, Message::Allocate { number: 1, count: 8 })], "{actions:?}");
         actions.clear();
         oracle.receive(NodeId(1), Message::Time { number: 1, before: Revision(10) }, false, &mut actions);
         let expected = [

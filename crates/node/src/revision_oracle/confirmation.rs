@@ -46,7 +46,7 @@ impl<Q> Confirmations<Q> {
     /// lost leadership: the requests are dropped, and their senders resend them.
     pub(super) fn confirmed(&mut self, id: ReadId, is_leader: bool) -> Vec<Q> {
         let requests =
-            self.requested.take_if(|(requested, _)| *requested == id).map_or_else(Vec::new, |(_, requests)| requests);
+            self.requested.take_if(|(requested, _)| *requested == id).map_or_default(|(_, requests)| requests);
         if is_leader { requests } else { Vec::new() }
     }
 }

@@ -203,7 +203,7 @@ impl<W, R> RevisionOracle<W, R> {
         if group == GroupId::META {
             self.allocator.lead(leads);
         }
-        self.partitions.get_mut(&group).map_or_else(Vec::new, |partition| partition.lead(leads))
+        self.partitions.get_mut(&group).map_or_default(|partition| partition.lead(leads))
     }
 
     /// The state of group 0 has this reservation and this import cursor: at a start, from a snapshot, or after any

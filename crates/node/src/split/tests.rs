@@ -1,6 +1,7 @@
 //! Tests of the procedure, on state machines in memory and a clock that advances while the copier sleeps. The orders of
 //! events are the concern of `explore::split`.
 
+use std::assert_matches;
 use std::cell::{Cell, RefCell};
 use std::future::{pending as never, poll_fn};
 use std::pin::pin;
@@ -227,9 +228,9 @@ fn a_holder_proposes_only_the_steps_of_a_target() {
     let receive = step(SplitStep::Receive { floor: base::Revision(1) });
     let serve = |groups: &[GroupId], body: &Bytes| serve(&cluster.host(), groups, body.clone()).now_or_never().unwrap();
     for body in [Bytes::from_static(b"\xff"), step(SplitStep::Retire), Command::Put(Put::default()).encode()] {
-        assert!(matches!(serve(&TARGETS[..1], &body), Err(HolderError::Invalid(_))), "{body:?}");
+        assert_matches!(serve(&TARGETS[..1], &body), Err(HolderError::Invalid(_)), "{body:?}");
     }
-    assert!(matches!(serve(&TARGETS, &receive), Err(HolderError::Invalid(_))));
+    assert_matches!(serve(&TARGETS, &receive), Err(HolderError::Invalid(_)));
     assert_eq!(serve(&[GroupId::META], &receive), Err(HolderError::NotHere));
     assert!(serve(&TARGETS[..1], &receive).is_ok());
 }

@@ -1,5 +1,7 @@
 //! Adding and removing members, on whole nodes.
 
+use std::assert_matches;
+
 use base::ReplicaId;
 use kernel::Refusal;
 use node::Reconfiguration;
@@ -147,9 +149,9 @@ fn only_the_leader_changes_members_and_the_last_one_stays() {
     let change = Reconfiguration::Remove(NodeId(1));
     let ticket = cluster.request(follower, Request::Reconfigure { group: GROUP, change });
     let completion = cluster.finished(follower, ticket);
-    assert!(matches!(completion, Completion::Node(Response::Refused(Refusal::NotLeader(_)))), "{completion:?}");
+    assert_matches!(completion, Completion::Node(Response::Refused(Refusal::NotLeader(_))));
     let mut alone = Cluster::new(1);
-    assert!(matches!(alone.change(Reconfiguration::Remove(NodeId(1))), Response::Refused(_)));
+    assert_matches!(alone.change(Reconfiguration::Remove(NodeId(1))), Response::Refused(_));
     alone.put_done("k");
 }
 

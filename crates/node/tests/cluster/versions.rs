@@ -1,5 +1,7 @@
 //! The cluster version, on whole nodes of two releases.
 
+use std::assert_matches;
+
 use node::Reconfiguration;
 
 use super::*;
@@ -130,7 +132,7 @@ fn a_command_waits_for_its_cluster_version() {
     let mut cluster = Cluster::new(3);
     let ticket =
         cluster.request(NodeId(2), Request::Propose { group: GROUP, payload: command_of_version_3().encode() });
-    assert!(matches!(cluster.finished(NodeId(2), ticket), Completion::Applied(_)));
+    assert_matches!(cluster.finished(NodeId(2), ticket), Completion::Applied(_));
     let expected = [Command::ClusterVersion(ClusterVersion::LATEST), command_of_version_3()];
     assert_eq!(cluster.hosts[&NodeId(2)].applied, expected);
 }

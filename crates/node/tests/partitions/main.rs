@@ -18,6 +18,7 @@ mod stalls;
 mod watches;
 mod world;
 
+use std::assert_matches;
 use std::time::Duration;
 
 use base::planted::{Defect, plant};
@@ -210,7 +211,7 @@ fn a_cluster_with_one_partition_sends_no_oracle_messages() {
     let ticket = cluster.write(NodeId(1), CLOCK);
     cluster.run_until("a write", |c| c.completion(ticket).is_some());
     let refused = cluster.request(NodeId(2), Request::ReadPartitions { groups: vec![CLOCK] });
-    assert!(matches!(cluster.completion(refused), Some(Completion::Node(Response::Refused(_)))));
+    assert_matches!(cluster.completion(refused), Some(Completion::Node(Response::Refused(_))));
     assert_eq!(cluster.revision_requests(), 0);
     assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Oracle { .. })));
     let commands: Vec<_> = cluster.hosts[&NodeId(1)].applied.iter().map(mvcc::Command::encode).collect();

@@ -1,5 +1,6 @@
 //! A leader whose state machine is stuck transfers its groups, without any help from its host.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use base::{GroupId, NodeId};
@@ -38,7 +39,7 @@ fn a_stuck_leader_transfers_all_its_groups_and_writes_resume() {
             }
             for group in written_groups(&cluster) {
                 let write = cluster.write(NodeId(2), group);
-                assert!(matches!(cluster.wait_for(write), Completion::Applied(_)), "{protocol}: {group}");
+                assert_matches!(cluster.wait_for(write), Completion::Applied(_), "{protocol}: {group}");
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Nodes that hold only some partitions. Of six nodes, partition 1 is on 1 to 3, partition 2 on 2 to 4, and partition 3
 //! on 3 to 5. Node 6 holds none, and leads group 0 unless a test says otherwise.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -45,10 +46,7 @@ impl Cluster {
     pub(crate) fn commit(&mut self, on: NodeId, protocol: CommitProtocol, key: &str) -> Duration {
         let (start, ticket) = (self.now, self.transact(on, protocol, key, &[1, 2]));
         let completion = self.wait_for(ticket);
-        assert!(
-            matches!(completion, Completion::Node(Response::Committed { .. })),
-            "{protocol} on {on}: {completion:?}"
-        );
+        assert_matches!(completion, Completion::Node(Response::Committed { .. }), "{protocol} on {on}: {completion:?}");
         self.now.since(start)
     }
 
@@ -67,7 +65,7 @@ impl Cluster {
 
     /// Grants the lease, and attaches a key in each of these partitions through one of its holders.
     fn attach(&mut self, partitions: &[u64]) {
-        assert!(matches!(self.grant(EMPTY, LEASE, 600), OutcomeResult::LeaseGrant(_)));
+        assert_matches!(self.grant(EMPTY, LEASE, 600), OutcomeResult::LeaseGrant(_));
         partitions.iter().for_each(|number| self.put(NodeId(number + 1), partition(*number), "k", LEASE).unwrap());
     }
 }
@@ -165,7 +163,7 @@ fn a_transaction_finds_the_successor_of_a_crashed_leader_even_if_its_report_is_l
     cluster.run_until("a new leader", leads);
     cluster.loses = Box::new(|_| false);
     let elected_at = cluster.now;
-    assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::Committed { .. })));
+    assert_matches!(cluster.wait_for(ticket), Completion::Node(Response::Committed { .. }));
     assert!(cluster.now.since(elected_at) < Duration::from_millis(150));
 }
 

@@ -1,5 +1,6 @@
 //! Concurrent transactions run in batches on the leader of group 0, each at most once and with its own revision.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use base::planted::{Defect, plant};
@@ -209,7 +210,7 @@ fn the_revision_of_any_request_finds_its_batch() {
     for ticket in ["a", "b", "c"].map(|key| cluster.request(GATEWAY, both(key, ALWAYS))) {
         let revision = committed(&mut cluster, ticket);
         let query = cluster.request(LEADER, Request::Transactions(TxnQuery::CommittedAt(revision)));
-        assert!(matches!(cluster.wait_for(query), Completion::Node(Response::Transactions(found)) if found.len() == 1));
+        assert_matches!(cluster.wait_for(query), Completion::Node(Response::Transactions(found)) if found.len() == 1);
     }
 }
 
@@ -220,7 +221,7 @@ fn a_request_with_outdated_permissions_is_refused_and_the_others_commit() {
     let changed = cluster.propose(LEADER, GroupId::META, &Command::Auth(AuthChange::Disable));
     cluster.wait_for(changed);
     let [first, outdated, last] = [ALWAYS, before, ALWAYS].map(|index| cluster.request(GATEWAY, both("k", index)));
-    assert!(matches!(cluster.wait_for(outdated), Completion::Node(Response::Aborted { .. })));
+    assert_matches!(cluster.wait_for(outdated), Completion::Node(Response::Aborted { .. }));
     assert_ne!(committed(&mut cluster, first), committed(&mut cluster, last));
     assert_eq!(version(&mut cluster, "k"), 2);
 }

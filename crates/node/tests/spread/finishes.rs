@@ -1,5 +1,7 @@
 //! When a leader appends the outcomes of transactions, and when it releases their locks.
 
+use std::assert_matches;
+
 use base::planted::{Defect, plant};
 use base::{LeaseId, NodeId};
 use kernel::{Body, Protocol};
@@ -49,7 +51,7 @@ fn a_waiter_is_admitted_before_the_outcome_is_committed_only_with_log_matching()
         deliver_outcomes(&mut cluster);
         let waiting = usize::from(matches!(protocol, Protocol::MultiPaxos | Protocol::PaxosRaft));
         assert_eq!((counts(&cluster).open, counts(&cluster).waiting), (2, waiting), "{protocol}");
-        assert!(matches!(cluster.wait_for(write), Completion::Applied(_)));
+        assert_matches!(cluster.wait_for(write), Completion::Applied(_));
     }
 }
 

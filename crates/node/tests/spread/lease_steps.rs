@@ -1,5 +1,7 @@
 //! The steps of leases that overlap or need no confirmation.
 
+use std::assert_matches;
+
 use base::planted::{Defect, plant};
 use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use mvcc::{Command, LeaseRevoke, LeaseStep, OutcomeResult};
@@ -24,7 +26,7 @@ fn concurrent_writes_share_a_note_and_do_not_wait_for_their_copy() {
         assert_eq!(cluster.revoke(NodeId(1), LEASE), OutcomeResult::LeaseRevoke);
         cluster.release();
         let late = cluster.propose(NodeId(2), partition(1), &put("k", LEASE));
-        assert!(matches!(cluster.wait_for(late), Completion::Applied(outcome) if outcome.result == NOT_FOUND));
+        assert_matches!(cluster.wait_for(late), Completion::Applied(outcome) if outcome.result == NOT_FOUND);
     }
 }
 

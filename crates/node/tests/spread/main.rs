@@ -21,6 +21,7 @@ mod transactions;
 mod views;
 mod world;
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ fn with_lease(mut cluster: Cluster, partitions: u64) -> Cluster {
     for number in 1..=partitions {
         cluster.leads_at(partition(number), NodeId(2 + number % 2));
     }
-    assert!(matches!(cluster.grant(NodeId(2), LEASE, 600), OutcomeResult::LeaseGrant(_)));
+    assert_matches!(cluster.grant(NodeId(2), LEASE, 600), OutcomeResult::LeaseGrant(_));
     cluster
 }
 
@@ -112,7 +113,7 @@ fn a_lease_that_nobody_renews_ends_in_all_partitions_and_its_id_is_free() {
         let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
         assert_eq!(revisions.len(), 1, "its keys go at one revision, wherever they are");
         cluster.run_until("its id to be free", |c| c.leases(GroupId::META).len() == 1);
-        assert!(matches!(cluster.grant(NodeId(1), short, 5), OutcomeResult::LeaseGrant(_)));
+        assert_matches!(cluster.grant(NodeId(1), short, 5), OutcomeResult::LeaseGrant(_));
         cluster.agree();
     }
 }
@@ -142,7 +143,7 @@ fn an_unknown_lease_is_rejected_in_every_partition() {
     for unknown in [GroupId::META, partition(3)] {
         let ticket =
             cluster.request_lease(NodeId(1), LEASE, LeaseRequestKind::EnsureCopy { partition: unknown, newer_than: 0 });
-        assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::Refused(_))), "{unknown} holds no keys");
+        assert_matches!(cluster.wait_for(ticket), Completion::Node(Response::Refused(_)), "{unknown} holds no keys");
     }
 }
 
@@ -155,7 +156,7 @@ fn is_acknowledged_while_a_partition_stalls() -> bool {
     cluster.deaf = Some(partition(2));
     let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
     let revoked = cluster.propose(NodeId(3), GroupId::META, &revoke);
-    assert!(matches!(cluster.wait_for(revoked), Completion::Applied(_)));
+    assert_matches!(cluster.wait_for(revoked), Completion::Applied(_));
     let ended = cluster.request_lease(NodeId(3), LEASE, LeaseRequestKind::WaitUntilEnded);
     let times = cluster.request_lease(NodeId(3), LEASE, LeaseRequestKind::TimeToLive);
     assert_eq!(cluster.wait_for(times), Completion::Node(Response::Lease(None)), "its time is over");

@@ -1,5 +1,6 @@
 //! The planner moves partitions while clients write, run transactions and use leases. No client may see an error.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Prng};
@@ -53,10 +54,7 @@ impl Workload {
             TopologyChange { version: next.version, topology: next.encode(), founders: Vec::new(), step: None };
         let ticket = self.cluster.propose(leader, GroupId::META, &Command::Topology(Box::new(change)));
         let completion = self.cluster.wait_for(ticket);
-        assert!(
-            matches!(&completion, Completion::Applied(it) if it.result == OutcomeResult::Topology(true)),
-            "{completion:?}"
-        );
+        assert_matches!(&completion, Completion::Applied(it) if it.result == OutcomeResult::Topology(true));
     }
 
     fn any_node(&mut self) -> NodeId {
@@ -84,7 +82,7 @@ impl Workload {
             self.keys.entry(partition(number)).or_default().insert(transacted.clone());
         }
         if self.steps.is_multiple_of(4) {
-            assert!(matches!(self.cluster.grant(on, LEASE, 600), OutcomeResult::LeaseGrant(_)));
+            assert_matches!(self.cluster.grant(on, LEASE, 600), OutcomeResult::LeaseGrant(_));
             for group in numbers.map(partition).into_iter().take(1 + self.random.below(2) as usize) {
                 let holder = self.holder(group);
                 self.cluster.put(holder, group, "leased", LEASE).unwrap();

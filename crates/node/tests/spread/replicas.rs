@@ -1,5 +1,7 @@
 //! Replicas that appear and disappear, under topologies that the tests write. The layout is that of `absent`.
 
+use std::assert_matches;
+
 use base::planted::{Defect, plant};
 use base::{Ballot, ClusterVersion, GroupId, Index, LeaseId, NodeId, ReplicaId};
 use bytes::Bytes;
@@ -289,10 +291,7 @@ fn a_learner_of_group_0_serves_clients_but_does_not_confirm_its_leader() {
     else {
         panic!("{served:?}")
     };
-    assert!(matches!(
-        (read, settled, lease),
-        (Response::ReadReady, Response::ReadReadyAt(_), Response::Lease(Some(_)))
-    ));
+    assert_matches!((read, settled, lease), (Response::ReadReady, Response::ReadReadyAt(_), Response::Lease(Some(_))));
 
     for voter in [NodeId(2), NodeId(3)] {
         cluster.cut(voter, NodeId(1));

@@ -1,5 +1,6 @@
 //! A running cluster splits its only partition. The test takes the steps of the planner and of the copier.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
@@ -97,7 +98,7 @@ impl Cluster {
 
     fn revision_of_put(&mut self, group: GroupId, key: &str) -> Revision {
         let outcome = self.outcome(group, &put(key, NO_LEASE));
-        assert!(matches!(outcome.result, OutcomeResult::Put(_)), "{outcome:?}");
+        assert_matches!(outcome.result, OutcomeResult::Put(_), "{outcome:?}");
         outcome.revision
     }
 }

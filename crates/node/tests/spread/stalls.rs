@@ -1,5 +1,7 @@
 //! The ends of leases while partitions are lost. All nodes hold all five partitions, and node 1 leads group 0.
 
+use std::assert_matches;
+
 use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, plant};
 use base::{ClusterVersion, GroupId, LeaseId, NodeId};
@@ -25,7 +27,7 @@ fn cluster(version: ClusterVersion) -> Cluster {
 }
 
 fn attach(cluster: &mut Cluster, lease: LeaseId, key: &str, partitions: &[u64]) {
-    assert!(matches!(cluster.grant(ON, lease, 600), OutcomeResult::LeaseGrant(_)));
+    assert_matches!(cluster.grant(ON, lease, 600), OutcomeResult::LeaseGrant(_));
     partitions.iter().for_each(|number| cluster.put(ON, partition(*number), key, lease).unwrap());
 }
 
@@ -119,7 +121,7 @@ fn many_leases_expire_in_few_transactions_and_no_unrelated_put_waits() {
     for number in 0..600 {
         // Every tenth has its keys in one partition, and ends without a transaction.
         let (lease, partitions) = (LeaseId(100 + number), if number % 10 == 0 { &[2][..] } else { &[2, 3] });
-        assert!(matches!(cluster.grant(ON, lease, 5), OutcomeResult::LeaseGrant(_)));
+        assert_matches!(cluster.grant(ON, lease, 5), OutcomeResult::LeaseGrant(_));
         partitions.iter().for_each(|it| cluster.put(ON, partition(*it), &format!("leased/{number}"), lease).unwrap());
     }
     cluster.leads_at(GroupId::META, NodeId(2));

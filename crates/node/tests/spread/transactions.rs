@@ -1,5 +1,7 @@
 //! Writes and transactions in partitions, on the same nodes with real state machines.
 
+use std::assert_matches;
+
 use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Revision};
 use kernel::Role;
 use mvcc::cross_partition::{Evaluation, choose_branches, split};
@@ -129,7 +131,7 @@ fn transactions_continue_after_one_that_never_prepared_is_forgotten() {
         assert_eq!(cluster.remembered(partition(1)), 0);
         cluster.release();
         let next = cluster.request(NodeId(1), both("k", ALWAYS));
-        assert!(matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. })));
+        assert_matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. }));
     }
 }
 
@@ -167,7 +169,7 @@ fn check_restarted_coordinator(version: ClusterVersion, isolation: Isolation, re
     cluster.heal();
 
     let (requested_at, read) = (cluster.now, cluster.request(leader, Request::ReadPartitions { groups }));
-    assert!(matches!(cluster.wait_for(read), Completion::Node(Response::ReadReadyAt(_))));
+    assert_matches!(cluster.wait_for(read), Completion::Node(Response::ReadReadyAt(_)));
     assert!(cluster.now < requested_at + seconds(1));
     assert_eq!(cluster.all_keys().len(), if reached.len() == 2 { 2 } else { 0 });
 }
@@ -200,7 +202,7 @@ fn a_stuck_transaction_delays_only_reads_of_the_keys_that_it_may_write() {
 
         cluster.deaf = None;
         for ticket in delayed {
-            assert!(matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_))));
+            assert_matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_)));
         }
     }
 }
@@ -238,7 +240,7 @@ fn a_write_that_waits_on_a_new_leader_survives_a_reload() {
         for event in std::mem::take(&mut host.word) {
             cluster.event(elected, event);
         }
-        assert!(matches!(cluster.wait_for(write), Completion::Applied(_)));
+        assert_matches!(cluster.wait_for(write), Completion::Applied(_));
         assert_eq!(cluster.all_keys(), ["k"]);
     }
 }

@@ -1,5 +1,7 @@
 //! What operators see of transactions behind one that needs a lost partition. One node leads all groups.
 
+use std::assert_matches;
+
 use base::{ClusterVersion, GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::cross_partition::split;
@@ -62,7 +64,7 @@ fn every_step_of_an_ordered_transaction_is_reported() {
     cluster.run_for(seconds(2));
     start(cluster, &put("hot", LeaseId(0)), 3);
     let steps: Vec<_> = parts(cluster, 2).iter().map(|part| part.progress).collect();
-    assert!(matches!(steps[..], [Voted(_), Decided(_), Queued(_), Waiting]), "{steps:?}");
+    assert_matches!(steps[..], [Voted(_), Decided(_), Queued(_), Waiting], "{steps:?}");
     start(cluster, &put("other", LeaseId(0)), 1);
     assert_eq!(parts(cluster, 2).last().unwrap().progress, Named);
 }
@@ -93,7 +95,7 @@ fn a_long_wait_in_the_queue_or_at_the_leader_is_reported_with_its_key() {
 #[test]
 fn the_long_wait_of_a_put_for_a_lock_is_reported() {
     let cluster = &mut stalled(LOCKING);
-    assert!(matches!(parts(cluster, 2)[0].progress, TxnProgress::Prepared(_)));
+    assert_matches!(parts(cluster, 2)[0].progress, TxnProgress::Prepared(_));
     cluster.propose(ON, partition(2), &put("hot", LeaseId(0)));
     check_long_wait(cluster);
 }

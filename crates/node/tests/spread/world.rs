@@ -1,5 +1,6 @@
 //! Clients that use leases over several partitions as the server does, and what the partitions hold then.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Revision};
@@ -84,7 +85,7 @@ impl Cluster {
         let ticket = self.propose(on, GroupId::META, &Command::LeaseRevoke(LeaseRevoke { id }));
         let result = self.done(ticket);
         let ticket = self.request_lease(on, id, LeaseRequestKind::WaitUntilEnded);
-        assert!(matches!(self.wait_for(ticket), Completion::Node(Response::Lease(_))));
+        assert_matches!(self.wait_for(ticket), Completion::Node(Response::Lease(_)));
         if matches!(result, OutcomeResult::LeaseClosing(_)) { OutcomeResult::LeaseRevoke } else { result }
     }
 

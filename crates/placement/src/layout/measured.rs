@@ -17,7 +17,7 @@ impl Layout {
     /// Relieves the nodes that are nearly full, and then evens out their shares, once those are measured.
     pub(super) fn balance_measures(&mut self, ranges: Option<&Ranges>) {
         for partition in self.partitions.iter_mut().filter(|partition| !partition.is_retired) {
-            partition.share = ranges.map(|ranges| ranges.share(partition.id)).unwrap_or_default();
+            partition.share = ranges.map_or_default(|ranges| ranges.share(partition.id));
         }
         while self.shed() || self.move_share() {}
     }

@@ -91,7 +91,7 @@ impl Topology {
     pub(crate) fn can_divide(&self, partition: PartitionId, key: &Bytes) -> bool {
         let range =
             |(split, position): (usize, usize)| KeyRange::default().of_target(&self.splits[split].division, position);
-        let KeyRange { start, end } = self.position_of_range(partition).map(range).unwrap_or_default();
+        let KeyRange { start, end } = self.position_of_range(partition).map_or_default(range);
         start < key && end.is_none_or(|end| *key < end)
     }
 

@@ -1,5 +1,6 @@
 //! The operator's changes, their refusals, and the forecast.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use base::{GroupId, Index, NodeId, ReplicaId, Revision};
@@ -105,7 +106,7 @@ fn no_change_takes_a_live_majority() {
     assert!(cluster.remove(NodeId(3), false).is_ok());
 
     let cluster = Fake::settled(&[""; 3], 8, Factor::One).cluster();
-    assert!(matches!(cluster.remove_at_once(NodeId(2)), Err(Refusal::LosesMajority { group, .. }) if group.0 > 0));
+    assert_matches!(cluster.remove_at_once(NodeId(2)), Err(Refusal::LosesMajority { group, .. }) if group.0 > 0);
     assert!(cluster.remove(NodeId(2), false).is_ok());
 }
 
@@ -115,7 +116,7 @@ fn no_change_exceeds_a_quota() {
     fake.set_bytes(10 * MIB);
     fake.nodes.values_mut().for_each(|node| node.quota_bytes = 170 * MIB);
     for result in [fake.cluster().drain(NodeId(1)), fake.cluster().set(Some(Factor::All), None)] {
-        assert!(matches!(result, Err(Refusal::QuotaExceeded { bytes, .. }) if bytes == 10 * MIB), "{result:?}");
+        assert_matches!(result, Err(Refusal::QuotaExceeded { bytes, .. }) if bytes == 10 * MIB);
     }
     fake.nodes.values_mut().for_each(|node| node.quota_bytes = 180 * MIB);
     fake.change(|cluster| cluster.drain(NodeId(1)));
@@ -199,7 +200,7 @@ fn no_recovery_is_advised_or_made_while_the_nodes_may_run() {
     assert!(cluster.topology.rows.keys().all(|partition| !cluster.health(*partition).is_under_replicated));
     assert_eq!(cluster.forecast(&cluster.topology).moves, []);
     let (partition, _) = cluster.topology.replicas_on(NodeId(5)).next().unwrap();
-    assert!(matches!(cluster.recover_partition(partition, Revision(500)), Err(Refusal::Unconnectable(_))));
+    assert_matches!(cluster.recover_partition(partition, Revision(500)), Err(Refusal::Unconnectable(_)));
 
     cluster.reports.retain(|node, _| node.0 == 1);
     assert_eq!(cluster.waiting(), Some(Waiting::NoQuorum));

@@ -1,5 +1,6 @@
 //! Ranges of keys: merges, automatic splits and merges, and the removal of retired groups.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -155,7 +156,7 @@ fn a_merge_needs_disk_space_for_both_sources_but_no_quota() {
     assert!(ranges.merge([3, 4]).is_ok());
     ranges.fake.nodes.values_mut().for_each(|node| node.free_bytes = Some(700 * MIB));
     let refusal = ranges.merge([3, 4]).unwrap_err();
-    assert!(matches!(refusal, Refusal::Split(Obstacle::Disk { .. })), "{refusal:?}");
+    assert_matches!(refusal, Refusal::Split(Obstacle::Disk { .. }));
 }
 
 #[test]
@@ -336,7 +337,7 @@ fn at_the_limit_of_partitions_status_says_so() {
     ranges.keys.values_mut().for_each(|(bytes, _)| *bytes = MIB);
     ranges.fake.change(|cluster| cluster.automate(Some(Auto { merge_after: Duration::from_secs(999), ..AUTO }), None));
     ranges.run(30);
-    assert!(matches!(ranges.finding(), Some(Finding::AtLimit(_))), "{:?}", ranges.finding());
+    assert_matches!(ranges.finding(), Some(Finding::AtLimit(_)));
     assert_eq!(ranges.count(), 256);
 }
 

@@ -1,5 +1,7 @@
 //! Growth: the operator's requests, the planner's attempts, and what happens to nodes meanwhile.
 
+use std::assert_matches;
+
 use base::{GroupId, NodeId, Revision};
 use placement::admin::{Obstacle, Refusal, Waiting};
 use placement::{Factor, PartitionCount, PartitionId, PartitionMap, Role, Rule, Topology, WEIGHT};
@@ -131,15 +133,15 @@ fn a_growth_needs_space_for_a_copy_and_waits_for_it() {
         other => other.map(|_| None).unwrap(),
     };
     fake.node(2).quota_bytes = 320 * MIB;
-    assert!(matches!(obstacle(&fake), Some(Obstacle::Quota { node: NodeId(2), .. })));
+    assert_matches!(obstacle(&fake), Some(Obstacle::Quota { node: NodeId(2), .. }));
     (fake.node(2).quota_bytes, fake.node(3).free_bytes) = (340 * MIB, Some(263 * MIB));
-    assert!(matches!(obstacle(&fake), Some(Obstacle::Disk { node: NodeId(3), .. })));
+    assert_matches!(obstacle(&fake), Some(Obstacle::Disk { node: NodeId(3), .. }));
     fake.node(3).free_bytes = Some(264 * MIB);
     fake.change(|cluster| cluster.grow(&map(2, &[]), 4, &[], None));
 
     fake.node(3).free_bytes = Some(0);
     fake.run(10);
-    assert!(matches!(fake.cluster().waiting(), Some(Waiting::Split(Obstacle::Disk { .. }))));
+    assert_matches!(fake.cluster().waiting(), Some(Waiting::Split(Obstacle::Disk { .. })));
     fake.join("", WEIGHT);
     start(&mut fake);
     assert_eq!(fake.topology.rows[&GroupId(3)].replica_on(NodeId(3)), None);
@@ -224,7 +226,7 @@ fn several_keys_of_one_partition_are_the_bounds_of_one_split() {
     let numbers = |count: u32| (1..=count).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
     assert_eq!(split(&fake, &numbers(255)).unwrap().growth.unwrap().goal, 256);
     assert_eq!(split(&fake, &numbers(256)), Err(Refusal::TooManyPartitions(257)));
-    assert!(matches!(split(&fake, &numbers(70_000)), Err(Refusal::TooManyPartitions(_))));
+    assert_matches!(split(&fake, &numbers(70_000)), Err(Refusal::TooManyPartitions(_)));
     assert_eq!(split(&fake, "f sinew-jobs/0/"), Err(Refusal::BoundInJobs));
 
     fake.store(split(&fake, "t f m f").unwrap());

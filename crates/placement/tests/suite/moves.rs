@@ -1,5 +1,6 @@
 //! Where replicas go, and in which steps.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use base::{GroupId, Index, NodeId, Prng, ReplicaId};
@@ -198,7 +199,7 @@ fn no_move_fills_a_disk() {
         fake.settle();
         assert_eq!((fake.counts()[3], fake.copies), (replicas, replicas));
         assert_eq!(fake.cluster().waiting(), Some(Waiting::NoDiskSpace(node)));
-        assert!(matches!(fake.cluster().drain(NodeId(1)), Err(Refusal::QuotaExceeded { .. })));
+        assert_matches!(fake.cluster().drain(NodeId(1)), Err(Refusal::QuotaExceeded { .. }));
     }
     fake.node(4).disk_bytes = Some(1000 * MIB);
     fake.settle();

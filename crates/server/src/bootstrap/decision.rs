@@ -145,6 +145,8 @@ impl<'a> Plan<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// A node with its incarnation. Members belong to the cluster that the incarnations 1, 2 and 3 created.
@@ -183,7 +185,7 @@ mod tests {
 
     fn waits(name: &str, nodes: &[Node], expected: &str) {
         let decision = check(name, nodes);
-        assert!(matches!(&decision, Decision::Wait(reason) if reason.contains(expected)), "{decision:?}");
+        assert_matches!(&decision, Decision::Wait(reason) if reason.contains(expected));
     }
 
     #[test]
@@ -235,8 +237,8 @@ mod tests {
     fn nothing_is_fetched_or_restored_while_another_node_may_have_data() {
         for seed in [Seed::Missing, Seed::Stored(8)] {
             let decide = |third| check_with(seed, SETTLING_TIME, "a", &[Empty(1), Empty(2), third]);
-            assert!(matches!(decide(Down), Decision::Wait(_)));
-            assert!(matches!(decide(Member(3, NameInUse)), Decision::Wait(_)));
+            assert_matches!(decide(Down), Decision::Wait(_));
+            assert_matches!(decide(Member(3, NameInUse)), Decision::Wait(_));
             assert_eq!(decide(Member(3, Admissible)), Decision::Join);
         }
     }

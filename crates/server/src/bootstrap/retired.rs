@@ -99,6 +99,8 @@ fn was_used_by(data_dir: &Path, instance: &str) -> Result<bool, Fault> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use base::{ClusterId, NodeId, ReplicaId};
     use kernel::Protocol;
 
@@ -126,7 +128,7 @@ mod tests {
         record_instance(&data, Some("first")).unwrap();
         record_instance(&data, Some("second")).unwrap();
         for instance in [None, Some("second")] {
-            assert!(matches!(set_aside(&data, &identity, instance), Err(Fault::Refused(_))), "{instance:?}");
+            assert_matches!(set_aside(&data, &identity, instance), Err(Fault::Refused(_)), "{instance:?}");
         }
         set_aside(&data, &identity, Some("third")).unwrap();
         assert!(!data.exists());

@@ -111,7 +111,7 @@ impl Machine {
 
     /// Durably deletes the log of a group. With a mark, the same write starts a new log there.
     pub(crate) fn restart_log(&mut self, group: GroupId, mark: Option<&Mark>) -> Result<(), Fault> {
-        let records = mark.map_or_else(Vec::new, |mark| {
+        let records = mark.map_or_default(|mark| {
             let (promised, commit) = (mark.position.stamp, mark.position.index);
             let hard_state = Record::HardState { promised, accepted: Ballot::ZERO, commit };
             vec![Record::Compact { base: mark.position, keep_suffix: false }, hard_state]

@@ -176,5 +176,5 @@ impl World<'_> {
 
 /// The revision up to which a machine knows its replica to be complete.
 fn complete_to(holder: &Machine, group: GroupId) -> Revision {
-    holder.process.as_ref().map(|process| process.freshness.complete_to(&[group])).unwrap_or_default()
+    holder.process.as_ref().map_or_default(|process| process.freshness.complete_to(&[group]))
 }

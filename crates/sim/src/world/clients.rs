@@ -426,12 +426,12 @@ fn put(key: String, value: String) -> Put {
 }
 
 fn delete(from: u64, until: Option<u64>) -> DeleteRange {
-    let range_end = until.map_or_else(Bytes::new, |until| key_bytes(until).into());
+    let range_end = until.map_or_default(|until| key_bytes(until).into());
     DeleteRange { key: key_bytes(from).into(), range_end, prev_kv: true }
 }
 
 fn read(key: String, until: Option<String>, serializable: bool) -> RangeRequest {
-    let range_end = until.map_or_else(Bytes::new, Bytes::from);
+    let range_end = until.map_or_default(Bytes::from);
     RangeRequest { key: key.into(), range_end, serializable, ..RangeRequest::default() }
 }
 

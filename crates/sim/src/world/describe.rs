@@ -67,7 +67,7 @@ pub(super) fn describe_topology(topology: &Topology) -> String {
         (true, _) => format!("{node} {:?}", record.intent),
     });
     let rows = topology.rows.iter().map(|(group, row)| {
-        let order = row.order().map_or_else(String::new, |order| format!(" to {}", list(order)));
+        let order = row.order().map_or_default(|order| format!(" to {}", list(order)));
         format!("{group} {}{order}, prefers {}", list(row.members()), row.leader)
     });
     let growth = topology.growth.iter().map(|growth| format!("{growth:?}"));

@@ -154,6 +154,6 @@ impl EndState<'_> {
     }
 
     fn committed_members(&self, group: GroupId) -> Vec<Replica> {
-        self.replicas.committed(group).map(moves::replicas).unwrap_or_default()
+        self.replicas.committed(group).map_or_default(moves::replicas)
     }
 }

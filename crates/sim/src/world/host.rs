@@ -294,7 +294,7 @@ impl World<'_> {
         let state = &mut self.machines[machine];
         let Some(process) = &mut state.process else { return };
         let replica = process.node.replica(group);
-        let (leads, ballot) = replica.map(|replica| (replica.is_leader(), replica.ballot())).unwrap_or_default();
+        let (leads, ballot) = replica.map_or_default(|replica| (replica.is_leader(), replica.ballot()));
         let led = &mut process.groups[group].led;
         if leads == (*led != base::Ballot::ZERO) {
             return;

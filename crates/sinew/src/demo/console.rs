@@ -60,7 +60,7 @@ fn read_line() -> Option<String> {
     let mut line = Vec::new();
     let read = input.lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
     let count = read.inspect_err(|error| tracing::info!(%error, "cannot read commands from standard input")).ok()?;
-    (count > 0).then(|| String::from_utf8_lossy(&line).into_owned())
+    (count > 0).then(|| String::from_utf8_lossy_owned(line))
 }
 
 struct Console {

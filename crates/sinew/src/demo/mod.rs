@@ -207,6 +207,7 @@ fn welcome(members: &Members, arguments: &DemoArgs) -> String {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

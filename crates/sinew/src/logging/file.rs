@@ -144,7 +144,7 @@ impl Backups {
     fn of(path: &Path) -> Self {
         let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let extension = path.extension().map_or_else(String::new, |found| format!(".{}", found.to_string_lossy()));
+        let extension = path.extension().map_or_default(|found| format!(".{}", found.to_string_lossy()));
         Self { directory: directory.to_owned(), stem: format!("{}-", text(path.file_stem())), extension }
     }
 
@@ -169,7 +169,7 @@ impl Backups {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
+            let plain = name.trim_suffix(COMPRESSED);
             let time = plain.strip_prefix(&self.stem).and_then(|rest| rest.strip_suffix(&self.extension));
             if time.is_some_and(is_time) {
                 names.push(name);

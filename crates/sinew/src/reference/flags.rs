@@ -133,7 +133,7 @@ fn server_table<'a>(command: &Command, flags: impl Iterator<Item = &'a Arg>) -> 
     let read = variables::read_by(command.get_name());
     let rows = flags.map(|flag| {
         let variable = read.iter().find(|variable| variables::flag_of(variable) == name(flag));
-        let variable = variable.map(|variable| format!("<br>`{variable}`")).unwrap_or_default();
+        let variable = variable.map_or_default(|variable| format!("<br>`{variable}`"));
         row(flag).map(|[syntax, default, help]| [syntax + &variable, default, help])
     });
     Ok(table(["flag and variable", "default", "description"], rows.collect::<Result<Vec<_>, _>>()?))
@@ -180,7 +180,7 @@ fn row(argument: &Arg) -> Result<Row, String> {
         }
     };
     for value in argument.get_possible_values().iter().filter(|_| !is_switch) {
-        let meaning = value.get_help().map(|help| format!(": {}", prose(&help.to_string()))).unwrap_or_default();
+        let meaning = value.get_help().map_or_default(|help| format!(": {}", prose(&help.to_string())));
         help += &format!("<br>`{}`{meaning}", value.get_name());
     }
     Ok([syntax(argument, is_switch), default, help])

@@ -73,15 +73,12 @@ pub(super) fn read(path: &Path, command: &Command) -> Result<Settings, String> {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark.
 fn decode(bytes: &[u8]) -> Result<String, String> {
-    let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).map_err(|_| "not valid UTF-16; save it as UTF-8".to_owned())
-    };
+    let invalid = |_| "not valid UTF-16; save it as UTF-8".to_owned();
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => wide(u16::from_be_bytes, rest),
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest).map_err(invalid),
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest).map_err(invalid),
         _ => {
-            let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+            let text = bytes.trim_prefix("\u{feff}".as_bytes());
             String::from_utf8(text.to_vec()).map_err(|_| "not valid UTF-8; save it as UTF-8".to_owned())
         }
     }

@@ -204,7 +204,7 @@ fn switch_of(args: &[OsString], flag: &str) -> Option<bool> {
 fn unquoted(value: OsString) -> OsString {
     let Some(text) = value.to_str() else { return value };
     let trimmed = text.trim();
-    let inner = ['"', '\''].iter().find_map(|quote| trimmed.strip_prefix(*quote)?.strip_suffix(*quote));
+    let inner = ['"', '\''].iter().find_map(|quote| trimmed.strip_circumfix(*quote, *quote));
     let unquoted = inner.unwrap_or(trimmed).trim();
     if unquoted == text || Path::new(text).exists() { value } else { unquoted.into() }
 }

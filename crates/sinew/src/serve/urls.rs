@@ -151,7 +151,7 @@ pub(super) fn parse(flag: &str, text: &str) -> Result<Url, String> {
         Some(_) => return Err(wrong("has an unknown scheme")),
         None => return Err(wrong("has no scheme")),
     };
-    let rest = rest.strip_suffix('/').unwrap_or(rest);
+    let rest = rest.trim_suffix('/');
     if rest.contains('/') {
         return Err(wrong("must not contain a path"));
     }

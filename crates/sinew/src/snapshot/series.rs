@@ -54,7 +54,7 @@ impl fmt::Display for Name {
 impl Name {
     /// Parses a file name. Returns `None` unless it is exactly a name that a series produces.
     pub(super) fn read(text: &str) -> Option<Self> {
-        let mut parts = text.strip_prefix("sinew-")?.strip_suffix(".snap")?.split('-');
+        let mut parts = text.strip_circumfix("sinew-", ".snap")?.split('-');
         let time_s = u64::try_from(parts.next()?.parse::<Timestamp>().ok()?.as_second()).ok()?;
         let revision = parts.next()?.strip_prefix('r')?.parse().ok()?;
         let cluster = u64::from_str_radix(parts.next()?, 16).ok()?;

@@ -182,6 +182,8 @@ impl File for OsFile {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::disk::{is_full, read_file, replace_file};
 
@@ -205,7 +207,7 @@ mod tests {
         replace_file(&disk, "", "small", b"one").expect("replace");
         replace_file(&disk, "", "small", b"two").expect("replace");
         assert_eq!(read_file(&disk, "small", 10), Ok(b"two".to_vec()));
-        assert!(matches!(read_file(&disk, "small", 2), Err(Fault::Corrupt { .. })));
+        assert_matches!(read_file(&disk, "small", 2), Err(Fault::Corrupt { .. }));
     }
 
     #[test]

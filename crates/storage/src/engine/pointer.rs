@@ -66,6 +66,8 @@ pub(super) fn remove_others(disk: &OsDisk, root: &Path, current: Option<u64>) ->
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::disk::SyncMode;
 
@@ -83,13 +85,10 @@ mod tests {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(dir.path().join(FILE), &bad).expect("write");
-            assert!(matches!(read(&disk), Err(Fault::Corrupt { remedy: Some(_), .. })), "bit {bit}");
+            assert_matches!(read(&disk), Err(Fault::Corrupt { remedy: Some(_), .. }), "bit {bit}");
         }
         std::fs::remove_file(dir.path().join(FILE)).expect("remove");
         std::fs::create_dir(dir.path().join("00000012")).expect("create");
-        assert!(
-            matches!(read(&disk), Err(Fault::Corrupt { remedy: Some(_), .. })),
-            "a lost pointer is no empty engine"
-        );
+        assert_matches!(read(&disk), Err(Fault::Corrupt { remedy: Some(_), .. }), "a lost pointer is no empty engine");
     }
 }

@@ -49,8 +49,8 @@ impl SortedRuns {
         let first = self.runs.partition_point(|run| run < wanted.start());
         let count = self.runs[first..].iter().take_while(|run| wanted.contains(run)).count();
         let mut middle = self.keys[first..first + count].iter();
-        let front = middle.next().map(|keys| keys.range(arena, from, to)).unwrap_or_default();
-        let back = middle.next_back().map(|keys| keys.range(arena, from, to)).unwrap_or_default();
+        let front = middle.next().map_or_default(|keys| keys.range(arena, from, to));
+        let back = middle.next_back().map_or_default(|keys| keys.range(arena, from, to));
         Range { front, middle, back }
     }
 

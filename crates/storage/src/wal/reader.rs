@@ -76,7 +76,7 @@ impl WalReader {
     /// The position before the first retained entry of a group.
     #[must_use]
     pub fn base(&self, group: GroupId) -> Position {
-        self.index.read().groups.get(&group).map(|log| log.base).unwrap_or_default()
+        self.index.read().groups.get(&group).map_or_default(|log| log.base)
     }
 
     /// Index of the last durable entry of a group.

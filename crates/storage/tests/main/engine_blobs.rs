@@ -1,5 +1,6 @@
 //! Large values in files of their own: when the files are written, shared, counted and deleted.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Bound;
@@ -152,11 +153,11 @@ fn a_damaged_file_is_neither_served_nor_shared() {
     for damaged in [Bytes::new(), large(2).expect("a value")] {
         fs::write(&file, damaged).expect("write");
         let view = engine.view();
-        assert!(matches!(view.get(b"ca"), Err(Fault::Corrupt { remedy: Some(_), .. })));
-        assert!(matches!(
+        assert_matches!(view.get(b"ca"), Err(Fault::Corrupt { remedy: Some(_), .. }));
+        assert_matches!(
             view.scan(Bound::Unbounded, Bound::Unbounded).next(),
             Some(Err(Fault::Corrupt { remedy: Some(_), .. }))
-        ));
+        );
     }
     // To the flush, this is a collision of checksums.
     flush(&engine, &[("cb", large(1))]);
@@ -176,7 +177,7 @@ fn references_and_index_rows_are_private_to_the_engine() {
     assert_eq!(engine.view().get(&index_key), Ok(None));
     assert_eq!(engine.view().scan(Bound::Unbounded, Bound::Included(index_key.clone())).count(), 1);
     for row in [(index_key, None), ("hb".into(), Some(reference))] {
-        assert!(matches!(engine.write(Batch { rows: vec![row] }), Err(Fault::Refused(_))));
+        assert_matches!(engine.write(Batch { rows: vec![row] }), Err(Fault::Refused(_)));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Damaged and unfinished engine directories: the engine opens with exactly its rows or refuses clearly, and is never
 //! empty or wrong.
 
+use std::assert_matches;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -78,7 +79,7 @@ fn read_all(directory: &Path) -> Result<Rows, Fault> {
 
 fn check_refusal(fault: &Fault, file: &Path) {
     let text = fault.to_string();
-    assert!(matches!(fault, Fault::Corrupt { remedy: Some(_), .. }), "{file:?}: {text}");
+    assert_matches!(fault, Fault::Corrupt { remedy: Some(_), .. }, "{file:?}: {text}");
     assert!(text.contains("empty data directory"), "no advice: {text}");
 }
 
@@ -224,7 +225,7 @@ fn an_interrupted_installation_leaves_the_old_or_the_new_rows() {
     let mut builder = engine.builder(Space::FIRST).expect("builder");
     builder.ingest(vec![(Bytes::from("b"), Bytes::new())]).expect("ingest");
     let disordered = builder.ingest(vec![(Bytes::from("a"), Bytes::new())]);
-    assert!(matches!(disordered, Err(Fault::Corrupt { .. })), "rows out of order are taken");
+    assert_matches!(disordered, Err(Fault::Corrupt { .. }), "rows out of order are taken");
 }
 
 #[test]
@@ -233,7 +234,7 @@ fn rows_that_cannot_be_stored_are_refused() {
     let engine = LsmEngine::open(dir.path(), TINY).expect("open");
     for len in [0, 65_536] {
         let rows = vec![(Bytes::from("a"), Some(Bytes::new())), (Bytes::from(vec![b'x'; len]), Some(Bytes::new()))];
-        assert!(matches!(engine.write(Batch { rows }), Err(Fault::Refused(_))));
+        assert_matches!(engine.write(Batch { rows }), Err(Fault::Refused(_)));
     }
     assert_eq!(rows(&*engine.view()), vec![], "half a batch was written");
     assert_eq!(engine.view().get(&[]), Ok(None));

@@ -1,6 +1,7 @@
 //! Compares several groups in one engine with one in-memory engine each, under random batches, flushes, compactions and
 //! restarts, while snapshots are installed and groups are removed.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -219,7 +220,7 @@ fn a_snapshot_with_rows_that_a_group_cannot_have_is_refused() {
     for (group, key) in [(1, "uroot"), (1, "a"), (1, "C\0\x02k"), (0, "C\0\x02k"), (1, "")] {
         let mut builder = engine.builder(space(group)).expect("builder");
         let taken = builder.ingest([(Bytes::from(key), Bytes::new())]);
-        assert!(matches!(taken, Err(base::Fault::Corrupt { .. })), "{key:?} in group {group}: {taken:?}");
+        assert_matches!(taken, Err(base::Fault::Corrupt { .. }), "{key:?} in group {group}: {taken:?}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! The snapshot stream: complete, in order and undamaged, or refused.
 
+use std::assert_matches;
+
 use base::Fault;
 use bytes::Bytes;
 use mvcc::{Batch, Engine, MemEngine, Space};
@@ -79,7 +81,7 @@ fn damaged_missing_and_cut_streams_are_refused() {
     for bit in (0..200 * 8).chain((0..first.len() * 8).step_by(9973)) {
         let mut bad = first.to_vec();
         bad[bit / 8] ^= 1 << (bit % 8);
-        assert!(matches!(writer.take(bad.into()), Err(Fault::Corrupt { .. })), "bit {bit}");
+        assert_matches!(writer.take(bad.into()), Err(Fault::Corrupt { .. }), "bit {bit}");
     }
     for len in [0, 5, 12, 13, 100, first.len() - 1] {
         assert!(writer.take(first.slice(..len)).is_err(), "cut at {len}");

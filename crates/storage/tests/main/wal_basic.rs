@@ -1,5 +1,6 @@
 //! The log's contract, one rule per test.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -152,7 +153,7 @@ fn a_log_reports_a_full_disk_before_it_fails_and_resumes_when_there_is_space() {
     };
     let fitting = (1..1000).find(|index| !append(&mut wal, *index)).expect("full at some time") - 1;
     assert!(wal.is_full() && fitting > 20, "{fitting} entries");
-    assert!(matches!(wal.space(), Space::Low { .. }));
+    assert_matches!(wal.space(), Space::Low { .. });
 
     // What is kept back is enough to release old segments, and their files are used again.
     let base = Position { index: Index(fitting - 5), stamp: ballot(1) };
@@ -416,5 +417,5 @@ fn one_turn_of_many_groups_is_one_flush() {
     assert_eq!(wal.sync().expect("sync").into_inner(), Lsn(10));
     assert_eq!(disk.counts(), (writes + 1, syncs + 1), "nothing to write");
     let large = vec![(GROUP, vec![Record::Append(vec![entry(4, 1, 2 << 20)].into())])];
-    assert!(matches!(wal.append(Lsn(11), &large), Err(Fault::Refused(_))), "larger than a segment");
+    assert_matches!(wal.append(Lsn(11), &large), Err(Fault::Refused(_)), "larger than a segment");
 }

@@ -1,5 +1,6 @@
 //! Tests of the coordinator's protocol steps.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use base::{GroupId, NodeId, Revision};
@@ -122,7 +123,7 @@ fn a_coordinator_that_was_outbid_learns_the_outcome() {
     let [(1, Entry::Promise(_, attempt))] = sent[..] else { panic!("{sent:?}") };
     assert!(attempt > other);
     talk.receive(1, Response::Promised { attempt, accepted: Some((other, Outcome::Aborted)), is_late: false });
-    assert!(matches!(&talk.said().0[..], [(1, Entry::Accept(_, _, Outcome::Aborted, false))]));
+    assert_matches!(&talk.said().0[..], [(1, Entry::Accept(_, _, Outcome::Aborted, false))]);
     talk.receive(1, Response::Accepted(attempt));
     assert_eq!(talk.said().1, [Verdict::Decided(Outcome::Aborted)]);
 }

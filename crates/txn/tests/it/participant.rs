@@ -1,5 +1,6 @@
 //! Locks, waiting and the order of the log in one partition.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use base::planted::{Defect, plant};
@@ -92,8 +93,9 @@ fn requests_wait_for_locks_and_the_oldest_is_next() {
     let appended = leader.advance(None);
     assert_eq!(appended, [Effect::Append(commit(&holder, 7))], "an end that is only appended frees nothing");
     let reported = leader.apply(&commit(&holder, 7), 0);
-    assert!(
-        matches!(&reported[..], [Effect::Send(_, Message::Response(_, _, Response::Closed(Some(_))))]),
+    assert_matches!(
+        &reported[..],
+        [Effect::Send(_, Message::Response(_, _, Response::Closed(Some(_))))],
         "{reported:?}"
     );
     assert_eq!(leader.admitted(), ["8"], "the write is younger, and would be in its way");
@@ -188,14 +190,15 @@ fn a_known_transaction_gets_its_response_at_once() {
     let holder = txn(5, CommitProtocol::Parallel);
     let mut leader = Leader::with_prepared(&holder, "a", 7);
     let known = leader.propose(Entry::Prepare(part(&holder, "a")));
-    assert!(matches!(&known[..], [Effect::Send(_, Message::Response(_, _, Response::Prepared(_)))]), "{known:?}");
+    assert_matches!(&known[..], [Effect::Send(_, Message::Response(_, _, Response::Prepared(_)))], "{known:?}");
     // One that is ended while it waits is told, and does not go into the log.
     let late = txn(8, CommitProtocol::Parallel);
     leader.propose(Entry::Prepare(part(&late, "a")));
     assert_eq!(leader.admitted(), [""; 0]);
     let reported = leader.apply(&Entry::Veto(late), 0);
-    assert!(
-        matches!(&reported[..], [Effect::Send(_, Message::Response(_, _, Response::Refused { .. }))]),
+    assert_matches!(
+        &reported[..],
+        [Effect::Send(_, Message::Response(_, _, Response::Refused { .. }))],
         "{reported:?}"
     );
     assert_eq!(leader.participant.waiting(), 0);

@@ -1,5 +1,7 @@
 //! Tests of how log entries change the state.
 
+use std::assert_matches;
+
 use base::{NodeId, Revision};
 use bytes::Bytes;
 use txn::{Attempt, CommitProtocol, Entry, Outcome, Response, Store, Txn, TxnId, apply};
@@ -19,7 +21,7 @@ fn commit(txn: &Txn, revision: i64) -> Entry {
 fn a_vote_never_changes() {
     let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
     let first = at(&mut store, &Entry::Prepare(part(&txn, "a")), 7);
-    assert!(matches!(&first, Some(Response::Prepared(vote)) if vote.revision == Revision(7)));
+    assert_matches!(&first, Some(Response::Prepared(vote)) if vote.revision == Revision(7));
     store.data.written.push(("a".into(), Revision(8)));
     assert_eq!(at(&mut store, &Entry::Prepare(part(&txn, "a")), 9), first);
     assert_eq!(at(&mut store, &Entry::Veto(txn.clone()), 0), first);
@@ -68,7 +70,7 @@ fn a_forgotten_transaction_is_refused_as_late() {
     assert!(store.data.written.is_empty());
     // Its coordinator cannot decide any more. Others can, and are told that it proves nothing.
     let first = at(&mut store, &Entry::Accept(old.clone(), Attempt::FIRST, Outcome::Aborted, false), 0);
-    assert!(matches!(first, Some(Response::Outbid { .. })), "{first:?}");
+    assert_matches!(first, Some(Response::Outbid { .. }));
     let attempt = Attempt { round: 2, by: TxnId { node: NodeId(2), number: 1 } };
     let promised = at(&mut store, &Entry::Promise(old, attempt), 0);
     assert_eq!(promised, Some(Response::Promised { attempt, accepted: None, is_late: true }));

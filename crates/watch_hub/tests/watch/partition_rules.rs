@@ -1,5 +1,6 @@
 //! Watches where there are several partitions, each rule by itself.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,7 +144,7 @@ fn a_rule_makes_an_idle_watch_of_several_partitions_read_no_old_history() {
     hub.reroute(&|_| true, &State { revision: Revision(50), ..State::FRESH });
     complete_queries(&mut hub, 60);
     let read = std::iter::repeat_with(|| hub.next(STREAM)).find(|next| !matches!(next, Next::Response(_)));
-    assert!(matches!(&read, Some(Next::Read(read)) if read.query.from == Revision(41)), "{read:?}");
+    assert_matches!(&read, Some(Next::Read(read)) if read.query.from == Revision(41));
 }
 
 #[test]
@@ -157,7 +158,7 @@ fn a_query_from_before_a_merge_buffer_does_not_settle_it() {
     // The hub may not have been passed the changes between the two results.
     hub.complete_query(&late[0], Some(Revision(12)), NOW);
     let read = std::iter::repeat_with(|| hub.next(STREAM)).find(|next| !matches!(next, Next::Response(_)));
-    assert!(matches!(&read, Some(Next::Read(read)) if read.query.from == Revision(10)), "{read:?}");
+    assert_matches!(&read, Some(Next::Read(read)) if read.query.from == Revision(10));
 }
 
 #[test]
@@ -290,7 +291,7 @@ fn the_result_of_a_query_from_before_the_watch_is_ignored() {
     assert_eq!(drain(&mut hub), []);
     hub.complete_query(&sent[0], Some(Revision(9)), NOW);
     complete_queries(&mut hub, 10);
-    assert!(matches!(hub.next(STREAM), Next::Read(_)), "it is read from history");
+    assert_matches!(hub.next(STREAM), Next::Read(_), "it is read from history");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The order and revisions of responses, one rule per test.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -137,7 +138,7 @@ fn a_watch_whose_permission_is_revoked_ends_before_its_events() {
 fn events_read_for_a_watch_that_ends_are_not_sent() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 5), &at(9));
-    assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. })));
+    assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. }));
     let Next::Read(PageRead { watcher, .. }) = hub.next(STREAM) else { panic!("history is to be read") };
     let change = Change { revision: Revision(7), events: vec![put("a", 7)] };
     hub.page(STREAM, watcher, Ok(EventPage { changes: vec![change], ..EventPage::empty(Revision(10), Revision(9)) }));
@@ -174,7 +175,7 @@ fn many_deleted_values_are_read_from_history_with_a_reservation() {
     let delete = Event { kind: EventKind::Delete, prev_kv, ..put("a", 11) };
     let change = Change { revision: Revision(11), events: vec![delete; 20] };
     hub.applied(Revision(10), Revision(11), Some(&[Arc::new(change.clone())]));
-    assert!(matches!(hub.next(STREAM), Next::Response(response) if response.kind == events(&[put("a", 10)])));
+    assert_matches!(hub.next(STREAM), Next::Response(response) if response.kind == events(&[put("a", 10)]));
 
     let first = read(&mut hub);
     assert_eq!((first.query.from, first.reserved_bytes), (Revision(11), None));
@@ -188,7 +189,7 @@ fn many_deleted_values_are_read_from_history_with_a_reservation() {
 fn a_watch_catches_up_from_history_without_a_gap() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 3), &at(9));
-    assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. })));
+    assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. }));
     let first = read(&mut hub);
     assert_eq!(first.query.from, Revision(3));
     assert_eq!(hub.next(STREAM), Next::Wait);
@@ -205,7 +206,7 @@ fn a_watch_catches_up_from_history_without_a_gap() {
 fn history_that_is_compacted_meanwhile_ends_the_watch() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 4), &at(9));
-    assert!(matches!(hub.next(STREAM), Next::Response(_)));
+    assert_matches!(hub.next(STREAM), Next::Response(_));
     let first = read(&mut hub);
     hub.page(STREAM, first.watcher, Err(Revision(6)));
     assert_eq!(drain(&mut hub), [(0, 0, ResponseKind::Compacted(Revision(6)))]);
@@ -219,7 +220,7 @@ fn one_page_is_read_at_a_time_and_cancelled_readers_block_no_other() {
         hub.create(STREAM, &watch("a", "", 4), &at(9));
     }
     for _ in 0..3 {
-        assert!(matches!(hub.next(STREAM), Next::Response(_)));
+        assert_matches!(hub.next(STREAM), Next::Response(_));
     }
     let first = read(&mut hub);
     assert_eq!(hub.next(STREAM), Next::Wait);
@@ -237,13 +238,13 @@ fn a_reader_cancelled_at_its_turn_blocks_no_other() {
         hub.create(STREAM, &watch("a", "", 4), &at(9));
     }
     for _ in 0..3 {
-        assert!(matches!(hub.next(STREAM), Next::Response(_)));
+        assert_matches!(hub.next(STREAM), Next::Response(_));
     }
     let first = read(&mut hub);
     assert_eq!(hub.next(STREAM), Next::Wait);
     hub.page(STREAM, first.watcher, Ok(page(Vec::new(), 10, 9)));
     hub.cancel(STREAM, 1, Revision(9));
-    assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Cancelled, .. })));
+    assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Cancelled, .. }));
     let third = read(&mut hub);
     hub.page(STREAM, third.watcher, Ok(page(Vec::new(), 10, 9)));
     assert_eq!(hub.next(STREAM), Next::Wait);
@@ -280,7 +281,7 @@ fn progress_requested_ahead_of_the_changes_wakes_the_stream_when_they_arrive() {
 fn progress_is_never_behind_what_was_sent() {
     let mut hub = hub();
     hub.create(STREAM, &watch("a", "", 3), &at(9));
-    assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. })));
+    assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. }));
     let read = read(&mut hub);
     hub.progress(STREAM, Revision(9));
     // The engine was ahead of the changes.
@@ -354,7 +355,7 @@ fn a_progress_response_is_never_below_an_earlier_notification() {
     hub.create(STREAM, &Create { progress_notify: true, ..watch("a", "", 0) }, &at(9));
     drain(&mut hub);
     hub.create(STREAM, &watch("b", "", 4), &at(9));
-    assert!(matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. })));
+    assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. }));
     let read = read(&mut hub);
     hub.progress(STREAM, Revision(9));
     apply(&mut hub, 10, &["somebody else's"]);

@@ -107,7 +107,7 @@ async fn main() -> Result<(), Error> {
 }
 
 async fn keys(client: &mut Client, checks: &mut Checks) -> Result<(), Error> {
-    let first = client.put("rs/a", "1", None).await?.header().map(|header| header.revision()).unwrap_or_default();
+    let first = client.put("rs/a", "1", None).await?.header().map_or_default(|header| header.revision());
     let put = checks.show("put", client.put("rs/a", "2", Some(PutOptions::new().with_prev_key())).await?);
     checks.same("previous value", Some(&b"1"[..]), put.prev_key().map(KeyValue::value));
     client.put("rs/b", "b", None).await?;

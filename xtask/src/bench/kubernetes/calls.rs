@@ -105,7 +105,7 @@ impl Kind {
 
     fn path(self, namespace: Option<&str>) -> String {
         let group = if self == ConfigMap { "api/v1" } else { "apis/coordination.k8s.io/v1" };
-        let scope = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
+        let scope = namespace.map_or_default(|name| format!("namespaces/{name}/"));
         format!("/{group}/{scope}{}", self.resource())
     }
 }

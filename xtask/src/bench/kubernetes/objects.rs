@@ -49,7 +49,7 @@ pub(super) enum Failure {
 
 impl Kind {
     pub(super) fn path(self, namespace: Option<&str>) -> String {
-        let scope = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
+        let scope = namespace.map_or_default(|name| format!("namespaces/{name}/"));
         match self {
             Self::Node => "/api/v1/nodes".to_owned(),
             Self::Lease => "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases".to_owned(),
@@ -101,7 +101,7 @@ impl Object {
     }
 
     pub(super) fn key(&self) -> String {
-        let scope = self.pod_namespace().map(|name| name + "/").unwrap_or_default();
+        let scope = self.pod_namespace().map_or_default(|name| name + "/");
         format!("{}{scope}{}", self.kind.prefix(), self.name)
     }
 

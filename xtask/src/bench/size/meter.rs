@@ -106,7 +106,7 @@ pub(super) fn header() -> String {
 impl Costs {
     pub(super) fn row(&self, operation: &str, live_bytes: u64, result: &str) -> String {
         let megabytes = |bytes: u64| format_number(bytes as f64 / 1e6);
-        let service = |cell: fn(Service) -> String| self.service.map(cell).unwrap_or_default();
+        let service = |cell: fn(Service) -> String| self.service.map_or_default(cell);
         line([
             operation.to_owned(),
             format_number(self.duration.as_secs_f64()),

@@ -1,5 +1,7 @@
 //! Calls over real sockets, with the connection broken at each point.
 
+use std::assert_matches;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,18 +39,10 @@ struct Echo {
     ended: Notify,
 }
 
-struct NotifyOnDrop<'a>(&'a Notify);
-
-impl Drop for NotifyOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.notify_one();
-    }
-}
-
 impl Handler for Echo {
     async fn handle(&self, _: NodeId, call: Call) -> Reply {
         if call.body == HOLD {
-            let _ended = NotifyOnDrop(&self.ended);
+            let _ended = DropGuard::new(&self.ended, Notify::notify_one);
             self.held.notify_one();
             self.release.notified().await;
         }
@@ -258,7 +252,7 @@ async fn an_open_stream_sends_no_call_after_the_holder_announces_its_shutdown() 
     }
     let (caller, mut result) = oneshot::channel();
     queue.push((write("a"), caller)).unwrap();
-    assert!(matches!(stream.run().now_or_never(), Some(Ok(()))), "the stream waits for a reply");
+    assert_matches!(stream.run().now_or_never(), Some(Ok(())), "the stream waits for a reply");
     assert_eq!(result.try_recv(), Ok(Err(CallFailure::NotSent)));
 }
 
@@ -319,7 +313,7 @@ async fn the_calls_that_a_response_omits_are_lost() {
 #[tokio::test]
 async fn an_oversized_call_is_refused() {
     let result = Pair::connected(LONG).await.call(vec![0; CALL_BYTES_MAX + 1]).await;
-    assert!(matches!(result, Ok(Err(HolderError::Invalid(_)))));
+    assert_matches!(result, Ok(Err(HolderError::Invalid(_))));
 }
 
 #[tokio::test]
@@ -359,7 +353,7 @@ async fn no_call_is_executed_after_a_refusal() {
     assert_eq!(replies.len(), 2, "{replies:?}");
     assert!(replies.contains(&(Recipient::One(0), served("a"))), "{replies:?}");
     let refusal = replies.iter().find(|(recipient, _)| *recipient == Recipient::From(1)).unwrap();
-    assert!(matches!(refusal.1.result, Err(HolderError::Unavailable(_))), "{replies:?}");
+    assert_matches!(refusal.1.result, Err(HolderError::Unavailable(_)), "{replies:?}");
 }
 
 #[tokio::test]
@@ -389,7 +383,7 @@ async fn a_method_without_a_connection_is_not_applied_and_the_next_call_connects
 async fn a_method_on_a_dead_connection_is_unknown_and_is_not_sent_again() {
     let mut pair = Pair::new(SHORT, LONG);
     let _never_read = pair.dial().await;
-    assert!(matches!(pair.call_method().await, Err(Error::Unknown(_))));
+    assert_matches!(pair.call_method().await, Err(Error::Unknown(_)));
     assert!(pair.node.dials.is_empty());
 }
 

@@ -1,5 +1,7 @@
 //! Alarms: which commands are rejected while a member is out of space.
 
+use std::assert_matches;
+
 use base::limits::{RESERVED_BYTES, RESERVED_WRITE_BYTES_MAX};
 use base::{ClusterVersion, LeaseId, NodeId, Revision};
 use mvcc::{
@@ -37,7 +39,7 @@ fn while_any_member_is_out_of_space_only_commands_that_need_none_are_applied() {
     assert_eq!(store.apply(&deletes).revision, Revision(3));
     assert_eq!(store.apply(&Command::LeaseRevoke(LeaseRevoke { id: LeaseId(7) })).result, OutcomeResult::LeaseRevoke);
     let compacted = store.apply(&compact(3)).result;
-    assert!(matches!(compacted, OutcomeResult::Compact(_)), "{compacted:?}");
+    assert_matches!(compacted, OutcomeResult::Compact(_));
 }
 
 #[test]

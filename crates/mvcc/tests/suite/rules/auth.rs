@@ -1,5 +1,7 @@
 //! Users and roles: which changes are allowed, and how permissions are checked when a command is applied.
 
+use std::assert_matches;
+
 use base::{ClusterVersion, LeaseId};
 use mvcc::{
     AuthChange, ByUser, Command, Compare, CompareResult, CompareTarget, Engine as _, Identity, LeaseGrant, LeaseRevoke,
@@ -185,7 +187,7 @@ fn a_command_is_applied_only_if_its_user_may_do_all_of_it() {
     }
     assert!(store.get("secret").is_some());
     let request = by(&store, "root", delete("\0", "\0"));
-    assert!(matches!(store.apply(&request).result, OutcomeResult::DeleteRange(all) if all.deleted > 2));
+    assert_matches!(store.apply(&request).result, OutcomeResult::DeleteRange(all) if all.deleted > 2);
 }
 
 #[test]
@@ -222,7 +224,7 @@ fn a_permission_revoked_before_the_write_is_applied_rejects_it() {
     assert_eq!(store.reject(&write), Reject::OldAuthRevision);
     let again = by(&store, "u", put("w1", "late"));
     assert_eq!(store.reject(&again), Reject::PermissionDenied);
-    assert!(matches!(store.apply(&admin).result, OutcomeResult::Compact(_)), "as in etcd, root may be behind");
+    assert_matches!(store.apply(&admin).result, OutcomeResult::Compact(_), "as in etcd, root may be behind");
     // Not after another password, though: who signed in with the old one is somebody else now.
     let admin = by(&store, "root", compact(3));
     let password = AuthChange::UserPassword(text("root"), Secret(bytes("other")));
@@ -247,7 +249,7 @@ fn from_version_4_only_a_change_that_matters_stops_a_write() {
     assert_eq!(store.reject(&of_root), Reject::OldAuthRevision);
     store.apply(&Command::ClusterVersion(ClusterVersion::UNRELATED_AUTH_CHANGES));
     for write in [&of_root, &of_user] {
-        assert!(matches!(store.apply(write).result, OutcomeResult::Put(_)), "{write:?}");
+        assert_matches!(store.apply(write).result, OutcomeResult::Put(_), "{write:?}");
     }
     assert_eq!(store.reject(&withdrawn), Reject::PermissionDenied);
     assert_eq!(store.reject(&revoke_of_root), Reject::LeaseNotFound);
@@ -301,5 +303,5 @@ fn a_restart_finds_users_as_they_were() {
     let who = Identity { user: text("u"), revision: again.auth().revision() };
     let view = store.engine.view();
     let verdict = again.auth().check(Some(&who), &secret.needs(), &*view);
-    assert!(matches!(verdict, Err(mvcc::ReadError::Reject(Reject::PermissionDenied))), "{verdict:?}");
+    assert_matches!(verdict, Err(mvcc::ReadError::Reject(Reject::PermissionDenied)));
 }

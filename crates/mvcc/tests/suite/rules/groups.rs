@@ -1,6 +1,7 @@
 //! Groups above 0: revisions come from the oracle and have gaps, the compaction floor is chosen externally, and
 //! cluster-wide commands are rejected.
 
+use std::assert_matches;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -147,7 +148,7 @@ fn only_group_0_accepts_cluster_wide_commands() {
     let member = Command::Member(MemberChange { founders: vec![], step: MemberStep::Add(record) });
     first.apply(&Command::ClusterVersion(ClusterVersion::RESERVED_SPACE));
     assert_eq!(first.apply(&full).result, OutcomeResult::Alarm(true));
-    assert!(matches!(first.apply(&user).result, OutcomeResult::Auth));
+    assert_matches!(first.apply(&user).result, OutcomeResult::Auth);
     let identity = Identity { user: "root".into(), revision: 9 };
     let by_user = Command::ByUser(Box::new(ByUser { identity, command: clear.clone() }));
     let grant = Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 });

@@ -1,5 +1,7 @@
 //! Events, compaction as a watcher sees it, the hash, and recovery after a crash.
 
+use std::assert_matches;
+
 use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 use mvcc::{
@@ -240,7 +242,7 @@ fn an_undecodable_entry_is_a_fault() {
     for payload in [&b""[..], b"\x01", b"\x02\x01", b"\x01\x09", b"\x01\x04\x02\x00"] {
         let mut apply = machine.begin(engine.view()).unwrap();
         let result = apply.command(&Bytes::copy_from_slice(payload), true);
-        assert!(matches!(result, Err(Fault::Corrupt { .. })), "{payload:?}: {result:?}");
+        assert_matches!(result, Err(Fault::Corrupt { .. }), "{payload:?}: {result:?}");
     }
 }
 

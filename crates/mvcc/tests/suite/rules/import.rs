@@ -1,5 +1,6 @@
 //! The rules of a store that imports: what it rejects, its cursor, leases, users and snapshots.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use base::limits::IMPORT_BATCH_BYTES;
@@ -79,7 +80,7 @@ fn a_standby_rejects_other_writes_until_it_is_finished() {
         assert_eq!((outcome.revision, outcome.result), (Revision(9), OutcomeResult::Rejected(Reject::Importing)));
     }
     let compacted = store.apply(&Command::Compact(Compact { revision: Revision(9) }));
-    assert!(matches!(compacted.result, OutcomeResult::Compact(_)));
+    assert_matches!(compacted.result, OutcomeResult::Compact(_));
 
     check(&mut store, Import::Finish(Revision(8)), Err(Reject::ImportCursorMoved));
     check(&mut store, Import::Finish(Revision(9)), Ok(at(9, 0)));
@@ -288,6 +289,6 @@ fn a_recovered_partition_that_has_lost_the_end_of_the_import_is_opened() {
     partition.engine.write(apply.finish(bytes("12345678")).0).unwrap();
     assert_eq!((partition.machine.import(), partition.machine.state().keys), (None, 1));
     let leased = |lease| Command::Put(Put { lease: LeaseId(lease), ..put_leased("new", 0) });
-    assert!(matches!(partition.apply_at(51, leased(7)).result, OutcomeResult::Put(_)));
+    assert_matches!(partition.apply_at(51, leased(7)).result, OutcomeResult::Put(_));
     assert_eq!(partition.apply_at(52, leased(8)).result, OutcomeResult::Rejected(Reject::LeaseNotFound));
 }

@@ -1,5 +1,6 @@
 //! Leases with keys in several partitions: noted in group 0, copied to the partitions, and ended in all of them.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use base::limits::{DELETE_BYTES_MAX, LEASE_EXPIRE_KEYS_MAX};
@@ -81,7 +82,7 @@ impl Groups {
         let number = self.lease(id).unwrap().noted[0].1;
         self.partition.apply(&copy(instance(id, number)));
         let put = self.at_next(Command::Put(put_leased(&format!("key of {id}"), id)));
-        assert!(matches!(put.result, OutcomeResult::Put(_)), "{put:?}");
+        assert_matches!(put.result, OutcomeResult::Put(_), "{put:?}");
         number
     }
 }
@@ -132,7 +133,7 @@ fn a_key_attached_after_the_seal_stops_the_revocation() {
     groups.first.apply(&note(instance(7, 1)));
     groups.at_next(copy(instance(7, 3)));
     groups.at_next(seal(2));
-    assert!(matches!(attach(&mut groups), OutcomeResult::Put(_)), "a late seal does not affect a newer copy");
+    assert_matches!(attach(&mut groups), OutcomeResult::Put(_), "a late seal does not affect a newer copy");
     assert_eq!(groups.first.apply(&checked(2)).result, outdated);
 
     groups.at_next(seal(3));

@@ -1,6 +1,7 @@
 //! When the queued records of ordered transactions vote, and their size limits. `explore::txn_queue` checks the results
 //! of random ones against a single store.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use base::limits::DELETE_BYTES_MAX;
@@ -103,7 +104,7 @@ fn check_compares(exists: bool, writes: [(&Op, bool); 2]) -> usize {
         let expected = mvcc::read_txn(&*queue.0.view(), &txn, usize::MAX).unwrap().result;
         let evaluation = Evaluation::decode(record.vote.unwrap().evaluation).unwrap();
         let holds = choose_branches([&evaluation]) == choose_branches([]);
-        assert!(matches!(expected, mvcc::OutcomeResult::Txn(it) if it.succeeded == holds), "{txn:?} after {writes:?}");
+        assert_matches!(expected, mvcc::OutcomeResult::Txn(it) if it.succeeded == holds, "{txn:?} after {writes:?}");
     }
     early
 }

@@ -1,5 +1,6 @@
 //! A partition that is founded again from a replica which lacks the end of the log.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use base::{ClusterVersion, GroupId, LeaseId, Revision};
@@ -100,7 +101,7 @@ fn the_keys_stay_and_their_history_is_compacted() {
     assert_eq!((state.revision.0, state.compacted.0, cluster.keys().as_str()), (100, 100, "a"));
     assert_eq!(cluster.survivor.machine.cluster_version(), ClusterVersion::LATEST);
     let past = mvcc::range(&*cluster.survivor.view(), &at(99, span("a", "b")));
-    assert!(matches!(past, Err(ReadError::Reject(Reject::Compacted))));
+    assert_matches!(past, Err(ReadError::Reject(Reject::Compacted)));
     cluster.survivor.apply_at(101, put("b", "1"));
     assert_eq!(cluster.keys(), "ab");
 }

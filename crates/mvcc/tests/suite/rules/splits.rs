@@ -1,5 +1,6 @@
 //! Splits: what sources, targets and group 0 accept at each step, and what they leave behind.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -192,7 +193,7 @@ fn late_steps_of_an_attempt_have_no_effect() {
     let sealed = seal(&mut source, 2);
     assert!(source.machine.state().is_sealed());
     assert_eq!([apply_step(&mut source, SplitStep::Reopen { attempt: 1 }), begin(&mut source, 2)], [sealed; 2]);
-    assert!(matches!(begin(&mut source, 3), SplitState::Copying(begun) if begun.attempt == 3));
+    assert_matches!(begin(&mut source, 3), SplitState::Copying(begun) if begun.attempt == 3);
     apply_step(&mut source, SplitStep::Retire);
     let late = [SplitStep::Reopen { attempt: 9 }, SplitStep::Receive { floor: Revision(1) }];
     assert_eq!(late.map(|late| apply_step(&mut source, late)), [SplitState::Retired; 2]);
@@ -289,7 +290,7 @@ fn a_sealed_copy_of_a_lease_stays_sealed_in_the_targets() {
     let (mut target, attach) = (copy(&source).0.remove(1), Command::Put(put_leased("c", 7)));
     assert_eq!(target.apply_at(6, attach.clone()).result, OutcomeResult::Rejected(Reject::LeaseNotFound));
     target.apply(&Command::LeaseStep(LeaseStep::Copy(vec![instance(7, 4)])));
-    assert!(matches!(target.apply_at(7, attach).result, OutcomeResult::Put(_)));
+    assert_matches!(target.apply_at(7, attach).result, OutcomeResult::Put(_));
 }
 
 /// Group 0 with the leases 1 (noted for partitions 1 and 2), 2 (closing in 1) and 3 (noted for 2).
@@ -308,7 +309,7 @@ fn a_switch_notes_the_targets_for_the_leases_of_the_source() {
     let mut apply = first.machine.begin(first.engine.view()).unwrap();
     apply.execute(&switch(1, 1, 1, 0), false).unwrap();
     assert!(apply.has_switched() && apply.topology_changed());
-    assert!(matches!(apply.take_lease_changes()[..], [LeaseChange::Noted(_), LeaseChange::Closing(_)]));
+    assert_matches!(apply.take_lease_changes()[..], [LeaseChange::Noted(_), LeaseChange::Closing(_)]);
     first.engine.write(apply.finish(Bytes::from_static(&[0; 8])).0).unwrap();
     first.apply(&Command::LeaseStep(LeaseStep::Note(vec![(instance(3, 3), GroupId(1))])));
     let expected = [vec![(2, 5), (8, 8), (9, 8)], vec![(8, 8), (9, 8)], vec![(2, 7)]];

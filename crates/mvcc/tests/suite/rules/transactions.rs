@@ -1,5 +1,7 @@
 //! Transactions: compares, operations, nesting, duplicate keys, limits and atomicity.
 
+use std::assert_matches;
+
 use base::{LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{
@@ -361,7 +363,7 @@ fn an_oversized_response_is_omitted_and_the_writes_are_kept() {
         let outcome = apply.execute(command, true).unwrap().unwrap();
         // Earlier responses reduce the batch's remaining budget.
         let next = apply.execute(&Command::Txn(success(vec![Op::Range(get("z"))])), true).unwrap().unwrap();
-        assert!(matches!(next.result, OutcomeResult::Txn(_)), "an empty answer always fits");
+        assert_matches!(next.result, OutcomeResult::Txn(_), "an empty answer always fits");
         let (batch, _) = apply.finish(Bytes::copy_from_slice(&store.applied.to_be_bytes()));
         store.engine.write(batch).unwrap();
         outcome
@@ -371,7 +373,7 @@ fn an_oversized_response_is_omitted_and_the_writes_are_kept() {
     assert_eq!((outcome.revision, outcome.result), (Revision(5), OutcomeResult::ResponseTooLarge));
     assert_eq!(store.get("d").unwrap().mod_revision, Revision(5));
     let outcome = bounded(&mut store, &Command::Txn(reads), 1000);
-    assert!(matches!(outcome.result, OutcomeResult::Txn(_)), "{outcome:?}");
+    assert_matches!(outcome.result, OutcomeResult::Txn(_), "{outcome:?}");
 
     let replace = Command::Put(Put { prev_kv: true, ..put_of("a", "2") });
     assert_eq!(bounded(&mut store, &replace, 100).result, OutcomeResult::ResponseTooLarge);
@@ -393,6 +395,6 @@ fn a_read_only_transaction_stops_at_its_byte_limit_even_when_it_sorts() {
         let txn = success(vec![Op::Range(range)]);
         let response = |bytes| mvcc::read_txn(&*store.engine.view(), &txn, bytes).unwrap().result;
         assert_eq!(response(400), OutcomeResult::ResponseTooLarge, "limit {limit}");
-        assert!(matches!(response(20_000), OutcomeResult::Txn(_)), "limit {limit}");
+        assert_matches!(response(20_000), OutcomeResult::Txn(_), "limit {limit}");
     }
 }

@@ -327,7 +327,7 @@ impl Coordinators {
                         let course = TxnCourse { has_failed_early: failed_at.is_some(), ..client.course(now) };
                         let revisions = match &verdict {
                             Verdict::Decided(Outcome::Committed { revision, .. }) => client.revisions(*revision),
-                            _ => failed_at.map(|revision| client.revisions(revision)).unwrap_or_default(),
+                            _ => failed_at.map_or_default(|revision| client.revisions(revision)),
                         };
                         self.courses.insert(id, (running.coordinator.txn().clone(), course, revisions));
                         if self.courses.len() > COURSES_MAX {

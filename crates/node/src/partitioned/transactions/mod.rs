@@ -156,7 +156,7 @@ impl Transactions {
     /// prepares to the next leader.
     pub(super) fn remove_partition(&mut self, group: GroupId) -> Vec<Write> {
         self.active.remove(&group);
-        self.sites.remove(&group).map_or_else(Vec::new, |mut site| site.participant.take_writes(|_| true))
+        self.sites.remove(&group).map_or_default(|mut site| site.participant.take_writes(|_| true))
     }
 
     /// The site of a partition, unless that is absent.

@@ -129,6 +129,8 @@ impl Lookup for Records {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use base::{GroupId, NodeId};
     use txn::{Attempt, CommitProtocol, Progress, Vote};
 
@@ -188,9 +190,9 @@ mod tests {
         let (mut records, txn) = (Records::default(), numbered(1));
         let accept = step(Entry::Accept(txn.clone(), Attempt::FIRST, Outcome::Aborted, false));
         records.follow(second(0), &TxnStep { response: Some(Response::Accepted(Attempt::FIRST)), ..accept });
-        assert!(matches!(records.status(txn.id), Status::Absent));
+        assert_matches!(records.status(txn.id), Status::Absent);
         assert_eq!(expired(&mut records, 30, 1), [1]);
         commit(&mut records, 1);
-        assert!(matches!(records.status(txn.id), Status::Closed { has_voted: true }));
+        assert_matches!(records.status(txn.id), Status::Closed { has_voted: true });
     }
 }

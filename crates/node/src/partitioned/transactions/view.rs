@@ -45,7 +45,7 @@ impl Site {
 
     fn view(&self, group: GroupId, id: TxnId) -> TxnPartView {
         let at_leader = self.leads().then(|| {
-            let steps = self.steps.get(&id).map(|(_, steps)| *steps).unwrap_or_default();
+            let steps = self.steps.get(&id).map_or_default(|(_, steps)| *steps);
             let waits_for = self.participant.in_the_way_of(id).into_iter().collect();
             let mut view = TxnAtLeader { steps, waits_for, ..TxnAtLeader::default() };
             for waiting in self.participant.waiting_for(id) {

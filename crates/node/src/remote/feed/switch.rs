@@ -81,7 +81,7 @@ impl Feed {
         let needed: Vec<_> =
             self.subscriptions.sources().into_iter().flat_map(|of| of.groups(&self.partitions)).collect();
         for partition in needed {
-            let settle_at = followed.get(&partition).map(|followed| followed.cursor.settle_at).unwrap_or_default();
+            let settle_at = followed.get(&partition).map_or_default(|followed| followed.cursor.settle_at);
             self.followed.insert(partition, Followed::at(cursors[&partition], settle_at));
         }
     }

@@ -1,5 +1,6 @@
 //! Inspections of a cluster in memory, compared with the same inspections of one joined view.
 
+use std::assert_matches;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -195,7 +196,7 @@ fn an_inspection_needs_one_holder_of_every_partition() {
     cluster.down.borrow_mut().extend([1, 2].map(NodeId));
     errors.push(run(revision_before_last(&member, 1)).err());
     for error in errors {
-        assert!(matches!(error, Some(Error::Call(CallError::Holder(HolderError::Unavailable(_))))), "{error:?}");
+        assert_matches!(error, Some(Error::Call(CallError::Holder(HolderError::Unavailable(_)))));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Remote reads equal reads of one joined view, whatever the placement, the page size and the failures.
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -282,7 +283,7 @@ fn a_read_fails_if_no_holder_responds() {
     cluster.failure_percent.set(100);
     for member in 1..=MEMBERS {
         let result = read(&cluster.member(member), &everything(), STRONG);
-        assert!(matches!(result, Err(Error::Call(_))), "{result:?}");
+        assert_matches!(result, Err(Error::Call(_)));
     }
 }
 
@@ -434,7 +435,7 @@ fn a_stuck_transaction_delays_only_reads_of_its_keys() {
             }
             for request in [span("a/locked", ""), everything()] {
                 let result = read(&member, &request, level);
-                assert!(matches!(result, Err(Error::Call(_) | Error::Host(NO_LEADER))), "{level}: {result:?}");
+                assert_matches!(result, Err(Error::Call(_) | Error::Host(NO_LEADER)), "{level}: {result:?}");
             }
         }
     }

@@ -1,5 +1,7 @@
 //! A download has the rows that a member with all partitions would save, or it fails.
 
+use std::assert_matches;
+
 use base::limits::SNAPSHOT_CHUNK_BYTES;
 use base::threshold::Thresholds;
 use base::{GroupId, LeaseId, NodeId, Prng, Revision};
@@ -214,7 +216,7 @@ fn pages_that_do_not_match_their_request_fail_the_download() {
     let check = |tampering: fn(Bytes) -> Bytes| {
         let (cluster, _) = filled();
         cluster.tampering.set(tampering);
-        assert!(matches!(save(&cluster, &cluster.member(1), |_| {}), Err(Error::Mismatched(_))));
+        assert_matches!(save(&cluster, &cluster.member(1), |_| {}), Err(Error::Mismatched(_)));
     };
     check(|body| with_rows(body, Vec::clear));
     check(|body| with_rows(body, |rows| rows.reverse()));

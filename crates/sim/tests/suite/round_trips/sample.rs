@@ -1,5 +1,6 @@
 //! The requests of one client, at one node and in one range. Each workload checks its responses, and times some steps.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use base::time::micros;
@@ -202,7 +203,7 @@ impl<'a, 'b> Sample<'a, 'b> {
         let start = self.testbed.now();
         let stream = self.testbed.watch(self.node, Create { key, range_end: range_end.into(), ..Create::default() });
         let created = self.testbed.receive(stream).await;
-        assert!(matches!(created.response.kind, ResponseKind::Created), "{created:?}");
+        assert_matches!(created.response.kind, ResponseKind::Created, "{created:?}");
         self.testbed.sleep(pause).await;
         let sent_at = self.testbed.now();
         self.put(LeaseId(0)).await;
@@ -256,7 +257,7 @@ impl<'a, 'b> Sample<'a, 'b> {
         self.put(id).await;
         for _ in 0..4 {
             let reply = self.call(ClientRequest::KeepAlive(id)).await;
-            assert!(matches!(reply, ClientReply::Lease(Some(_))), "a renewal ends with {reply:?}");
+            assert_matches!(reply, ClientReply::Lease(Some(_)), "a renewal ends with {reply:?}");
             self.testbed.sleep(ttl / 3).await;
         }
         assert_eq!(self.get().await, 1);

@@ -1,6 +1,8 @@
 //! Injects every kind of corruption at every offset of a small log. Recovery must return the whole state, fail, or, if
 //! only the last flush is corrupt, return the state before it.
 
+use std::assert_matches;
+
 use base::Defect;
 use base::{Fault, GroupId, Index};
 use kernel::Record;
@@ -177,7 +179,7 @@ fn read_stale_copy() -> Result<Loaded, Fault> {
 
 #[test]
 fn a_stale_record_in_the_place_of_a_newer_one_is_refused() {
-    assert!(matches!(read_stale_copy(), Err(Fault::Corrupt { remedy: Some(_), .. })));
+    assert_matches!(read_stale_copy(), Err(Fault::Corrupt { remedy: Some(_), .. }));
 }
 
 #[test]
@@ -199,7 +201,7 @@ fn read_rotten_record() -> Result<Loaded, Fault> {
 
 #[test]
 fn a_rotten_record_is_refused_when_it_is_read() {
-    assert!(matches!(read_rotten_record(), Err(Fault::Corrupt { remedy: Some(_), .. })));
+    assert_matches!(read_rotten_record(), Err(Fault::Corrupt { remedy: Some(_), .. }));
 }
 
 #[test]

@@ -93,7 +93,7 @@ impl Branches {
     pub(super) fn encode(requests: &[Option<Replayed>]) -> Bytes {
         let mut out = Vec::new();
         put_list(&mut out, requests, |out, request| {
-            put_bytes(out, &request.as_ref().map(|request| request.chosen.encode()).unwrap_or_default());
+            put_bytes(out, &request.as_ref().map_or_default(|request| request.chosen.encode()));
         });
         out.into()
     }
