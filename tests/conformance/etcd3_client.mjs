@@ -1,5 +1,5 @@
 // Drives a running cluster with the npm client etcd3 (1.1, on grpc-js): builders, options, balancing over endpoints.
-// usage: node etcd3_client.mjs ENDPOINTS (host:port, comma separated); NODE_MODULES names the folder with the client.
+// usage: node etcd3_client.mjs ENDPOINTS (127.0.0.1:port, comma separated); NODE_MODULES has the client.
 // What it is answered goes into the file named by ANSWERS, which `cargo xtask conformance` compares with that of etcd.
 import { appendFileSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
@@ -22,8 +22,9 @@ if (ETCDCTL_USER) {
   const [username, password] = ETCDCTL_USER.split(":");
   secured.auth = { username, password };
 }
-const scheme = ETCDCTL_CACERT ? "https" : "http";
-const endpoints = process.argv[2].split(",").map((endpoint) => `${scheme}://${endpoint}`);
+// grpc-js sends the host as the TLS server name, for which Node.js refuses an IP address.
+const origin = ETCDCTL_CACERT ? "https://localhost" : "http://127.0.0.1";
+const endpoints = process.argv[2].split(",").map((endpoint) => `${origin}:${endpoint.split(":").at(-1)}`);
 let checks = 0;
 const lineMax = 1000;
 let paused = false;
