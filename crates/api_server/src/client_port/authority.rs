@@ -11,7 +11,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -50,9 +50,22 @@ impl<R: AsyncRead + Unpin> AsyncRead for AnyAuthority<R> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut this.inner).poll_read(context, buffer))?;
-        this.frames.pass(&mut buffer.filled_mut()[before..]);
-        Poll::Ready(Ok(()))
+        // hyper-util takes a connection for invalid HTTP/1 if it reads only a part of the preface, so that part is held
+        // back. The buffer for the first request is always larger than the preface.
+        loop {
+            buffer.put_slice(this.frames.partial_preface());
+            let start = buffer.filled().len();
+            let polled = Pin::new(&mut this.inner).poll_read(context, buffer);
+            if buffer.filled().len() == start {
+                buffer.set_filled(before);
+                return polled;
+            }
+            this.frames.pass(&mut buffer.filled_mut()[start..]);
+            if this.frames.partial_preface().is_empty() {
+                return polled;
+            }
+            buffer.set_filled(before);
+        }
     }
 }
 
@@ -95,6 +108,11 @@ enum FramePart {
 }
 
 impl Frames {
+    /// The bytes so far, while they are the beginning of the preface.
+    fn partial_preface(&self) -> &'static [u8] {
+        if matches!(self.at, FramePart::Preface) { &PREFACE[..self.received] } else { &[] }
+    }
+
     fn pass(&mut self, mut bytes: &mut [u8]) {
         while let Some(&first) = bytes.first() {
             let passed = match self.at {
@@ -273,7 +291,6 @@ fn letter(is_coded: bool, at: usize, length: usize) -> u8 {
 
 #[cfg(test)]
 mod tests {
-
     use base::Prng;
     use bytes::Bytes;
     use http::{Request, Response};
@@ -347,6 +364,13 @@ mod tests {
                 let served = served(&sent, 2, chunk_bytes).await;
                 assert_eq!(served, [("/".to_owned(), 0), ("/".to_owned(), 0)], "{name:x?} by {chunk_bytes}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_of_http_1_may_begin_like_the_preface() {
+        for chunk_bytes in [1, 1000] {
+            assert_eq!(served(b"PUT /path HTTP/1.1\r\n\r\n", 1, chunk_bytes).await, [("/path".to_owned(), 0)]);
         }
     }
 
