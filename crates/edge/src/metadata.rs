@@ -1,8 +1,8 @@
 //! The metadata that edges read and add.
 
-use api_server::client_port::call_options;
 use http::{Extensions, HeaderMap, HeaderName};
 use member::access::caller::{CertificateName, PROXY_HEADER, TOKEN_HEADERS};
+use member::shared::leadership::needs_leader;
 
 use crate::standing::Caller;
 
@@ -23,7 +23,7 @@ pub(crate) fn caller(headers: &HeaderMap, extensions: &Extensions) -> Caller {
         has_certificate: extensions.get::<CertificateName>().is_some(),
         has_token: TOKEN_HEADERS.iter().any(|name| headers.contains_key(*name)),
         is_proxied: headers.contains_key(&PROXIED),
-        needs_leader: call_options::needs_leader(headers),
+        needs_leader: needs_leader(headers),
         is_follower: headers.contains_key(&FOLLOWER),
     }
 }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::{Body, Frame, SizeHint};
 use member::errors;
+use member::shared::leadership::needs_leader;
 use member::shared::node_status::NodeStatus;
 use member::state::MemberState;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -24,8 +25,6 @@ use crate::client_port::streaming;
 
 // These are looked up in every request, which is faster with a `HeaderName` than with a string.
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// The metadata key with which etcd's clients require a leader.
-static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 /// etcd's Go client sends its major and minor version here.
 pub static API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 /// The maximum number of digits in a timeout, according to the gRPC protocol.
@@ -117,11 +116,6 @@ impl CallOptions {
     }
 }
 
-/// Whether the client prefers an error to a response from a server without a leader.
-pub fn needs_leader(headers: &HeaderMap) -> bool {
-    headers.get(&NEEDS_LEADER).is_some_and(|value| value == "true")
-}
-
 async fn if_any(event: Option<impl Future<Output = ()>>) {
     match event {
         Some(event) => event.await,
@@ -187,6 +181,8 @@ impl<E: Future<Output = Status>> Body for ConditionalBody<E> {
 mod tests {
     use http_body_util::BodyExt as _;
     use tonic::Code;
+
+    use member::shared::leadership::NEEDS_LEADER;
 
     use super::*;
 

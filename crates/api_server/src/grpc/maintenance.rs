@@ -12,6 +12,7 @@ use base::{GroupId, NodeId, ReplicaId, Revision};
 use member::config::API_VERSION;
 use member::errors::{self, Error};
 use member::request::{Authorizer, Context, Inspection, NodeClient, OnLearner, RequestPath, WithoutLeader, Writer};
+use member::shared::leadership::needs_leader;
 use member::shared::node_status::{NodeStatus, votes};
 use member::state::MemberState;
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, OutcomeResult};
@@ -19,7 +20,6 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use super::snapshot::{STORAGE_VERSION, Snapshots};
-use crate::client_port::call_options::needs_leader;
 
 /// How long `MoveLeader` waits for its target to get a vote. etcdctl's own timeout is five seconds.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(4);

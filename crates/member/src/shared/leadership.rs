@@ -7,11 +7,19 @@
 
 use std::time::Duration;
 
+use http::{HeaderMap, HeaderName};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+/// The metadata key with which etcd's clients require a leader.
+pub static NEEDS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 /// A stream is closed after this many election timeouts without a leader, as in etcd.
 const ELECTION_TIMEOUTS_MAX: u32 = 3;
+
+/// Whether the client prefers an error to a response from a server without a leader.
+pub fn needs_leader(headers: &HeaderMap) -> bool {
+    headers.get(&NEEDS_LEADER).is_some_and(|value| value == "true")
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Leader {
