@@ -47,7 +47,7 @@ const READ_BY_LIBRARIES: &[Variable] = &[
     ["TMPDIR", "`check`, `demo`, `job`, `migrate`, `queue`", "The directory for temporary files; `/tmp` by default"],
     ["SSL_CERT_FILE", "all that use TLS", "A file that replaces the system's CA certificates, if no flag names one"],
     ["SSL_CERT_DIR", "all that use TLS", "The same for a directory of certificates"],
-    ["NO_COLOR", "all", "Disables colours in the help and in usage errors"],
+    ["NO_COLOR", "all", "Disables colours in the help"],
 ];
 
 const SET: &[Variable] = &[
@@ -142,6 +142,10 @@ fn read_by_clap(command: &Command) -> Vec<String> {
 }
 
 fn is_variable(literal: &Literal) -> bool {
+    // `read_by_clap` lists these.
+    if literal.follows(&[",env="]) {
+        return false;
+    }
     let has_prefix = ETCD_PREFIXES.iter().chain(&["SINEW_"]).any(|prefix| literal.text.starts_with(prefix));
     (has_prefix && !literal.text.ends_with('_')) || literal.follows(&["var(", "var_os(", "lookup(", ".env("])
 }
