@@ -10,15 +10,8 @@ use crate::support::client::{prefix_request, revision};
 use crate::support::cluster::Cluster;
 use crate::support::commands::{done, refused};
 use crate::support::environment::has_partitions;
+use crate::support::members::wait_until_leaderless;
 use crate::support::scenario::{eventually, run};
-
-pub(super) async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
-    eventually("the last member knows no leader", || async {
-        let status = cluster.client(at).status().await.map_err(|status| status.to_string())?;
-        if status.leader == 0 { Ok(()) } else { Err(format!("{:x} leads", status.leader)) }
-    })
-    .await;
-}
 
 #[test]
 fn a_snapshot_spares_the_leader_and_needs_no_member_in_particular() {

@@ -8,12 +8,12 @@ use fake_server::Reply;
 use prost::Message as _;
 use rustix::process::Signal;
 
-use super::saving::wait_until_leaderless;
 use crate::support::cli::Cli;
 use crate::support::client::put;
 use crate::support::cluster::Cluster;
 use crate::support::commands::{done, done_at};
 use crate::support::history_id::{history_id, replace_data};
+use crate::support::members::wait_until_leaderless;
 use crate::support::scenario::{eventually, run};
 
 const SAVED: &str = "saved a snapshot";

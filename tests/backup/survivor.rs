@@ -3,10 +3,10 @@
 use api::etcdserverpb::{RangeRequest, SnapshotRequest};
 use tonic::Code;
 
-use super::saving::wait_until_leaderless;
 use crate::support::client::{Client, prefix_request, put, with_metadata};
 use crate::support::cluster::Cluster;
 use crate::support::commands::{apply, done};
+use crate::support::members::wait_until_leaderless;
 use crate::support::scenario::{eventually, run};
 
 /// More than a member applies between two records of its commit index.

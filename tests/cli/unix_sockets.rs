@@ -118,11 +118,11 @@ mod slow {
             let subject = Subject { common_name: "server".to_owned(), hosts: vec!["localhost".to_owned()], days: 1 };
             let issued = certificates.authority.issue(&subject).expect("a certificate");
             write(&certificates.pair("server"), &issued.certificate, &issued.key).expect("files");
-            let server_tls = [certificates.flags(""), certificates.flags("peer-")].concat().join(" ");
+            let [client_tls, peer_tls] = ["", "peer-"].map(|prefix| certificates.flags(prefix).join(" "));
             let start = |name, client: &str, peer: &str, more: &str| {
                 let timing = "--heartbeat-interval=50 --election-timeout=500 --unsafe-no-fsync";
                 let urls = format!("--listen-client-urls={client} --listen-peer-urls={peer}");
-                directory.start(name, &format!("{urls} {server_tls} {timing} {more}"))
+                directory.start(name, &format!("{urls} {peer_tls} {timing} {more}"))
             };
             let _one = start("one", "unix://one", "unixs://localhost:1", "--partitions=4");
             directory.until("--endpoints=unix://one put k first", "OK").await;
@@ -138,7 +138,8 @@ mod slow {
             directory.until("--endpoints=unix://two get k", "first").await;
 
             let three = "unixs://$DIR/localhost:3,unixs://other.example:3";
-            let _three = start("three", three, "unixs://$DIR/localhost:2", "--join=unixs://localhost:1");
+            let joining = format!("--join=unixs://localhost:1 {client_tls}");
+            let _three = start("three", three, "unixs://$DIR/localhost:2", &joining);
             let [ca, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(|name| certificates.file(name));
             let tls = format!("--cacert={} --cert={} --key={}", ca.display(), certificate.display(), key.display());
             directory.until(&format!("--endpoints=unixs://localhost:3 {tls} get k"), "first").await;

@@ -143,7 +143,8 @@ mod slow {
     #[ignore = "slow"]
     fn leader_zones_are_refused_until_all_members_support_them() {
         run(async {
-            let (cluster, _) = start_without_last(ClusterVersion::LATEST, 3, &["--partitions=1", "--zone=a"]).await;
+            let flags = ["--partitions=2", "--replication-factor=3", "--zone=a"];
+            let (cluster, _) = start_without_last(ClusterVersion::LATEST, 3, &flags).await;
             let set = ["node", "set", "--leader-zones=a", "--command-timeout=60s"];
             assert_refused(&cluster, &set, 1, "needs cluster version 6").await;
         });

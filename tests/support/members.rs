@@ -66,3 +66,12 @@ pub(crate) fn renew(cluster: &mut Cluster, at: usize, response: &MemberAddRespon
     set_flag(&mut node.flags, "--initial-cluster", &names);
     set_flag(&mut node.flags, "--initial-cluster-state", "existing");
 }
+
+/// Waits until a member reports that it has no leader.
+pub(crate) async fn wait_until_leaderless(cluster: &Cluster, at: usize) {
+    eventually("the member knows no leader", || async {
+        let status = cluster.client(at).status().await.map_err(|status| status.to_string())?;
+        if status.leader == 0 { Ok(()) } else { Err(format!("{:x} leads", status.leader)) }
+    })
+    .await;
+}

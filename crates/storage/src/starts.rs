@@ -238,7 +238,6 @@ fn decode(contents: &[u8]) -> Option<Contents> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::disk::MemDisk;
 

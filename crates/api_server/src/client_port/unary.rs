@@ -265,7 +265,6 @@ impl Body for UnaryBody {
 
 #[cfg(test)]
 mod tests {
-
     use api::etcdserverpb::PutRequest;
     use http_body_util::StreamBody;
     use tonic::Code;

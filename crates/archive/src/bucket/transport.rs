@@ -139,7 +139,6 @@ fn http_error(error: reqwest::Error) -> HttpError {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

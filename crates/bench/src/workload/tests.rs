@@ -149,7 +149,8 @@ fn expected_revision(generator: &mut Generator) -> (Operation, i64) {
     assert_eq!(condition.target(), compare::CompareTarget::Mod);
     assert_eq!(condition.result(), compare::CompareResult::Equal);
     assert_eq!(inner_put(txn.success[0].clone()).key, condition.key);
-    assert_matches!(&txn.failure[0].request, Some(request_op::Request::RequestRange(read)) if read.key == condition.key);
+    let on_failure = &txn.failure[0].request;
+    assert_matches!(on_failure, Some(request_op::Request::RequestRange(read)) if read.key == condition.key);
     match condition.target_union {
         Some(compare::TargetUnion::ModRevision(revision)) => (operation, revision),
         ref other => panic!("{other:?}"),

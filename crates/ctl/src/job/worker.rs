@@ -476,7 +476,6 @@ async fn execute_line(
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[tokio::test]

@@ -207,7 +207,6 @@ fn welcome(members: &Members, arguments: &DemoArgs) -> String {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

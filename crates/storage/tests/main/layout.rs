@@ -114,9 +114,9 @@ fn a_mismatched_identity_or_format_is_refused_with_both_values() {
     assert!(text.contains("replica r5") && text.contains("replica r6"), "{text}");
     let file = root.path().join("IDENTITY");
     let text = std::fs::read_to_string(&file).expect("read");
-    std::fs::write(&file, text.replace("sinew-data 1", "sinew-data 7")).expect("write");
+    std::fs::write(&file, text.replace("sinew-data 1", "sinew-data 8")).expect("write");
     let text = refusal(root.path(), &mine);
-    assert!(text.contains("format 7") && text.contains("reads up to 6"), "{text}");
+    assert!(text.contains("format 8") && text.contains("reads up to 7"), "{text}");
 }
 
 #[test]
