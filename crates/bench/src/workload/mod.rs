@@ -4,8 +4,6 @@
 //! keys and value stamps are written into a copy ([`crate::template`]). Compare-and-swap carries a revision of variable
 //! length, so it is encoded each time.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
-
 use api::etcdserverpb::{
     Compare, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op,
 };
@@ -137,7 +135,7 @@ impl Generator {
             workload: None,
             picker: Picker::new(KeyPattern::Sequential, count, shape.skew),
             prng: Prng::new(shape.seed),
-            leases: Prng::new(RandomState::new().build_hasher().finish()),
+            leases: Prng::new(getrandom::u64().expect("the operating system provides random numbers")),
             sequence: 0,
             templates: Templates::new(&shape),
             revisions: vec![0; remembered],
