@@ -4,7 +4,6 @@ use std::net::TcpStream;
 
 use api::authpb::permission::Type;
 use api::sinew::v1::QueueSettings;
-use base::ClusterVersion;
 use serde_json::Value;
 
 use crate::support::auth::{Admin, sign_in, sign_in_with};
@@ -16,7 +15,7 @@ use crate::support::metrics::Metrics;
 use crate::support::ports::free_port;
 use crate::support::queues::Queue;
 use crate::support::scenario::{eventually, run};
-use crate::support::versions::wait_for_format;
+use crate::support::versions::wait_for_last_format;
 
 fn scrape(port: u16, token: Option<&str>) -> Metrics {
     let stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
@@ -47,7 +46,7 @@ fn with_authentication_the_client_port_shows_names_only_to_root() {
         ];
         let cluster = Cluster::start_with(1, &flags).await;
         let client = cluster.client(0);
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        wait_for_last_format(&cluster).await;
         for name in ["private-a", "private-b"] {
             Queue::open(&client, name, QueueSettings::default()).await.add("1", "", 0).await.expect("a task");
         }
