@@ -70,7 +70,8 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> Vec<u32> {
     let endpoints = format!("--endpoints={}", cluster.nodes[cluster.running()[0]].endpoint());
     // A survivor that leads steps down only after an election timeout. Until then, no recovery is considered.
     let is_noticed = |listed: &ListNodesResponse| {
-        listed.nodes.iter().filter(|node| !node.reachable).count() == dead.len()
+        // A learner that has never started has no name.
+        listed.nodes.iter().filter(|node| !node.reachable && !node.name.is_empty()).count() == dead.len()
             && listed.partitions.iter().all(|it| it.health() != Health::Unavailable || it.leader == 0)
     };
     let listed = cluster.wait_placement("the loss is noticed", is_noticed).await;
