@@ -115,6 +115,9 @@ impl ClusterVersion {
     pub const LARGE_DELETES: Self = Self(6);
     /// A leader whose state machine is stuck requests the applied indexes of the other voters.
     pub const STUCK_LEADERS: Self = Self(6);
+    /// The lowest version at which a cluster serves clients. A leader raises an older cluster to it before it does
+    /// anything else, and no member of an older release is accepted as a peer.
+    pub const BASELINE: Self = Self(6);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

@@ -340,6 +340,10 @@ defects! {
     OldUsersRead = "V4",
     /// The cluster version is raised although some members have not announced support for it.
     SilentMembersAgree = "U1",
+    /// A majority raises the cluster version although the cluster has served clients.
+    UsedClusterRaised = "U2",
+    /// A leader serves before it has applied the raise to the baseline version.
+    ServesBelowBaseline = "U3",
     /// A new revision oracle issues revisions before its epoch start is applied.
     ClockBeforeEpochStart = "T1",
     /// The revision oracle responds without confirming its leadership with a quorum.

@@ -7,7 +7,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Fault, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Synced};
+use base::{ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Synced};
 use bytes::Bytes;
 use kernel::{Entry, Message, ReadId, Ready, Record, Refusal};
 use placement::Topology;
@@ -126,7 +126,7 @@ impl Node {
             batch: Batch::default(),
             turn,
         };
-        cluster_version::update_supported(&mut node.turn);
+        node.turn.groups.raise_supported(node.turn.config.data_format);
         node.maybe_become_partitioned();
         Ok(node)
     }
@@ -193,7 +193,7 @@ impl Node {
                 }
             }
             Event::ReservationLoaded { .. } => {}
-            Event::ClusterVersionReached { group, version } => cluster_version::on_reached(turn, group, version),
+            Event::ClusterVersionReached { group, version } => self.on_version_reached(group, version),
             Event::Loaded { group, to, entries } => {
                 if let Some(group) = turn.groups.touch(group) {
                     group.replica.loaded(now, to, entries);
@@ -238,6 +238,15 @@ impl Node {
             partitioned.follow_table(&mut self.turn);
         }
         self.elastic.on_topology(&mut self.turn, self.partitioned.as_deref_mut());
+    }
+
+    fn on_version_reached(&mut self, id: GroupId, version: ClusterVersion) {
+        let leading = |turn: &Turn| turn.groups.get(id).and_then(Group::leading);
+        let before = leading(&self.turn);
+        cluster_version::on_reached(&mut self.turn, id, version);
+        if leading(&self.turn) != before {
+            self.on_status_changed(id);
+        }
     }
 
     fn on_request(&mut self, ticket: Ticket, request: Request) {
@@ -518,7 +527,6 @@ impl Node {
         turn.load = Load::measure(&turn.groups, |group| turn.is_absent(group));
         turn.groups.sleep_if_idle(turn.config.version_max);
         effects.append(&mut turn.effects);
-        self.versions.drop_unsupported(turn, &mut effects);
         effects
     }
 

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{EventBudget, EventCache, EventQuery, View};
 use node::remote::HolderError;
@@ -201,10 +201,6 @@ impl Replicas for LocalMember {
     fn checks_permissions(&self) -> bool {
         self.state.access.state.is_enabled()
     }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.state.member_list.cluster_version()
-    }
 }
 
 impl Host for ServerHost<'_> {
@@ -214,9 +210,5 @@ impl Host for ServerHost<'_> {
 
     fn checks_permissions(&self) -> bool {
         self.member.checks_permissions()
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.member.cluster_version()
     }
 }

@@ -8,7 +8,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use base::{Ack, ClusterVersion, GroupId, Index, Revision};
+use base::{Ack, GroupId, Index, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult, Reject};
@@ -112,10 +112,6 @@ impl WriteContext<Error> for ServerWrite<'_> {
 
     fn is_auth_enabled(&self) -> bool {
         self.writer.state.access.state.is_enabled()
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.writer.state.member_list.cluster_version()
     }
 
     async fn check(&self, needs: &[Need]) -> Result<Option<Identity>, Error> {

@@ -46,7 +46,7 @@ impl Planning {
     pub(super) fn advance(&mut self, turn: &mut Turn) -> Option<Vec<Replica>> {
         let (meta, topology) = (turn.groups.get(GroupId::META)?, &*turn.config.topology);
         assert!(topology.is_managed, "the planner runs under the unmanaged topology {}", topology.version);
-        if meta.version < topology.since() || meta.applied < self.proposed {
+        if !meta.is_ready() || meta.applied < self.proposed {
             return None;
         }
         let membership = settled_membership(meta)?;

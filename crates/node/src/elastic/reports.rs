@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId};
+use base::{Ballot, GroupId, Index, Instant, NodeId, ReplicaId};
 use placement::{LeaderReport, Measures, ReplicaReport, Report};
 
 use crate::group::Group;
@@ -74,20 +74,13 @@ impl Reporter {
             used_bytes: self.usage.used_bytes,
             free_bytes: self.usage.free_bytes,
             replicas: turn.groups.iter().filter(is_partition).map(replica).collect(),
-            measures: (turn.groups.supported() >= ClusterVersion::KEY_RANGES).then(|| self.measures(turn)),
+            measures: Some(self.measures(turn)),
         }
     }
 
     fn measures(&self, turn: &Turn) -> Measures {
         let copy_bytes_per_second = turn.budget.copy_bytes_per_second();
-        let mut measures = Measures { copy_bytes_per_second, ..self.usage.measures.clone() };
-        if turn.groups.supported() < ClusterVersion::SEVERAL_BOUNDS {
-            measures.halvings.clear();
-        }
-        if turn.groups.supported() < ClusterVersion::DISK_SIZES {
-            measures.disk_bytes.clear();
-        }
-        measures
+        Measures { copy_bytes_per_second, ..self.usage.measures.clone() }
     }
 }
 

@@ -9,10 +9,12 @@
 //! - `lag`: whether this replica stays behind its leader, or its state machine is stuck.
 //! - `log_retention`, `log_sizes`, `snapshot_flow_control`: catching up followers that lag.
 //! - `auth_changes`: the users and roles that group 0 has changed recently.
+//! - `founding`: whether group 0 has executed anything yet.
 
 mod auth_changes;
 mod backpressure;
 mod batching;
+mod founding;
 mod lag;
 mod leader_hints;
 mod leader_order;
@@ -38,6 +40,7 @@ use crate::protocol::{
 use auth_changes::AuthChanges;
 pub(crate) use backpressure::Load;
 pub(crate) use batching::Pace;
+pub(crate) use founding::Founding;
 use lag::{Lag, Stall};
 pub(crate) use leader_hints::LeaderHints;
 pub(crate) use leader_order::LeaderOrder;
@@ -95,7 +98,8 @@ pub(crate) struct Group {
     /// A copy of [`Groups::supported`]. It may be above `version`, because each group raises its own.
     supported: ClusterVersion,
     /// The last entry proposed here to raise the version.
-    pub(crate) version_proposed_at: Option<Index>,
+    version_proposed_at: Option<(Index, Ballot)>,
+    pub(crate) founding: Founding,
     log_sizes: LogSizes,
     /// The index after which each replica that may lag needs the log, as of the last compaction.
     needed_after: BTreeMap<ReplicaId, Index>,
@@ -130,6 +134,7 @@ impl Group {
     fn new(id: GroupId, replica: Replica, applied: Index, log_sizes: LogSizes) -> Self {
         Self {
             id,
+            founding: Founding::new(id, replica.mark_of_state()),
             replica,
             proposals: Proposals::default(),
             queue: Vec::new(),
@@ -143,7 +148,7 @@ impl Group {
             transfers: Vec::new(),
             requests: 0,
             version: ClusterVersion::FIRST,
-            supported: ClusterVersion::FIRST,
+            supported: ClusterVersion::BASELINE,
             version_proposed_at: None,
             log_sizes,
             needed_after: BTreeMap::new(),
@@ -189,24 +194,37 @@ impl Group {
         self.write_pace.due().into_iter().chain(self.read_pace.due()).fold(self.replica.next_deadline(), Instant::min)
     }
 
-    /// Appends a command, unless a member may be unable to apply it. That refusal is temporary, as for a new leader,
-    /// because the proposer may have applied a higher cluster version before this node.
+    /// Appends a command, unless this leader is not ready or a member may be unable to apply it. That refusal is
+    /// temporary, as for a new leader, because the proposer may have applied a higher cluster version before this node.
     fn append(&mut self, now: Instant, payload: Bytes) -> Result<(Index, Ballot), Refusal> {
         let supported = self.supported.max(self.version);
-        if supported < ClusterVersion::LATEST && mvcc::since(&payload) > supported {
+        if !self.is_ready() || supported < ClusterVersion::LATEST && mvcc::since(&payload) > supported {
             return Err(Refusal::NotReady);
         }
-        if self.id == GroupId::META && supported >= ClusterVersion::DEFERRED_GRANTS && mvcc::is_bookkeeping(&payload) {
+        if self.id == GroupId::META && mvcc::is_bookkeeping(&payload) {
             return self.replica.propose_deferred(now, payload);
         }
         self.replica.propose(now, payload)
     }
 
-    /// Proposes a cluster version that all members have announced. It is the only command above the current version.
+    /// Whether the group has the version at which it may serve. Appending the raise is not enough: in Multi-Paxos an
+    /// entry can be lost while a later one survives. An unused cluster first decides whether it skips the baseline.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.version >= ClusterVersion::BASELINE && !self.founding.is_unused() || planted(Defect::ServesBelowBaseline)
+    }
+
+    /// Whether this replica leads, and has applied all entries of its predecessors and its own last raise.
+    pub(crate) fn may_propose_version(&self) -> bool {
+        let is_pending = |(index, ballot): (Index, Ballot)| ballot == self.replica.ballot() && index > self.applied;
+        self.replica.role() == Role::Leader && !self.version_proposed_at.is_some_and(is_pending)
+    }
+
+    /// Proposes a cluster version. It is the only command above the current version.
     pub(crate) fn propose_version(&mut self, now: Instant, version: ClusterVersion) {
-        let position = self.replica.propose(now, mvcc::Command::ClusterVersion(version).encode());
-        self.version_proposed_at = position.ok().map(|(index, _)| index);
-        self.proposed = self.version_proposed_at.unwrap_or(self.proposed);
+        self.version_proposed_at = self.replica.propose(now, mvcc::Command::ClusterVersion(version).encode()).ok();
+        if let Some((index, _)) = self.version_proposed_at {
+            self.proposed = index;
+        }
     }
 
     /// Proposes a command of the node itself. Returns its index, or `None` if it was refused.
@@ -250,8 +268,11 @@ impl Group {
         None
     }
 
-    /// Starts a leadership confirmation under the id `next`, and advances `next`. `None` if the kernel refuses.
+    /// Starts a leadership confirmation under the id `next`, and advances `next`. `None` if it is refused.
     pub(crate) fn confirm_leadership(&mut self, now: Instant, next: &mut ReadId) -> Option<ReadId> {
+        if self.leads() && !self.is_ready() {
+            return None;
+        }
         let id = *next;
         self.replica.read(now, id).ok()?;
         next.0 += 1;
@@ -314,7 +335,7 @@ impl Group {
     /// Whether a turn may have work to do here. `version_max` is the cluster version that this node supports.
     fn is_busy(&self, version_max: ClusterVersion) -> bool {
         let is_electing = !matches!(self.replica.role(), Role::Leader | Role::Follower);
-        let may_raise_version = self.version < version_max && self.leading().is_some();
+        let may_raise_version = self.version < version_max && self.leads();
         is_electing
             || may_raise_version
             || self.replica.is_writing()
@@ -342,13 +363,15 @@ impl Group {
         self.handed.0 - self.applied.0 > entries_max || self.backlog_bytes > limits::APPLY_BACKLOG_BYTES_MAX
     }
 
-    /// Whether something waits for more to be applied: a request, a membership change, or capacity in the backlog.
+    /// Whether something waits for more to be applied: a request, a change of the members or of the version, or
+    /// capacity in the backlog.
     pub(crate) fn waits_for_apply(&self) -> bool {
         let changes = || self.replica.role() == Role::LeaderElect || self.replica.membership().is_joint();
         self.applied < self.handed
             && (self.backlog_bytes > URGENT_BACKLOG_BYTES
                 || !self.reads.is_empty()
                 || !self.transfers.is_empty()
+                || !self.is_ready()
                 || changes())
     }
 
@@ -374,6 +397,7 @@ impl Group {
             self.log_sizes.applied(entry.index, entry.payload.len());
             if self.id == GroupId::META {
                 self.auth_changes.record(entry);
+                self.founding.on_committed(entry.kind);
             }
             let settled = self.proposals.settle(entry.index, entry.origin);
             for loser in settled.losers {
@@ -408,6 +432,7 @@ impl Group {
         assert!(index > self.handed, "snapshot at {index} is not past handed {}", self.handed);
         self.applied = index;
         self.handed = index;
+        self.founding.end();
         for ticket in self.proposals.drain_through(index) {
             effects.push(Effect::Reply(ticket, Response::Unknown(Uncertainty::LeaderFailed)));
         }
@@ -420,9 +445,17 @@ impl Group {
         matches!(self.replica.role(), Role::Leader | Role::LeaderElect)
     }
 
-    /// The ballot this replica leads in, once its epoch start is applied.
+    /// The role of the replica, except that a leader stays elected until the group [is ready](Self::is_ready).
+    pub(crate) fn role(&self) -> Role {
+        match self.replica.role() {
+            Role::Leader if !self.is_ready() => Role::LeaderElect,
+            role => role,
+        }
+    }
+
+    /// The ballot this replica leads in, once its epoch start is applied and the group is ready.
     pub(crate) fn leading(&self) -> Option<Ballot> {
-        (self.replica.role() == Role::Leader).then(|| self.replica.ballot())
+        (self.role() == Role::Leader).then(|| self.replica.ballot())
     }
 
     /// The node that leads, unless it is `me`.

@@ -36,8 +36,14 @@ pub(crate) struct Groups {
 impl Groups {
     /// Starts the replicas. All groups begin dirty and awake.
     pub(crate) fn start(starts: Vec<GroupStart>, log_retained_bytes: u64, now: Instant) -> Result<Self, Fault> {
-        let (dirty, awake, supported) = Default::default();
-        let mut groups = Self { all: Vec::new(), ids: Vec::new(), dirty, awake, asleep_until: now, supported };
+        let mut groups = Self {
+            all: Vec::new(),
+            ids: Vec::new(),
+            dirty: Positions::default(),
+            awake: Positions::default(),
+            asleep_until: now,
+            supported: ClusterVersion::BASELINE,
+        };
         groups.add(starts, log_retained_bytes, now)?;
         Ok(groups)
     }
@@ -70,7 +76,9 @@ impl Groups {
     pub(crate) fn raise_supported(&mut self, version: ClusterVersion) {
         if version > self.supported {
             self.supported = version;
-            self.all.iter_mut().for_each(|group| group.supported = version);
+            for group in &mut self.all {
+                group.supported = version;
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId};
+use base::{Ballot, GroupId, Index, Instant, NodeId};
 use placement::Intent;
 
 use super::core_set::{Cores, Merit};
@@ -125,7 +125,7 @@ impl Balance {
 
     /// Reports this node's broken links, if that is due.
     fn report_links(&mut self, turn: &mut Turn) {
-        let meta = turn.groups.get(GroupId::META).filter(|_| self.cores.is_due(turn.now) && counts_all_members(turn));
+        let meta = turn.groups.get(GroupId::META).filter(|_| self.cores.is_due(turn.now) && counts_all_members());
         let Some(meta) = meta else { return };
         let voters = turn.leader_order.of(GroupId::META, meta.replica.membership()).into_iter().collect();
         let members: Vec<_> = counted(turn).map(|node| (node, is_reached(turn, node))).collect();
@@ -155,7 +155,7 @@ impl Balance {
         self.own = Report { reach, since, last: now };
         let reach_max = counted(turn).count() as u64;
         // Other rules take group 0 from a node that must not lead.
-        let balances_group_0 = reach > 0 && counts_all_members(turn) && !planted(Defect::OracleIgnoresReach);
+        let balances_group_0 = reach > 0 && counts_all_members() && !planted(Defect::OracleIgnoresReach);
         let tenures = std::mem::take(&mut self.tenures);
         for id in &movable_groups(turn, balances_group_0) {
             let Some(group) = turn.groups.get_mut(*id) else { continue };
@@ -249,8 +249,7 @@ impl Tenure {
 
 /// Whether leaders move by their reach. In release 0.4 they do so only under a placement table.
 pub(super) fn is_enabled(turn: &Turn) -> bool {
-    turn.config.spreads_leaders()
-        || counts_all_members(turn) && turn.config.leader_policy() != Some(LeaderPolicy::Manual)
+    turn.config.spreads_leaders() || counts_all_members() && turn.config.leader_policy() != Some(LeaderPolicy::Manual)
 }
 
 /// The part of a group's order in which its leader looks for a successor.
@@ -290,9 +289,9 @@ fn movable_groups(turn: &Turn, includes_group_0: bool) -> Vec<GroupId> {
     meta.into_iter().chain(partitions).filter(is_movable).map(|group| group.id).collect()
 }
 
-/// Release 0.4 counts only voters, and all nodes must use the same measure.
-fn counts_all_members(turn: &Turn) -> bool {
-    turn.groups.supported() >= ClusterVersion::REACH_OF_ALL && !planted(Defect::ReachOfVotersOnly)
+/// Whether the reach counts learners too.
+fn counts_all_members() -> bool {
+    !planted(Defect::ReachOfVotersOnly)
 }
 
 fn responds(turn: &Turn, node: NodeId) -> bool {
@@ -302,14 +301,14 @@ fn responds(turn: &Turn, node: NodeId) -> bool {
 /// In a large cluster, a learner is not pinged in every round.
 fn is_reached(turn: &Turn, node: NodeId) -> bool {
     responds(turn, node)
-        || counts_all_members(turn)
+        || counts_all_members()
             && turn.peers.last_response(node).is_some()
             && !turn.peers.is_unresponsive(turn.now, node, turn.peers.silence_max)
 }
 
 /// The members that count towards the reach.
 fn counted(turn: &Turn) -> impl Iterator<Item = NodeId> {
-    let (meta, counts_all) = (turn.groups.get(GroupId::META), counts_all_members(turn));
+    let (meta, counts_all) = (turn.groups.get(GroupId::META), counts_all_members());
     meta.map(|meta| meta.replica.membership()).into_iter().flat_map(move |members| {
         let nodes = members.nodes.iter().filter(move |(replica, _)| counts_all || members.voters.contains(replica));
         nodes.map(|(_, node)| *node)

@@ -16,5 +16,5 @@ mod pings;
 mod stalls;
 
 pub(crate) use balance::Balance;
-pub(crate) use pings::{Pings, has_pings};
+pub(crate) use pings::Pings;
 pub(crate) use stalls::Stalls;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::time::micros;
-use base::{ClusterVersion, GroupId, Instant, NodeId, ReplicaId};
+use base::{GroupId, Instant, NodeId, ReplicaId};
 
 use super::balance::{self, Balance};
 use crate::group::Group;
@@ -122,11 +122,6 @@ impl Pings {
     }
 }
 
-/// Whether all members support pings. Releases without them do not support a placement table either.
-pub(crate) fn has_pings(turn: &Turn) -> bool {
-    turn.placement.is_some() || turn.groups.get(GroupId::META).is_some_and(|meta| meta.version >= ClusterVersion::PINGS)
-}
-
 /// Under a placement table, every node reports how many members it reaches, and any member may
 /// coordinate a transaction here without sharing a partition with this node.
 fn monitors_all(turn: &Turn, balance: &Balance) -> bool {
@@ -144,7 +139,7 @@ fn monitored(
     coordinators: impl Iterator<Item = NodeId>,
 ) -> BTreeMap<NodeId, Duration> {
     let (mut peers, timeout) = (BTreeMap::new(), turn.peers.silence_max);
-    let Some(meta) = turn.groups.get(GroupId::META).filter(|_| has_pings(turn)) else {
+    let Some(meta) = turn.groups.get(GroupId::META) else {
         return peers;
     };
     if meta.leads() {

@@ -11,7 +11,7 @@ mod rounds;
 mod timers;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, GroupId, Instant, LeaseId};
+use base::{GroupId, Instant, LeaseId};
 use kernel::Refusal;
 
 use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response};
@@ -71,16 +71,6 @@ impl LeaseRequestKind {
             Self::EnsureCopy { partition, newer_than } => Some((partition, newer_than)),
             Self::SubmitCopy { partition } => Some((partition, 0)),
             Self::KeepAlive | Self::TimeToLive | Self::WaitUntilEnded | Self::WaitUntilDeleted => None,
-        }
-    }
-
-    /// The request that stands for this one when it is forwarded in a cluster that supports `version`.
-    pub(crate) fn for_version(self, version: ClusterVersion) -> Self {
-        match self {
-            _ if version >= ClusterVersion::OVERLAPPING_LEASE_STEPS => self,
-            Self::SubmitCopy { partition } => Self::EnsureCopy { partition, newer_than: 0 },
-            Self::WaitUntilDeleted => Self::WaitUntilEnded,
-            Self::KeepAlive | Self::TimeToLive | Self::EnsureCopy { .. } | Self::WaitUntilEnded => self,
         }
     }
 }

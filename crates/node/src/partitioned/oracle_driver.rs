@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, Revision};
+use base::{Ballot, GroupId, Index, Instant, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::cross_partition::Part;
@@ -111,6 +111,7 @@ impl OracleDriver {
             gate: ReadGate::default(),
             settled: VecDeque::new(),
         };
+        driver.oracle.enable_grants();
         groups.iter().for_each(|group| driver.on_started(group));
         driver
     }
@@ -410,7 +411,7 @@ impl OracleDriver {
     /// Tells the oracle and the transactions which groups this node leads, and resends what may be lost.
     pub(super) fn follow_leaderships(&mut self, turn: &Turn, transactions: &mut Transactions, returned: &mut Returned) {
         for group in turn.groups.awake() {
-            let (ballot, is_active) = (group.replica.ballot(), group.replica.role() == Role::Leader);
+            let (ballot, is_active) = (group.replica.ballot(), group.role() == Role::Leader);
             let leads = group.replica.is_leader().then_some(Leadership { ballot, is_active });
             let stranded = self.oracle.lead(group.id, leads);
             for write in stranded.into_iter().chain(transactions.lead(group.id, role_in_transactions(leads))) {
@@ -422,9 +423,6 @@ impl OracleDriver {
         }
         if let Some(meta) = turn.groups.get(GroupId::META) {
             self.auth.follow(meta);
-            if meta.version >= ClusterVersion::GRANTS {
-                self.oracle.enable_grants();
-            }
             self.oracle.follow_log(meta.replica.last_index(), meta.applied);
             self.oracle.follow_voters(meta.replica.membership());
         }
@@ -500,8 +498,7 @@ impl OracleDriver {
                 let response = match response {
                     Response::ReadReadyAt(revision) if barrier.wants_grants => {
                         let mut grants = Box::new(self.oracle.known_grants().clone());
-                        let meta = turn.groups.get(GroupId::META);
-                        grants.may_forward = meta.is_some_and(|meta| meta.version >= ClusterVersion::GRANTS_IN_CALLS);
+                        grants.may_forward = true;
                         Response::Granted(revision, grants)
                     }
                     response => response,
@@ -609,8 +606,7 @@ impl OracleDriver {
     /// Proposes an entry in group 0 that lets the oracle issue more revisions, if it needs one.
     pub(super) fn extend_range(&mut self, turn: &mut Turn) {
         let Some(meta) = turn.groups.get_mut(GroupId::META) else { return };
-        let may_reserve = meta.version >= ClusterVersion::RESERVED_REVISIONS;
-        let Some(extension) = self.oracle.wants_extension(may_reserve) else { return };
+        let Some(extension) = self.oracle.wants_extension(true) else { return };
         let command = match extension {
             Extension::Window => no_op(),
             Extension::Reserve(until) => Command::ReserveRevisions(until),
@@ -655,11 +651,7 @@ fn best_confirmer(turn: &Turn) -> Confirmer {
     let leader = turn.groups.leader(GroupId::META);
     let needs_others = !membership.has_quorum_on(|node| node == turn.config.id || Some(node) == leader);
     let reaches_quorum = membership.has_quorum_on(|node| node == turn.config.id || turn.peers.is_connected(node));
-    if meta.version >= ClusterVersion::REQUESTER_CONFIRMS && needs_others && reaches_quorum {
-        Confirmer::Requester
-    } else {
-        Confirmer::Leader
-    }
+    if needs_others && reaches_quorum { Confirmer::Requester } else { Confirmer::Leader }
 }
 
 /// Whether a round is to start now. `is_wanted`: it would carry something, and the oracle is reachable.

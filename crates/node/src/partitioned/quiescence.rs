@@ -1,8 +1,7 @@
 //! Idle partitions send no heartbeats and run no timers. Their nodes monitor each other instead, once per pair.
 //!
 //! A leader's node keeps up the contact with its followers' nodes: by the heartbeats of group 0 if it leads that group,
-//! and otherwise by pings. Below the cluster version that has pings, a partition therefore quiesces only under the
-//! leader of group 0. The steps of one replica are in `kernel::quiescence`.
+//! and otherwise by pings. The steps of one replica are in `kernel::quiescence`.
 //!
 //! Invariant: when a peer falls silent, returns or reconnects, the replicas that rely on it wake, with the timers that
 //! heartbeats would have left. A follower that wakes without its leader notifies the leader, which would otherwise stay
@@ -15,7 +14,6 @@ use base::{Ballot, GroupId, Instant, NodeId};
 
 use super::colocation::Colocation;
 use crate::group::Group;
-use crate::leaders::has_pings;
 use crate::peer_liveness::Peers;
 use crate::protocol::{Effect, Idle, PeerMessage};
 use crate::turn::Turn;
@@ -36,13 +34,12 @@ impl Quiescence {
     /// Ticks the groups that are due, and offers quiescence to the followers of idle partitions.
     pub(crate) fn tick_groups(&mut self, turn: &mut Turn, colocation: &Colocation) {
         self.check_contact(turn, colocation);
-        let may_offer = self.keeps_contact(turn, turn.config.id);
         let mut offers: BTreeMap<NodeId, Vec<Idle>> = BTreeMap::new();
         turn.groups.tick(turn.now, |Group { id, replica, .. }| {
             if *id != GroupId::META && replica.leader().is_none() {
                 // A learner, or a leader that stepped down for its disk, requests no votes that would wake the others.
                 self.unreported.insert(*id);
-            } else if *id != GroupId::META && may_offer {
+            } else if *id != GroupId::META {
                 let idle = Idle { group: *id, round: replica.ballot().round, commit: replica.commit_index() };
                 for node in replica.take_idle_followers().into_iter().filter_map(|follower| replica.node_of(follower)) {
                     offers.entry(node).or_default().push(idle);
@@ -52,15 +49,6 @@ impl Quiescence {
             }
         });
         turn.effects.extend(offers.into_iter().map(|(node, idle)| Effect::Send(node, PeerMessage::Quiesce(idle))));
-    }
-
-    /// Whether the node `leader` keeps up the contact with its followers while its partitions are quiesced.
-    fn keeps_contact(&self, turn: &Turn, leader: NodeId) -> bool {
-        has_pings(turn) || self.meta_leader() == Some(leader)
-    }
-
-    fn meta_leader(&self) -> Option<NodeId> {
-        self.meta_ballot.map(|ballot| ballot.node)
     }
 
     /// Handles the peers that have fallen silent or returned, and a new ballot in group 0.
@@ -73,13 +61,8 @@ impl Quiescence {
                 self.on_contact_changed(turn, colocation, peer);
             }
         }
-        if std::mem::replace(&mut self.meta_ballot, ballot) != ballot {
-            if !has_pings(turn) {
-                self.wake_partitions(turn, |_| true);
-            }
-            if ballot.is_some() {
-                colocation.elect_partition_leaders(turn, &self.alive, |_| true);
-            }
+        if std::mem::replace(&mut self.meta_ballot, ballot) != ballot && ballot.is_some() {
+            colocation.elect_partition_leaders(turn, &self.alive, |_| true);
         }
     }
 
@@ -151,7 +134,6 @@ impl Quiescence {
         for group in std::mem::take(&mut self.unreported).into_iter().filter_map(|id| turn.groups.get(id)) {
             let receivers: Vec<NodeId> = match group.replica.leader() {
                 _ if group.replica.is_leader() || group.replica.is_quiesced() => continue,
-                _ if !has_pings(turn) => self.meta_leader().into_iter().collect(),
                 Some(leader) => vec![leader],
                 None => group.replica.membership().nodes.values().copied().collect(),
             };
@@ -167,7 +149,7 @@ impl Quiescence {
     /// Accepts or refuses the offers of a leader.
     pub(crate) fn on_quiesce(&mut self, turn: &mut Turn, colocation: &Colocation, from: NodeId, offers: Vec<Idle>) {
         self.check_contact(turn, colocation);
-        let is_monitored = self.alive.contains(&from) && self.keeps_contact(turn, from);
+        let is_monitored = self.alive.contains(&from);
         let (accepted, refused): (Vec<_>, Vec<_>) = offers.into_iter().partition(|idle| {
             let group = turn.groups.get_mut(idle.group).filter(|_| is_monitored && idle.group != GroupId::META);
             group.is_some_and(|group| group.replica.quiesce(turn.now, Ballot::new(idle.round, from), idle.commit))
@@ -188,8 +170,7 @@ impl Quiescence {
     ) {
         self.check_contact(turn, colocation);
         let me = turn.config.id;
-        let may_quiesce = self.keeps_contact(turn, me);
-        for idle in accepted.iter().filter(|idle| idle.group != GroupId::META && may_quiesce) {
+        for idle in accepted.iter().filter(|idle| idle.group != GroupId::META) {
             let Some(group) = turn.groups.get_mut(idle.group) else { continue };
             group.replica.follower_quiesced(turn.now, from, Ballot::new(idle.round, me), idle.commit);
             group.replica.maybe_quiesce_leader(|node| !self.alive.contains(&node));

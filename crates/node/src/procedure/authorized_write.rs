@@ -3,12 +3,12 @@
 //! Invariant: a write is proposed again only after a rejection, which proves that it was not applied. It is proposed in
 //! the layout for which it was authorized, because with one partition only the state machine checks the keys of leases.
 //!
-//! A write that names a lease is checked against every key that was attached before the request arrived. From
-//! [`ClusterVersion::SEALED_LEASES`] on, a revocation deletes only keys that were checked; see [`mvcc::lease()`].
+//! A write that names a lease is checked against every key that was attached before the request arrived. A
+//! revocation deletes only keys that were checked; see [`mvcc::lease()`].
 
 use std::time::Duration;
 
-use base::{ClusterVersion, Index};
+use base::Index;
 use bytes::Bytes;
 use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right};
 
@@ -41,9 +41,6 @@ pub trait WriteContext<E> {
 
     /// Whether authentication is enabled.
     fn is_auth_enabled(&self) -> bool;
-
-    /// The cluster version that group 0 has reached.
-    fn cluster_version(&self) -> ClusterVersion;
 
     /// Identifies the client, and checks that it has the permissions in `needs`. Returns `None` if authentication is
     /// disabled.
@@ -119,8 +116,7 @@ async fn attempt<H: Host>(
         let result = OutcomeResult::Rejected(Reject::Fenced);
         return Attempt::Ended(Ok(Outcome { revision: host.known_revision(), result }));
     }
-    let names_user = is_retry && context.cluster_version() >= ClusterVersion::UNRELATED_AUTH_CHANGES;
-    let auth_before = names_user.then(|| host.auth());
+    let auth_before = is_retry.then(|| host.auth());
     let (identity, replacement) = if !context.is_auth_enabled() {
         (None, None)
     } else if context.is_from_member() {
@@ -164,7 +160,7 @@ async fn authorize_client<H: Host>(
     // If the role is revoked meanwhile, the write is rejected for the auth revision of this identity.
     let is_restricted = identity.as_ref().is_some_and(|who| !may_access_all_keys(&host.auth(), who, Right::Write));
     match command {
-        Command::LeaseRevoke(revoke) if is_restricted && context.cluster_version() >= ClusterVersion::SEALED_LEASES => {
+        Command::LeaseRevoke(revoke) if is_restricted => {
             let lease = stored_lease(host, revoke.id)?;
             if let Some(lease) = lease.as_ref().filter(|lease| !lease.is_closing) {
                 seal(host, lease).await?;

@@ -42,8 +42,8 @@ pub trait Host: Member {
     /// Checks the quota for a transaction with these [`Command::space_bytes`], as a holder of these partitions.
     fn admit_bytes(&self, partitions: &[GroupId], space_bytes: u64) -> Result<(), Self::Error>;
 
-    /// Whether the leaders of remote partitions are to check the space for a transaction. They can from
-    /// [`base::ClusterVersion::ORDERED_TRANSACTIONS`] on, but decline all of them during a `NOSPACE` alarm.
+    /// Whether the leaders of remote partitions are to check the space for a transaction. They decline all of them
+    /// during a `NOSPACE` alarm.
     fn leaders_check_space(&self) -> bool;
 
     /// Checks that this member may send a client's write to holders, each of which checks its own quota.

@@ -1,7 +1,7 @@
 //! Messages between nodes, and their encoding (`docs/formats/peer.md`).
 //!
 //! Decoding accepts any input and never panics. A message that does not decode closes its connection, so a new kind of
-//! message needs a new [`ClusterVersion`]: older members would disconnect. [`PeerMessage::since`] states it.
+//! message needs a new [`ClusterVersion`]: older members would disconnect.
 
 use base::codec::put_bytes;
 use base::{Ballot, ClusterVersion, Code, DecodeError, GroupId, Index, LeaseId, NodeId, Reader, ReplicaId, codec, put};

@@ -154,7 +154,7 @@ impl LeaseRequests {
         }
         self.leases.lead(turn.now, meta.leading());
         let mut about_copies = Vec::new();
-        match meta.replica.role() {
+        match meta.role() {
             Role::Leader => {
                 if partitioned.is_some() {
                     about_copies = self.leases.take_immediate();
@@ -221,8 +221,7 @@ impl LeaseRequests {
                 (ReplyTo::Local(_), Some(node)) => {
                     let id =
                         self.forwards.add(Forwarded { group, node, deadline: request.deadline, bytes: 0, request });
-                    let kind = request.kind.for_version(turn.groups.supported());
-                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease: request.lease, kind });
+                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease: request.lease, kind: request.kind });
                 }
                 (ReplyTo::Local(_), None) => self.leases.park(request),
             }

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use base::{ClusterVersion, GroupId, NodeId, limits};
 use kernel::Refusal;
 
-use crate::cluster_version::forwarded_since;
 use crate::forward::{Forwarded, Forwards};
 use crate::group::{LocalWrite, Queued};
 use crate::partitioned::{Partitioned, Write};
 use crate::protocol::{ForwardResult, PeerMessage, ReplyTo, Response, Uncertainty};
+use crate::revision_oracle::split_authorized;
 use crate::turn::Turn;
 
 /// Routes writes, and tracks those of local clients that were forwarded to a leader.
@@ -59,7 +59,8 @@ impl Writes {
         let Queued { reply, payload, deadline } = write;
         // An older leader would close the connection, and the outcome would be unknown.
         let supported = turn.groups.supported();
-        let is_supported = supported >= ClusterVersion::LATEST || forwarded_since(&payload) <= supported;
+        let is_supported =
+            supported >= ClusterVersion::LATEST || mvcc::since(&split_authorized(&payload).1) <= supported;
         let group = turn.groups.get_mut(id);
         let leader = group.as_ref().and_then(|group| group.remote_leader(turn.config.id));
         let (ReplyTo::Local(ticket), Some(group)) = (reply, group) else {

@@ -47,7 +47,7 @@ impl Setup {
         Self {
             protocol,
             partitions,
-            version: ClusterVersion::FIRST,
+            version: ClusterVersion::LATEST,
             log_retained_bytes: u64::MAX,
             leader_priority: 0,
             leaders: LeaderPolicy::Manual,

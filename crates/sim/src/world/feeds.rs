@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::{ClusterVersion, GroupId, NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use mvcc::{Change, EventCache, Span, View};
 use node::remote::feed::{
     self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
@@ -50,10 +50,6 @@ impl feed::Host for SimHost {
     /// Simulated runs have no users.
     fn checks_permissions(&self) -> bool {
         false
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.reads.cluster_version.get()
     }
 }
 
@@ -98,10 +94,6 @@ impl Replicas for LocalReplicas<'_> {
 
     fn checks_permissions(&self) -> bool {
         false
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.process.groups[GroupId::META].state.cluster_version()
     }
 }
 

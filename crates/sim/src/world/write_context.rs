@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Index};
+use base::{GroupId, Index};
 use bytes::Bytes;
 use mvcc::{Command, Identity, Need, Outcome, Replication};
 use node::member::{Failure, Member as _};
@@ -73,10 +73,6 @@ impl WriteContext<Error> for SimWrite<'_> {
 
     fn is_auth_enabled(&self) -> bool {
         self.sender != Sender::Unrestricted && self.host.auth().is_enabled()
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.host.reads.cluster_version.get()
     }
 
     async fn check(&self, needs: &[Need]) -> Result<Option<Identity>, Error> {

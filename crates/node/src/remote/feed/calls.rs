@@ -8,7 +8,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, NodeId, Revision};
+use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use mvcc::{EventBudget, EventPage, EventQuery, Reject};
@@ -35,9 +35,6 @@ pub trait Host: Member {
 
     /// Whether authentication is enabled.
     fn checks_permissions(&self) -> bool;
-
-    /// The version that the local replica of group 0 has reached.
-    fn cluster_version(&self) -> ClusterVersion;
 }
 
 /// The bytes of values that one revision of a page may delete.
@@ -98,7 +95,7 @@ pub async fn page(host: &impl Host, hub: usize, read: &PageRead) -> Result<Page,
         window = host.feed(|feed| feed.read_ahead.next_window(watch, read.budget));
     }
     let limit = match read.reserved_bytes {
-        _ if !read.query.prev_kv || host.cluster_version() < ClusterVersion::LARGE_DELETES => DeletedLimit::None,
+        _ if !read.query.prev_kv => DeletedLimit::None,
         Some(bytes) => DeletedLimit::Reserved(bytes),
         None => DeletedLimit::PerPartition(read.deleted_bytes_max() / partitions.len().max(1)),
     };

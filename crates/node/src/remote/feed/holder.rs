@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{ClusterVersion, Fault, GroupId, NodeId, Revision};
+use base::{Fault, GroupId, NodeId, Revision};
 use mvcc::{EventBudget, EventCache, ReadError, State, View};
 
 use crate::remote::HolderError;
@@ -35,9 +35,6 @@ pub trait Replicas {
 
     /// Whether the local replica of group 0 has authentication enabled.
     fn checks_permissions(&self) -> bool;
-
-    /// The version that the local replica of group 0 has reached.
-    fn cluster_version(&self) -> ClusterVersion;
 }
 
 /// The last compaction that a replica has applied.

@@ -1,6 +1,6 @@
 //! A holder sends the values of a large delete only to a watch that has reserved exactly their memory.
 
-use base::{ClusterVersion, Prng, Revision};
+use base::{Prng, Revision};
 use futures_util::FutureExt as _;
 use mvcc::{EventBudget, EventCache};
 use watch_hub::PageRead;
@@ -81,16 +81,4 @@ fn a_delete_above_the_response_limit_of_its_holder_is_reported_as_compacted() {
     let revision = delete_values(&cluster, [1000; 4]);
     let read = read_with_values(&cluster, revision, 1000);
     assert_eq!(fetch(&cluster, &read), Err(read.too_large()));
-}
-
-#[test]
-fn nothing_is_withheld_below_cluster_version_6() {
-    let cluster = Cluster::new();
-    let revision = delete_values(&cluster, [1000; 4]);
-    let read = read_with_values(&cluster, revision, 10);
-    assert_eq!(fetch(&cluster, &read).unwrap().withheld_bytes, Some(4000));
-    for member in cluster.members.values() {
-        member.version.set(ClusterVersion(5));
-    }
-    assert_eq!(fetch(&cluster, &read).unwrap().changes[0].events.len(), 4);
 }

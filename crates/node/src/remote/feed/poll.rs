@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, GroupId, NodeId, Revision, limits};
+use base::{GroupId, NodeId, Revision, limits};
 use bytes::Bytes;
 use mvcc::read::history::events_where;
 use mvcc::{AddedRules, EventBudget, EventQuery, Joined, ReadError, Reject, Span, State};
@@ -187,11 +187,10 @@ impl Poll {
         let parts = match self.kind {
             Kind::Fetch { from, number, .. } => {
                 replicas.holder(|holder| holder.latest.retain(|member, latest| (*member, *latest) != (from, number)));
-                let reports_drained = replicas.cluster_version() >= ClusterVersion::DRAINED_PARTITIONS;
                 let part = |partition: Partition| {
                     let is_unsettled = is_timed_out && partition.part.through < partition.settle_at;
                     let is_stalled = is_unsettled || partition.is_sealed || leaderless.contains(&partition.group);
-                    Part { is_stalled, is_drained: reports_drained && partition.is_drained(), ..partition.part }
+                    Part { is_stalled, is_drained: partition.is_drained(), ..partition.part }
                 };
                 self.partitions.into_iter().map(part).collect()
             }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Index, NodeId, Revision};
+use base::{GroupId, Index, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compact, DeleteRange, Engine as _, EventBudget, EventCache, GroupEngine, Machine, MemEngine, Put,
@@ -120,7 +120,6 @@ pub(super) struct Member {
     pub(super) leaderless: RefCell<BTreeSet<GroupId>>,
     pub(super) newest_rule: Cell<u32>,
     pub(super) has_users: Cell<bool>,
-    pub(super) version: Cell<ClusterVersion>,
 }
 
 pub(super) struct Cluster {
@@ -164,7 +163,6 @@ impl Cluster {
                     leaderless,
                     newest_rule,
                     has_users,
-                    version: Cell::new(ClusterVersion::LATEST),
                 },
             )
         };
@@ -429,10 +427,6 @@ impl Replicas for Member {
     fn checks_permissions(&self) -> bool {
         self.has_users.get()
     }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.version.get()
-    }
 }
 
 /// Calls end at once, so one that would wait times out. A pause never ends.
@@ -460,9 +454,5 @@ impl Host for test_cluster::Member<'_, Cluster> {
 
     fn checks_permissions(&self) -> bool {
         self.cluster.has_users.get()
-    }
-
-    fn cluster_version(&self) -> ClusterVersion {
-        self.cluster.members[&HOLDERS[0]].version.get()
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::planted::plant;
-use base::{ClusterVersion, Defect, GroupId, NodeId, Revision};
+use base::{Defect, GroupId, NodeId, Revision};
 use futures_util::FutureExt as _;
 use mvcc::Span;
 use watch_hub::{Source, Step};
@@ -85,9 +85,8 @@ fn settle_idle(cluster: &Cluster) -> Vec<GroupId> {
 }
 
 /// A cluster whose feed has fetched both partitions up to the current revision.
-fn settled(version: ClusterVersion) -> Cluster {
+fn settled() -> Cluster {
     let cluster = Cluster::new();
-    cluster.members[&FIRST].version.set(version);
     cluster.feed.borrow_mut().subscribe(Source::All, Span::all());
     cluster.read_grants();
     exchange(&cluster);
@@ -96,7 +95,7 @@ fn settled(version: ClusterVersion) -> Cluster {
 
 #[test]
 fn only_a_partition_with_a_new_grant_needs_a_call_to_settle() {
-    let cluster = settled(ClusterVersion::LATEST);
+    let cluster = settled();
     for (key, idle) in [("a", 1), ("a", 1), ("c", 0)] {
         let revision = cluster.write(&[key]);
         assert_eq!(settle_idle(&cluster), [PARTITIONS[idle]]);
@@ -113,7 +112,7 @@ fn only_a_partition_with_a_new_grant_needs_a_call_to_settle() {
 
 #[test]
 fn a_holder_settles_at_the_revision_of_the_fetch_and_not_at_a_later_one() {
-    let cluster = settled(ClusterVersion::LATEST);
+    let cluster = settled();
     let revision = cluster.write(&["a"]);
     settle_idle(&cluster);
     cluster.write(&[]);
@@ -122,16 +121,9 @@ fn a_holder_settles_at_the_revision_of_the_fetch_and_not_at_a_later_one() {
 }
 
 #[test]
-fn below_cluster_version_4_no_partition_is_reported_as_drained() {
-    let cluster = settled(ClusterVersion::THIRD);
-    cluster.write(&[]);
-    assert_eq!(settle_idle(&cluster), []);
-}
-
-#[test]
 fn a_commit_above_the_last_grant_is_not_passed() {
     for (defect, idle) in [(None, &PARTITIONS[1..]), (Some(Defect::FeedDrainedEarly), &PARTITIONS[..])] {
-        let cluster = settled(ClusterVersion::LATEST);
+        let cluster = settled();
         // This write fills a response. The next one stands for a transaction that has prepared before it.
         let granted = cluster.write_value(&["a"], &vec![0; 2 << 20].into());
         cluster.write(&["b"]);

@@ -81,9 +81,8 @@ pub trait Host: Member {
     /// The version of the users and roles in the local replica of group 0.
     fn auth_version(&self) -> AuthVersion;
 
-    /// Whether a holder's read barrier can replace that of this member. It needs
-    /// [`base::ClusterVersion::DIRECT_READS`]. On a standby the member must apply the import cursor, and a learner must
-    /// refuse the read.
+    /// Whether a holder's read barrier can replace that of this member. On a standby the member must apply the import
+    /// cursor, and a learner must refuse the read.
     fn may_read_directly(&self) -> bool;
 
     /// The size of the pages to request.
