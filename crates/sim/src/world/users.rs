@@ -158,7 +158,7 @@ impl World<'_> {
 async fn act(host: &SimHost, action: Action) -> Result<Finished, Error> {
     host.catch_up().await?;
     let root = SimWrite { host, sender: Sender::User(ROOT), delay: None };
-    let (auth, version) = (host.auth(), root.cluster_version());
+    let (auth, version) = (host.auth(), host.reads.cluster_version.get());
     let allow = || {
         let lift = root.is_fenced().then(|| Command::Replication(Box::new(ReplicationChange::Fence(None))));
         lift.into_iter().chain(missing_changes(&auth).map(Command::Auth)).collect()
