@@ -22,7 +22,7 @@ use mvcc::{Command, Engine, Outcome, OutcomeResult, Put, RangeRequest};
 use node::{Effect, Event, PeerMessage, Request, Response, SnapshotId, Ticket, Uncertainty};
 
 const GROUP: GroupId = GroupId(0);
-const SETUP: Setup = Setup { version: ClusterVersion::LATEST, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
+const SETUP: Setup = Setup { log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 0) };
 
 impl Host {
     fn new(id: u64, size: u64, now: Instant) -> Self {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{ClusterVersion, NodeId};
+use base::NodeId;
 use kernel::Protocol;
 use node::revision_oracle::Message;
 use node::{PeerMessage, Request};
@@ -14,8 +14,8 @@ const LEADER: NodeId = NodeId(1);
 const READER: NodeId = NodeId(2);
 
 /// A cluster in which one node leads every group, and another has completed a read.
-fn settled(version: ClusterVersion, partitions: u64) -> Cluster {
-    let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, partitions) }, 3);
+fn settled(partitions: u64) -> Cluster {
+    let mut cluster = Cluster::start(Setup::new(Protocol::Raft, partitions), 3);
     cluster.groups().for_each(|group| cluster.leads_at(group, LEADER));
     cluster.run_for(Duration::from_secs(4));
     cluster.read_done(READER);
@@ -36,7 +36,7 @@ fn cost_of_read(cluster: &mut Cluster) -> (usize, usize) {
 #[test]
 fn a_read_after_a_write_takes_one_exchange_of_the_same_size_with_any_number_of_partitions() {
     let [few, many] = [2, 32].map(|partitions| {
-        let mut cluster = settled(ClusterVersion::GRANTS, partitions);
+        let mut cluster = settled(partitions);
         for group in cluster.partitions() {
             cluster.written(LEADER, group);
         }
@@ -48,13 +48,8 @@ fn a_read_after_a_write_takes_one_exchange_of_the_same_size_with_any_number_of_p
 }
 
 #[test]
-fn an_older_cluster_version_contacts_every_partition() {
-    assert_eq!(cost_of_read(&mut settled(ClusterVersion::SECOND, 4)).0, 10);
-}
-
-#[test]
 fn a_new_oracle_and_skipped_revisions_settle_every_partition_once() {
-    let mut cluster = settled(ClusterVersion::GRANTS, 4);
+    let mut cluster = settled(4);
     cluster.leads_at(CLOCK, NodeId(3));
     assert_eq!([cost_of_read(&mut cluster).0, cost_of_read(&mut cluster).0], [10, 2]);
     let skip = cluster.request(LEADER, Request::SkipRevisions);
@@ -64,7 +59,7 @@ fn a_new_oracle_and_skipped_revisions_settle_every_partition_once() {
 
 #[test]
 fn a_revision_that_is_never_logged_settles_its_partition_once() {
-    let mut cluster = settled(ClusterVersion::GRANTS, 4);
+    let mut cluster = settled(4);
     let message = Message::AllocateFor { number: 0, shares: vec![(partition(3), 1)], since: None };
     let promised = cluster.node(LEADER).replica(CLOCK).unwrap().ballot();
     let request = PeerMessage::Oracle { promised, auth_index: base::Index(0), message };
@@ -74,7 +69,7 @@ fn a_revision_that_is_never_logged_settles_its_partition_once() {
 
 #[test]
 fn a_read_does_not_wait_for_a_round_of_writes_to_another_partition() {
-    let mut cluster = settled(ClusterVersion::GRANTS, 2);
+    let mut cluster = settled(2);
     cluster.deaf = Some(partition(1));
     let write = cluster.write(LEADER, partition(1));
     while cluster.deliver_one() {}
@@ -85,7 +80,7 @@ fn a_read_does_not_wait_for_a_round_of_writes_to_another_partition() {
 
 #[test]
 fn a_read_waits_until_a_replica_without_its_state_is_repaired() {
-    let mut cluster = settled(ClusterVersion::LATEST, 2);
+    let mut cluster = settled(2);
     let written = cluster.written(LEADER, partition(1));
     cluster.catch_up();
     let damaged = cluster.hosts.get_mut(&READER).unwrap();

@@ -99,15 +99,6 @@ fn idle_traffic_does_not_grow_with_the_number_of_partitions() {
     assert_eq!(idle_traffic(&mut settled(|_| colocated(4))), [("group 0", 240)].into());
 }
 
-#[test]
-fn leaders_stay_colocated_and_send_no_pings_while_a_member_has_an_older_release() {
-    let older = Setup { version: ClusterVersion::SECOND, ..colocated(6) };
-    let cluster = settled(|id| if id == 3 { older } else { colocated(6) });
-    assert_eq!(shares(&cluster), [6, 0, 0]);
-    assert!(!cluster.sent.iter().any(|message| matches!(message, PeerMessage::Ping | PeerMessage::Pong { .. })));
-    assert!(NODES.iter().all(|node| awake(&cluster, *node).is_empty()));
-}
-
 /// A member of release 0.3 with `--spread-partitions` pings all others, and gives no partition to such a node.
 #[test]
 fn a_node_that_colocates_responds_to_pings_with_a_reach_of_0() {
