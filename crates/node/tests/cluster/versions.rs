@@ -86,6 +86,8 @@ fn a_majority_of_the_founders_reaches_the_latest_version() {
     for &protocol in Protocol::ALL {
         let start = |id| Host::start(Setup { protocol, ..SETUP }, id, |_| membership(1..=3), harness::START);
         let mut cluster = Cluster::of([1, 2].map(|id| (NodeId(id), start(id))).into());
+        cluster.cut(NodeId(1), NodeId(3));
+        cluster.cut(NodeId(2), NodeId(3));
         cluster.reaches(NEW);
     }
 }

@@ -7,7 +7,7 @@ use kernel::Protocol;
 use mvcc::{Command, LeaseGrant};
 use node::{Event, LeaderPolicy, PeerMessage, Request, SnapshotCounts};
 
-use crate::harness::{Host, Setup};
+use crate::harness::{Host, STEP, Setup};
 use crate::world::Cluster;
 
 const LEADER: NodeId = NodeId(1);
@@ -101,6 +101,11 @@ fn group_0_goes_first_and_receivers_take_turns() {
     assert_eq!(cluster.node(LEADER).snapshot_counts().sending, 0, "a dead node gets no slot");
     (5..=7).for_each(|node| cluster.host(node).stuck_io = false);
     cluster.hosts.values_mut().for_each(|host| host.chunk_padding = limits::SNAPSHOT_CHUNK_BYTES);
+    // Only a replica that has responded gets a snapshot, so the nodes return just before a heartbeat of group 0.
+    cluster.sent.clear();
+    let is_of_group_0 = |message: &PeerMessage| matches!(message, PeerMessage::Group(it) if it.group == META);
+    cluster.run_until("a heartbeat", |cluster| cluster.sent.iter().any(is_of_group_0));
+    cluster.run_for(SECOND / 10 - STEP);
     cluster.heal();
     cluster.run_until("one node to catch up", |cluster| (5..=7).any(|node| cluster.installed(node) == 7));
     for node in 5..=7 {

@@ -6,6 +6,7 @@ use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;
 use kernel::Protocol;
 use mvcc::{Change, Command, Put};
+use node::revision_oracle::Message;
 use node::{PeerMessage, Request, Response, Ticket};
 
 pub(crate) use crate::harness::{Cluster, Completion};
@@ -156,7 +157,8 @@ impl Cluster {
     /// Requests for revisions among the messages in `sent`.
     pub(crate) fn revision_requests(&self) -> usize {
         let is_revision_request = |message: &&PeerMessage| {
-            matches!(message, PeerMessage::Oracle { message: node::revision_oracle::Message::Allocate { .. }, .. })
+            let PeerMessage::Oracle { message, .. } = message else { return false };
+            matches!(message, Message::Allocate { .. } | Message::AllocateFor { .. } | Message::Request { .. })
         };
         self.sent.iter().filter(is_revision_request).count()
     }
