@@ -61,8 +61,8 @@ macro_rules! situations {
             /// All of them.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
-            pub(super) const fn is_in(self, situations: u32) -> bool {
-                situations >> self as u8 & 1 == 1
+            pub(super) fn is_in(self, situations: impl Into<u64>) -> bool {
+                situations.into() >> self as u8 & 1 == 1
             }
         }
     };

@@ -105,19 +105,6 @@ impl<C: Clone + PartialEq> Group<C> {
         logs.push(log);
     }
 
-    /// One possible log of a new leader. `choose` receives the number of options for the next entry and picks one: the
-    /// first is the newest leader's entry, and the last ends the log.
-    pub(crate) fn a_log_to_lead_with(&self, choose: &mut dyn FnMut(usize) -> usize) -> Vec<Entry<C>> {
-        let mut log = self.decided.clone();
-        loop {
-            let found: Vec<_> = self.leaders.iter().rev().filter_map(|leader| leader.log.get(log.len())).collect();
-            match found.get(choose(found.len() + 1)) {
-                Some(entry) => log.push((*entry).clone()),
-                None => return log,
-            }
-        }
-    }
-
     /// A quorum follows this node from now on.
     pub(crate) fn elect(&mut self, node: NodeId, mut log: Vec<Entry<C>>) -> Ballot {
         self.step_down(node);

@@ -1,8 +1,7 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
 //! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
-//! cross-partition transactions with locks ([`txn`]) and without ([`txn_queue`]), the ends of leases among them
-//! ([`lease_ends`]), the moves of a partition between nodes ([`moves`]), its split ([`split`]), and the agreement
-//! before a repair ([`repairs`]).
+//! cross-partition transactions ([`txn_queue`]), the moves of a partition between nodes ([`moves`]), its split
+//! ([`split`]), and the agreement before a repair ([`repairs`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
 //! simplifications are listed here.
@@ -48,7 +47,6 @@ mod hashing;
 mod history;
 mod host;
 pub mod lease_copies;
-pub mod lease_ends;
 pub mod moves;
 mod promises;
 pub mod repairs;
@@ -59,7 +57,6 @@ mod shared;
 pub mod split;
 mod trace;
 mod transitions;
-pub mod txn;
 pub mod txn_queue;
 mod world;
 

@@ -14,19 +14,25 @@ use mvcc::cross_partition::salvage;
 use mvcc::{Command, EventBudget, EventQuery, LeaseGrant, MemEngine, Span};
 use txn::Entry;
 
-use super::Config;
 use super::leaders::Logged;
 use super::replica::{Replica, initial_store, pairs, pairs_at, stamped};
 use super::requests::{GROUPS, START};
-use super::world::{Situation, State};
+use super::world::State;
+use super::{Config, Situation};
 use crate::shared::Shared;
 use crate::split::store::{Store, fault};
 
 /// The entries that each partition has applied, each with the replica before it.
 #[derive(Default)]
-pub(super) struct Logs(pub(super) [Vec<(Shared<Replica>, Logged)>; 3]);
+pub(super) struct Logs([Vec<(Shared<Replica>, Logged)>; 3]);
 
 impl Logs {
+    /// Adds the entry that a partition is about to apply.
+    pub(super) fn record(&mut self, state: &State, partition: usize) {
+        let leader = &state.leaders[partition];
+        self.0[partition].push((leader.replica.clone(), leader.log[0].clone()));
+    }
+
     /// Checks one random replica of each partition. `state` is healed.
     pub(super) fn check(&self, config: &Config, state: &mut State, random: &mut Prng) -> Result<(), String> {
         let mut replicas = Vec::new();

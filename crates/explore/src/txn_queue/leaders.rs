@@ -1,35 +1,53 @@
 //! The leaders of the partitions, and the abstract oracle between them.
 //!
-//! Invariant Q5: no entry or event appears at or below a revision at which its store, or the frontier, was complete.
+//! | | invariant |
+//! |---|---|
+//! | Q5 | no entry or event appears at or below a revision at which its store, or the frontier, was complete |
+//! | Q13 | a plain end skips only a lease that an open record uses |
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::rc::Rc;
 
+use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, NodeId, Revision, Threshold};
 use bytes::Bytes;
 use mvcc::cross_partition::footprint;
-use mvcc::{Command, OutcomeResult, Reject, SplitState, TxnStep};
+use mvcc::{Command, Need, OutcomeResult, Reject, SplitState, TxnStep};
 use node::revision_oracle::Frontier;
 use txn::participant::Effect;
-use txn::{Age, Entry, Message, Outcome, Participant, Prepare, Progress, Record, Role, TxnId, VoteKind, Work};
+use txn::{
+    Age, Entry, Footprint, Message, Outcome, Participant, Prepare, Progress, Record, Role, Span, TxnId, VoteKind, Work,
+};
 
-use super::Config;
-use super::clients::{id_of, request_of};
-use super::replica::{Replica, stamped};
-use super::requests::{GROUPS, START, index_of};
-use super::world::{Situation, State};
+use super::clients::{id_of, is_stalled_for, request_of};
+use super::replica::{Replica, pairs_at, stamped};
+use super::requests::{GROUPS, START, copy_in, index_of};
+use super::world::State;
+use super::{Config, Situation};
 use crate::shared::Shared;
-use crate::split::store::fault;
+use crate::split::store::{Applied, fault};
 
+/// The partition that may be replaced by a split or a merge, and then removed.
+pub(super) const RETIRING: usize = 0;
 const LEADER: NodeId = NodeId(0);
-const BALLOT: Ballot = Ballot::new(1, LEADER);
+pub(super) const BALLOT: Ballot = Ballot::new(1, LEADER);
+
+/// How far the removal of a partition has come.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Status {
+    InUse,
+    /// It has once been drained and without records. Late requests may have added some since.
+    Unused,
+    /// Its replica stays, in place of its successors.
+    Removed,
+}
 
 /// A message of the oracle.
 #[derive(Clone, Hash, Debug)]
 pub(super) enum Grant {
     /// The revision of an ordinary write.
     Write(usize, Revision),
-    /// That of a prepare with locks.
-    Locking(Box<Prepare>, Revision),
     /// That of a named transaction.
     Ordered(TxnId, Revision),
     /// The response to a request that was sent after this transaction's revision had been issued.
@@ -66,20 +84,20 @@ pub(super) struct Leader {
     inherited: usize,
     /// The queue may be paused, and this leader has not appended a resumption since.
     must_resume: bool,
+    pub(super) status: Status,
 }
 
 impl Leader {
     pub(super) fn new(group: GroupId) -> Self {
-        let mut participant = Participant::new(group, []);
-        participant.lead(Role::Leader(BALLOT));
         Self {
             replica: Shared::new(Replica::new(group)),
-            participant,
+            participant: Participant::new(group, []),
             named: BTreeMap::new(),
             inbox: VecDeque::new(),
             log: VecDeque::new(),
             inherited: 0,
             must_resume: false,
+            status: Status::InUse,
         }
     }
 
@@ -91,7 +109,7 @@ impl Leader {
         self.append(&Command::Transaction(Box::new(entry)));
     }
 
-    fn append_prepare(&mut self, part: Prepare, revision: Revision) {
+    pub(super) fn append_prepare(&mut self, part: Prepare, revision: Revision) {
         let stamp = Some((revision, request_of(part.txn.id)));
         self.log.push_back(Logged { payload: Command::Transaction(Box::new(Entry::Prepare(part))).encode(), stamp });
     }
@@ -100,20 +118,51 @@ impl Leader {
         self.participant.withdraw(&part);
         self.append_entry(Entry::Veto(part.txn));
     }
+
+    /// Applies an entry to the replica.
+    fn execute(&mut self, config: &Config, logged: &Logged) -> Result<Rc<Applied>, String> {
+        let (replica, applied) = config.memos.applied.get(&(&self.replica, logged), || {
+            let mut replica = self.replica.clone();
+            let applied = replica.apply(&logged.command())?;
+            Ok((replica, Rc::new(applied)))
+        })?;
+        self.replica = replica;
+        if config.budget.removals > 0 && self.is_unused()? {
+            self.status = Status::Unused;
+        }
+        Ok(applied)
+    }
+
+    /// The rule of `node::measure`.
+    fn is_unused(&self) -> Result<bool, String> {
+        let store = &self.replica.store;
+        Ok(store.state().split.final_revision().is_some()
+            && (!mvcc::has_txn_records(&*store.view()).map_err(fault)? || planted(Defect::RemovedWithRecords)))
+    }
 }
 
 impl State {
     pub(super) fn write(&mut self, config: &Config, partition: usize, request: usize) {
+        if self.leaders[partition].status == Status::Removed {
+            self.pending.remove(&request);
+            return;
+        }
         let age = Age { begin: self.revision, id: id_of(request) };
-        self.leaders[partition].participant.write(age, footprint(&config.requests[request].command), request);
+        let is_unlocked = config.requests[request].is_end() && is_stalled_for(request);
+        let keys = if is_unlocked { Footprint::default() } else { footprint(&config.requests[request].command) };
+        self.leaders[partition].participant.write(age, keys, request);
         self.react(partition, Vec::new());
     }
 
-    pub(super) fn on_request(&mut self, partition: usize, from: NodeId, message: Message) {
-        if let Message::Propose(_, Entry::Prepare(part)) = &message {
+    pub(super) fn on_request(&mut self, partition: usize, from: NodeId, mut message: Message) {
+        if let Message::Propose(group, Entry::Prepare(part)) = &message {
             let open = self.leaders[partition].replica.open().next().map(|record| record.position().is_some());
             self.see(open == Some(true) && !part.is_ordered(), Situation::LocksMeetQueue);
             self.see(open == Some(false) && part.is_ordered(), Situation::QueueMeetsLocks);
+            // A leader vetoes every prepare with locks. That returns the vote if the transaction has one.
+            if !part.is_ordered() && !self.leaders[partition].participant.has_ordered() {
+                message = Message::Propose(*group, Entry::Veto(part.txn.clone()));
+            }
         }
         let leader = &mut *self.leaders[partition];
         let mut effects = Vec::new();
@@ -129,27 +178,29 @@ impl State {
             leader.append_entry(Entry::Resume);
         }
         let requests = leader.inbox.iter().filter_map(|grant| match grant {
-            Grant::Write(_, revision) | Grant::Locking(_, revision) => Some(revision.0.unsigned_abs()),
+            Grant::Write(_, revision) => Some(revision.0.unsigned_abs()),
             Grant::Ordered(..) | Grant::Flush(_) => None,
         });
         let in_flight = requests.clone().min().zip(requests.max()).map(|(oldest, newest)| oldest..=newest);
         leader.participant.append_ends(in_flight, &mut effects);
         leader.participant.advance(&mut effects);
-        let is_kept_out = leads && leader.participant.has_ordered() && leader.participant.waiting() > 0;
-        self.see(is_kept_out, Situation::KeptOut);
+        let has_waiters = leads && leader.participant.waiting() > 0;
+        let has_ordered = leader.participant.has_ordered();
+        let has_ends = leader.participant.has_ends();
+        self.see(has_waiters && has_ordered, Situation::KeptOut);
+        self.see(has_waiters && !has_ordered, Situation::WaitsForLocks);
+        self.see(has_ends, Situation::OutcomeWaits);
         for effect in effects {
             match effect {
-                Effect::Stamp(Work::Prepare(part)) if part.is_ordered() => {
+                Effect::Stamp(Work::Prepare(part)) => {
+                    assert!(part.is_ordered(), "{} is granted locks", part.txn.id);
                     let id = part.txn.id;
                     self.leaders[partition].named.entry(id).or_insert((part, self.revision));
                     self.name(partition, id);
                 }
-                Effect::Stamp(work) => {
+                Effect::Stamp(Work::Write(_, request)) => {
                     self.revision.0 += 1;
-                    self.leaders[partition].inbox.push_back(match work {
-                        Work::Write(_, request) => Grant::Write(request, self.revision),
-                        Work::Prepare(part) => Grant::Locking(Box::new(part), self.revision),
-                    });
+                    self.leaders[partition].inbox.push_back(Grant::Write(request, self.revision));
                 }
                 Effect::NameAgain(id) => self.name(partition, id),
                 Effect::ExpectRevision(id) => self.leaders[partition].inbox.push_back(Grant::Flush(id)),
@@ -171,7 +222,10 @@ impl State {
             self.names.remove(&id);
             self.revision.0 += participants.len() as i64;
             for group in participants {
-                self.leaders[index_of(*group)].inbox.push_back(Grant::Ordered(id, self.revision));
+                let leader = &mut self.leaders[index_of(*group)];
+                if leader.status != Status::Removed {
+                    leader.inbox.push_back(Grant::Ordered(id, self.revision));
+                }
             }
         }
     }
@@ -183,7 +237,6 @@ impl State {
                 let payload = config.requests[request].command.encode();
                 leader.log.push_back(Logged { payload, stamp: Some((revision, request)) });
             }
-            Grant::Locking(part, revision) => leader.append_prepare(*part, revision),
             Grant::Ordered(id, revision) => match leader.named.remove(&id) {
                 Some((part, before)) if revision <= before => leader.veto(part),
                 Some((part, _)) if leader.participant.is_named(id) => leader.append_prepare(part, revision),
@@ -200,8 +253,7 @@ impl State {
     }
 
     /// The oracle keeps the names of the old leader. The clients of its lost writes stop waiting.
-    pub(super) fn elect(&mut self, partition: usize, kept: usize) {
-        self.see(!self.leaders[partition].participant.blocked().is_empty(), Situation::ElectedWhileBlocked);
+    fn step_down(&mut self, partition: usize, kept: Range<usize>) {
         let leader = &mut *self.leaders[partition];
         let mut lost = leader.participant.lead(Role::Follower);
         for grant in leader.inbox.drain(..) {
@@ -209,16 +261,34 @@ impl State {
                 lost.push(request);
             }
         }
-        let writes = leader.log.drain(kept..).filter(|logged| !matches!(logged.unstamped(), Command::Transaction(_)));
-        lost.extend(writes.filter_map(|logged| Some(logged.stamp?.1)));
+        for (index, logged) in std::mem::take(&mut leader.log).into_iter().enumerate() {
+            if kept.contains(&index) {
+                leader.log.push_back(logged);
+            } else if !matches!(logged.unstamped(), Command::Transaction(_)) {
+                lost.extend(logged.stamp.map(|(_, request)| request));
+            }
+        }
         self.pending.retain(|request| !lost.contains(request));
         leader.named.clear();
-        leader.inherited = kept;
+    }
+
+    pub(super) fn remove(&mut self) {
+        self.step_down(RETIRING, 0..0);
+        self.leaders[RETIRING].status = Status::Removed;
+    }
+
+    /// Replaces a leader by one that finds the `kept` entries of the unapplied log.
+    pub(super) fn elect(&mut self, partition: usize, kept: Range<usize>) {
+        self.see(!self.leaders[partition].participant.blocked().is_empty(), Situation::ElectedWhileBlocked);
+        self.see(kept.start > 0, Situation::Gap);
+        self.step_down(partition, kept);
+        let leader = &mut *self.leaders[partition];
+        leader.inherited = leader.log.len();
         // Every other leader has restarted.
         if self.left.elections.is_multiple_of(2) {
             leader.participant = Participant::new(GROUPS[partition], leader.replica.open().cloned());
         }
-        leader.participant.lead(if kept == 0 { Role::Leader(BALLOT) } else { Role::Elected(BALLOT) });
+        leader.participant.lead(if leader.log.is_empty() { Role::Leader(BALLOT) } else { Role::Elected(BALLOT) });
         leader.must_resume = true;
         self.react(partition, Vec::new());
     }
@@ -228,7 +298,7 @@ impl State {
         let complete = self.frontier().max(before.store.state().revision);
         let leader = &mut *self.leaders[partition];
         let logged = leader.log.pop_front().expect("an unapplied entry");
-        let applied = leader.replica.apply(&logged.command())?;
+        let applied = leader.execute(config, &logged)?;
         let revisions = applied.changes.iter().map(|change| change.revision);
         let mut revisions = revisions.chain(logged.stamp.map(|(revision, _)| revision));
         if let Some(revision) = revisions.find(|revision| *revision <= complete) {
@@ -242,8 +312,9 @@ impl State {
             }
             leader.participant.applied(&step.entry, step.response.as_ref(), &leader.replica.known, &mut effects);
         }
+        let was_last_inherited = leader.inherited == 1;
         leader.inherited = leader.inherited.saturating_sub(1);
-        if leader.inherited == 0 {
+        if was_last_inherited {
             leader.participant.lead(Role::Leader(BALLOT));
         }
         self.react(partition, effects);
@@ -285,7 +356,10 @@ impl State {
                 self.begin(config, request, None)
             }
             OutcomeResult::LeaseExpire(0) => {
-                self.see(self.has_copy(config, request, false)?, Situation::EndSkipped);
+                if self.has_copy(config, request, false)? {
+                    self.see(true, Situation::EndSkipped);
+                    self.check_skipped(config, request)?;
+                }
                 self.pending.remove(&request);
                 Ok(())
             }
@@ -296,6 +370,24 @@ impl State {
             }
             _ => self.respond(config, request, at, result),
         }
+    }
+
+    /// Checks that an open record may attach a key to the lease of a plain end, or uses one of its keys.
+    fn check_skipped(&self, config: &Config, request: usize) -> Result<(), String> {
+        let group = *config.requests[request].parts.keys().next().expect("an end has a partition");
+        let replica = &self.leaders[index_of(group)].replica;
+        let lease = copy_in(group).id;
+        let pairs = pairs_at(&replica.store, replica.store.state().newest())?;
+        let exclusive = pairs.into_iter().filter(|kv| kv.lease == lease).map(|kv| Span::Key(kv.key)).collect();
+        let leased = Footprint { shared: Vec::new(), exclusive };
+        for record in replica.open() {
+            let needs = config.requests[request_of(record.txn.id)].parts[&group].needs();
+            let attaches = needs.iter().any(|need| matches!(need, Need::Attached(_, id) if *id == lease));
+            if attaches || record.footprint().is_some_and(|keys| keys.conflicts(&leased)) {
+                return Ok(());
+            }
+        }
+        Err(format!("Q13: request {request} skips a lease that no record of {group} uses"))
     }
 
     /// Whether a participant of the request has a copy of its lease, sealed or not.
@@ -328,10 +420,13 @@ impl State {
 
     fn on_step(&mut self, config: &Config, before: &Replica, step: &TxnStep) -> Result<(), String> {
         self.see(step.is_paused, Situation::Paused);
+        self.see(step.floor > before.known.floor, Situation::Forgotten);
         for record in step.record.iter().chain(&step.advanced) {
             self.see_record(config, before, &step.entry, record);
             let Some(outcome) = record.decided() else { continue };
-            self.history.decide(record.txn.id, &outcome)?;
+            if self.history.outcomes.get(&record.txn.id) != Some(&outcome) {
+                self.history.decide(record.txn.id, &outcome)?;
+            }
             if let Outcome::Committed { revision, .. } = outcome {
                 self.history.execute(request_of(record.txn.id), revision)?;
             }
@@ -341,6 +436,9 @@ impl State {
 
     fn see_record(&mut self, config: &Config, before: &Replica, entry: &Entry, record: &Record) {
         let id = record.txn.id;
+        let held_locks = before.open().any(|old| old.txn.id == id && old.position().is_none());
+        self.see(held_locks && matches!(record.outcome(), Some(Outcome::Committed { .. })), Situation::LocksCommit);
+        self.see(held_locks && record.outcome() == Some(&Outcome::Aborted), Situation::LocksAbort);
         let queued = before.known.records.get(&id).filter(|old| old.position().is_some());
         let was_unvoted = queued.is_some_and(|old| old.vote.is_none());
         let has_vote = record.vote.is_some();

@@ -6,11 +6,13 @@
 //! | Q6 | a reopened state machine equals the running one, and the reported records equal the stored ones |
 //! | Q7 | a drained source of a split changes no more |
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry as MapEntry;
 use std::sync::Arc;
 
 use base::{ClusterVersion, GroupId, Revision};
 use mvcc::{Command, Joined, KeyValue, LeaseStep, RangeRequest, View};
-use txn::{Entry, Memory, OpenWrites, Record, Span};
+use txn::{Entry, Memory, OpenWrites, Record, Span, TxnId};
 
 use super::requests::{KEYS, attach, copy_in, index_of};
 use crate::split::store::{Applied, Store, fault};
@@ -19,22 +21,36 @@ use crate::split::store::{Applied, Store, fault};
 pub(super) struct Replica {
     group: GroupId,
     pub(super) store: Store,
-    /// The records, as the state machine has reported them.
+    /// The records, as the state machine has reported them, and the stored decision records.
     pub(super) known: Memory<()>,
     /// The revisions that it has reported as applied.
     pub(super) revisions: Vec<Revision>,
-    /// For each key, the highest revision at which a read was permitted, and the `mod_revision` that it found.
-    reads: [Option<(Revision, Option<Revision>)>; 2],
+    /// The last read of each key, and that of the range with both.
+    reads: [Option<Read>; 3],
+}
+
+#[derive(Clone, Hash)]
+struct Read {
+    /// The highest revision at which it was permitted.
+    revision: Revision,
+    /// The `mod_revision` of each pair.
+    found: Vec<Revision>,
 }
 
 impl Replica {
     pub(super) fn new(group: GroupId) -> Self {
         let store = initial_store(&[group]);
-        Self { group, store, known: Memory::default(), revisions: Vec::new(), reads: [None; 2] }
+        Self { group, store, known: Memory::default(), revisions: Vec::new(), reads: Default::default() }
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = &Arc<Record>> {
         self.known.records.values().filter(|record| record.outcome().is_none())
+    }
+
+    /// The transactions that it may forget: those with a closed record, or with only a decision record.
+    pub(super) fn retained(&self) -> impl Iterator<Item = TxnId> {
+        let closed = self.known.records.iter().filter(|(_, record)| record.outcome().is_some()).map(|(id, _)| id);
+        closed.chain(self.known.decisions.keys().filter(|id| !self.known.records.contains_key(id))).copied()
     }
 
     pub(super) fn apply(&mut self, command: &Command) -> Result<Applied, String> {
@@ -50,7 +66,7 @@ impl Replica {
             let records = step.advanced.iter().chain(&step.record);
             self.known.records.extend(records.map(|record| (record.txn.id, Arc::clone(record))));
             if let Entry::Forget(ids) = &step.entry {
-                self.known.records.retain(|id, _| !ids.contains(id));
+                self.known.records.retain(|id, record| !ids.contains(id) || record.outcome().is_none());
             }
         }
         if let Some(copied) = copied
@@ -59,12 +75,13 @@ impl Replica {
             return Err(format!("Q7: {} differs from what its targets have copied: {copied:?}", self.group));
         }
         self.check_reads()?;
-        self.check_memory()?;
+        let stored = mvcc::txn_records(&*self.store.view()).map_err(fault)?;
+        self.known.decisions = stored.decisions.into_iter().map(|decision| (decision.txn.id, decision)).collect();
+        self.check_memory(&stored.records)?;
         Ok(applied)
     }
 
-    fn check_memory(&self) -> Result<(), String> {
-        let stored = mvcc::txn_records(&*self.store.view()).map_err(fault)?.records;
+    fn check_memory(&self, stored: &[Record]) -> Result<(), String> {
         if !stored.iter().eq(self.known.records.values().map(|record| &**record)) {
             return Err(format!("Q6: {} stores {stored:?}, and has reported {:?}", self.group, self.known.records));
         }
@@ -74,26 +91,38 @@ impl Replica {
         Ok(())
     }
 
-    /// Repeats the last read of each key, and reads it at the highest revision at which that need not wait.
+    /// Repeats the last read of each span, and reads it at the highest revision at which that need not wait.
     fn check_reads(&mut self) -> Result<(), String> {
         let state = self.store.state();
-        for (nth, key) in KEYS[index_of(self.group)].into_iter().enumerate() {
-            let read = |revision| -> Result<_, String> {
-                Ok(pairs_at(&self.store, revision)?.iter().find(|kv| kv.key == key).map(|kv| kv.mod_revision))
+        let [first, second] = KEYS[index_of(self.group)];
+        let spans = [Span::Key(first.into()), Span::Key(second.into()), Span::Range(first.into(), None)];
+        // Most reads are at the same revision.
+        let mut pairs = BTreeMap::new();
+        for (nth, span) in spans.iter().enumerate() {
+            let mut read = |revision| -> Result<Vec<_>, String> {
+                let all = match pairs.entry(revision) {
+                    MapEntry::Occupied(known) => known.into_mut(),
+                    MapEntry::Vacant(unknown) => unknown.insert(pairs_at(&self.store, revision)?),
+                };
+                Ok(all
+                    .iter()
+                    .filter(|kv| span.overlaps(&Span::Key(kv.key.clone())))
+                    .map(|kv| kv.mod_revision)
+                    .collect())
             };
-            let last = self.reads[nth].filter(|(revision, _)| *revision >= state.compacted);
-            if let Some((revision, found)) = last
-                && read(revision)? != found
+            let last = self.reads[nth].as_ref().filter(|last| last.revision >= state.compacted);
+            if let Some(Read { revision, found }) = last
+                && read(*revision)? != *found
             {
-                return Err(format!("Q4: {key} has changed at or below {revision}, where it was read"));
+                return Err(format!("Q4: {span:?} has changed at or below {revision}, where it was read"));
             }
             let is_permitted = |revision: &Revision| {
                 let writes = OpenWrites::of_records(*revision, self.open().map(|record| &**record));
-                !writes.overlaps(&[Span::Key(key.into())])
+                !writes.overlaps(std::slice::from_ref(span))
             };
-            let lowest = last.map_or(state.revision.0, |(revision, _)| revision.0 + 1);
+            let lowest = last.map_or(state.revision.0, |last| last.revision.0 + 1);
             if let Some(revision) = (lowest..=state.newest().0).rev().map(Revision).find(is_permitted) {
-                self.reads[nth] = Some((revision, read(revision)?));
+                self.reads[nth] = Some(Read { revision, found: read(revision)? });
             }
         }
         Ok(())

@@ -23,8 +23,25 @@ pub(super) struct Request {
     pub(super) command: Command,
     /// With only one, it starts as an ordinary write.
     pub(super) parts: BTreeMap<GroupId, Part>,
-    /// Its first attempt takes locks, as its coordinator has not seen the new cluster version.
-    pub(super) is_locking: bool,
+    /// Set if an earlier release has begun it, with locks. Such requests come first.
+    pub(super) old: Option<Old>,
+}
+
+/// How far a transaction with locks has come at the start.
+#[derive(Clone, Debug)]
+pub(super) struct Old {
+    /// The participants that have prepared in this order, unless another transaction had their locks.
+    pub(super) prepared: Vec<GroupId>,
+    pub(super) coordinator: OldCoordinator,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OldCoordinator {
+    /// It has no votes yet.
+    Running,
+    /// If all participants have prepared, this many of its further entries are applied: first one in each acceptor,
+    /// then one in each participant.
+    Gone { later_entries: usize },
 }
 
 impl Request {
@@ -33,14 +50,14 @@ impl Request {
             let has_key = |group: &GroupId| KEYS[index_of(*group)].iter().any(|key| span.contains(key.as_bytes()));
             GROUPS.into_iter().filter(has_key).collect()
         };
-        Self { parts: split(&command, &groups_of), command, is_locking: false }
+        Self { parts: split(&command, &groups_of), command, old: None }
     }
 
     /// Ends the leases of these partitions.
     pub(super) fn end(groups: &[GroupId]) -> Self {
         let parts = groups.iter().map(|group| (*group, Part::ending(vec![copy_in(*group)]))).collect();
         let command = Command::LeaseStep(LeaseStep::End(groups.iter().copied().map(copy_in).collect()));
-        Self { command, parts, is_locking: false }
+        Self { command, parts, old: None }
     }
 
     pub(super) const fn is_end(&self) -> bool {
@@ -71,7 +88,8 @@ pub(super) struct Generator<'a> {
     pub(super) random: &'a mut Prng,
     /// The number of keys in use.
     pub(super) keys: usize,
-    pub(super) is_locking: bool,
+    /// Whether the request is a transaction with locks.
+    pub(super) is_old: bool,
 }
 
 impl Generator<'_> {
@@ -83,10 +101,19 @@ impl Generator<'_> {
                 3 => Request::new(Command::DeleteRange(self.delete())),
                 _ => Request::new(Command::Txn(self.txn(2))),
             };
-            if request.command.validate(&mvcc::Limits::default()).is_ok() {
-                return Request { is_locking: self.is_locking && request.parts.len() > 1, ..request };
+            if request.command.validate(&mvcc::Limits::default()).is_ok() && (!self.is_old || request.parts.len() > 1) {
+                return Request { old: self.is_old.then(|| self.old(&request)), ..request };
             }
         }
+    }
+
+    fn old(&mut self, request: &Request) -> Old {
+        let mut prepared: Vec<_> = request.parts.keys().copied().filter(|_| !self.one_in(4)).collect();
+        if self.one_in(2) {
+            prepared.reverse();
+        }
+        let gone = OldCoordinator::Gone { later_entries: self.pick(&[0, 1, 2, 3, 4]) };
+        Old { prepared, coordinator: self.pick(&[OldCoordinator::Running, gone]) }
     }
 
     fn txn(&mut self, depth: u8) -> Txn {
@@ -141,7 +168,7 @@ impl Generator<'_> {
             key,
             range_end,
             // With locks, a revision between those of the prepares is in the future of only some participants.
-            revision: if self.is_locking { revision.min(START) } else { revision },
+            revision: if self.is_old { revision.min(START) } else { revision },
             limit: self.pick(&[0, 0, 1]),
             keys_only: self.one_in(6),
             count_only: self.one_in(6),

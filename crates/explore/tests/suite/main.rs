@@ -2,13 +2,11 @@
 
 mod exhausted;
 mod lease_copies;
-mod lease_ends;
 mod moves;
 mod planted;
 mod repairs;
 mod revision_oracle;
 mod split;
-mod txn;
 mod txn_queue;
 
 /// The system allocator would take about a tenth of the time.

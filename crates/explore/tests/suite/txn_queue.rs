@@ -1,23 +1,26 @@
-//! Model checks of ordered transactions: they behave like one store, and each planted defect is found.
+//! Model checks of cross-partition transactions: under each commit protocol they behave like one store, and each
+//! planted defect is found.
 
 use std::ops::Range;
 
 use base::planted::{Defect, plant};
-use explore::txn_queue::{Config, Situation, large, run, small, walk};
-use txn::CommitProtocol;
+use explore::txn_queue::{Config, Situation, Size, run, searches, walk};
+use txn::CommitProtocol::{self, Parallel, ThreePhase, TwoPhase};
 
 const WALKS: u64 = 600;
 
 #[expect(clippy::print_stdout, reason = "test output")]
-fn exhaust(searches: Vec<Config>) {
+fn exhaust(protocol: CommitProtocol, size: Size) {
+    let searches: Vec<_> = searches(protocol).into_iter().filter(|config| config.size == size).collect();
+    assert!(!searches.is_empty(), "{protocol} has no search of size {size:?}");
     for config in searches {
         let start = std::time::Instant::now();
         let report = run(&config);
         if let Some(counterexample) = &report.counterexample {
-            panic!("{}:\n{counterexample}", config.name);
+            panic!("{protocol} {}:\n{counterexample}", config.name);
         }
-        println!("{} {} {:?}", config.name, report.states, start.elapsed());
-        assert!(report.is_exhausted && report.missed.is_empty(), "{}: {report:?}", config.name);
+        println!("{protocol} {} {} {:?}", config.name, report.states, start.elapsed());
+        assert!(report.is_exhausted && report.missed.is_empty(), "{protocol} {}: {report:?}", config.name);
     }
 }
 
@@ -30,9 +33,34 @@ fn check_walks(seeds: Range<u64>) {
     assert_eq!(missed, []);
 }
 
+/// Each defect must violate the invariant in the search.
+fn check_found(defects: &[(Defect, CommitProtocol, &str, &str)]) {
+    let mut missed = Vec::new();
+    for &(defect, protocol, search, invariant) in defects {
+        let config = searches(protocol).into_iter().find(|config| config.name == search).expect("a search");
+        plant(Some(defect));
+        let violation = run(&config).counterexample.map(|found| found.violation);
+        plant(None);
+        if !violation.as_ref().is_some_and(|violation| violation.starts_with(invariant)) {
+            missed.push(format!("{} in {protocol} {search}: {violation:?}", defect.id()));
+        }
+    }
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
 #[test]
-fn queued_transactions_behave_like_one_store_in_every_order() {
-    exhaust(small());
+fn parallel_commit_behaves_like_one_store_in_every_order() {
+    exhaust(Parallel, Size::Small);
+}
+
+#[test]
+fn two_phase_commit_behaves_like_one_store_in_every_order() {
+    exhaust(TwoPhase, Size::Small);
+}
+
+#[test]
+fn three_phase_commit_behaves_like_one_store_in_every_order() {
+    exhaust(ThreePhase, Size::Small);
 }
 
 #[test]
@@ -41,39 +69,118 @@ fn walks_behave_like_one_store_and_reach_every_situation() {
 }
 
 #[test]
-fn x30_to_x46_are_found() {
-    let mut missed = Vec::new();
-    for (defect, search, invariant) in [
-        (Defect::RevisionsMayDiffer, "lost-revision", "Q1:"),
-        (Defect::VoteIgnoresQueue, "swap", "Q2:"),
-        (Defect::VoteExpectsNoAbort, "abort", "Q2:"),
-        (Defect::VetoAfterVote, "walks", "Q1:"),
-        (Defect::VetoLeavesRecord, "walks", "Q1:"),
-        (Defect::EarlyFailureDropsWrites, "branches", "Q3:"),
-        (Defect::FinishOutOfOrder, "write", "P5:"),
-        (Defect::WritePassesReader, "pairs", "Q2:"),
-        (Defect::PutPassesQueue, "write", "P5:"),
-        (Defect::ReadPassesUnvoted, "abort", "Q4:"),
-        (Defect::ReadPassesDecided, "pairs", "Q4:"),
-        (Defect::WatchPassesUnvoted, "plain-end", "Q2:"),
-        (Defect::EarlyPairsReturned, "pairs", "Q2:"),
-        (Defect::EndMissesQueuedKeys, "end", "Q4:"),
-        (Defect::OrderedBesideLocks, "switch", "P5:"),
-        (Defect::NoReminder, "lost-revision", "Q9:"),
-        (Defect::RevisionCountedOnce, "swap", "Q5:"),
-    ] {
-        plant(Some(defect));
-        let found = match large(CommitProtocol::Parallel).iter().find(|config| config.name == search) {
-            Some(config) => run(config).counterexample,
-            None => (0..10 * WALKS).find_map(|seed| walk(seed).err()),
-        };
-        plant(None);
-        let violation = found.map(|found| found.violation);
-        if !violation.as_ref().is_some_and(|violation| violation.starts_with(invariant)) {
-            missed.push(format!("{}: {violation:?}", defect.id()));
-        }
+fn only_three_phase_commit_ends_without_one_group() {
+    for protocol in CommitProtocol::ALL {
+        let report = run(&Config::outage(protocol));
+        assert_eq!(report.missed, [], "{protocol}");
+        let violation = report.counterexample.map(|found| found.violation);
+        let invariant = violation.as_deref().and_then(|violation| violation.split(':').next());
+        assert_eq!(invariant, (protocol != ThreePhase).then_some("Q12"), "{protocol}: {violation:?}");
     }
-    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+#[test]
+fn defects_of_coordinators_and_recoveries_are_found() {
+    check_found(&[
+        (Defect::BlindRecovery, TwoPhase, "recovery", "Q1:"),
+        (Defect::BlindRecovery, ThreePhase, "recovery", "Q1:"),
+        (Defect::LoneAbort, Parallel, "recovery", "Q1:"),
+        (Defect::LoneAbort, TwoPhase, "recovery", "Q1:"),
+        (Defect::LoneAbort, ThreePhase, "recovery", "Q1:"),
+        (Defect::VetoWithoutMark, Parallel, "recovery", "Q1:"),
+        (Defect::SilentAboutKnown, Parallel, "lost-response", "Q9:"),
+        (Defect::FinishedVoteRefused, Parallel, "recovery", "Q1:"),
+        (Defect::RevisionsMayDiffer, Parallel, "lost-revision", "Q1:"),
+        (Defect::VetoAfterVote, Parallel, "late-entries", "Q1:"),
+        (Defect::VetoLeavesRecord, Parallel, "queued-recovery", "Q1:"),
+        (Defect::NoReminder, Parallel, "lost-revision", "Q9:"),
+    ]);
+}
+
+#[test]
+fn defects_of_forgetting_are_found() {
+    check_found(&[
+        (Defect::ForgottenEarly, Parallel, "forgotten-recovery", "Q1:"),
+        (Defect::ForgottenEarly, TwoPhase, "forgotten-recovery", "Q1:"),
+        (Defect::NoFloor, Parallel, "forgotten-recovery", "Q1:"),
+        (Defect::NoFloor, TwoPhase, "forgotten-recovery", "Q1:"),
+        (Defect::NoFloor, ThreePhase, "forgotten-twice", "Q1:"),
+        (Defect::RemovedWithRecords, Parallel, "removed-recovery", "Q1:"),
+    ]);
+}
+
+#[test]
+fn defects_of_queues_are_found() {
+    check_found(&[
+        (Defect::RangeLocksFirstKey, Parallel, "phantom", "Q9:"),
+        (Defect::VoteIgnoresQueue, Parallel, "swap", "Q2:"),
+        (Defect::VoteExpectsNoAbort, Parallel, "abort", "Q2:"),
+        (Defect::EarlyFailureDropsWrites, Parallel, "branches", "Q3:"),
+        (Defect::FinishOutOfOrder, Parallel, "write", "P5:"),
+        (Defect::WritePassesReader, Parallel, "pairs", "Q2:"),
+        (Defect::PutPassesQueue, Parallel, "write", "P5:"),
+        (Defect::EarlyPairsReturned, Parallel, "pairs", "Q2:"),
+    ]);
+}
+
+#[test]
+fn defects_of_reads_and_watches_are_found() {
+    check_found(&[
+        (Defect::ReadPastPrepared, Parallel, "write", "Q4:"),
+        (Defect::ReadChecksFirstKey, Parallel, "phantom", "Q4:"),
+        (Defect::WatchPastPrepared, Parallel, "write", "Q6:"),
+        (Defect::ReadPassesUnvoted, Parallel, "abort", "Q4:"),
+        (Defect::ReadPassesDecided, Parallel, "pairs", "Q4:"),
+        (Defect::WatchPassesUnvoted, Parallel, "plain-end", "Q2:"),
+        (Defect::RevisionCountedOnce, Parallel, "swap", "Q5:"),
+    ]);
+}
+
+#[test]
+fn defects_of_the_ends_of_leases_are_found() {
+    check_found(&[
+        (Defect::EndIgnoresLocks, Parallel, "plain-end-attach", "Q3:"),
+        (Defect::EndIgnoresLocks, Parallel, "plain-end-detach", "Q3:"),
+        (Defect::EndIgnoresLocks, Parallel, "plain-end-keep", "P5:"),
+        (Defect::EndIgnoresLocks, Parallel, "plain-end-delete", "Q3:"),
+        (Defect::EndIgnoresLocks, Parallel, "old-lease", "Q2:"),
+        (Defect::ListedWithoutSeal, Parallel, "end", "P5:"),
+        (Defect::EndMissesQueuedKeys, Parallel, "end", "Q4:"),
+    ]);
+}
+
+#[test]
+fn defects_beside_old_records_with_locks_are_found() {
+    check_found(&[
+        (Defect::ReadLocksUntilVote, Parallel, "old-leader", "Q2:"),
+        (Defect::UnlockedAtAppend, Parallel, "old-election", "P5:"),
+        (Defect::EndOvertakesRevisions, Parallel, "old-leader", "P5:"),
+        (Defect::EndAfterOldestRequest, Parallel, "old-leader", "P5:"),
+        (Defect::LocksNotRebuilt, Parallel, "old-both-0", "P5:"),
+        (Defect::OrderedBesideLocks, Parallel, "old-both-0", "P5:"),
+    ]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn parallel_commit_behaves_like_one_store_in_medium_searches() {
+        exhaust(Parallel, Size::Medium);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn two_phase_commit_behaves_like_one_store_in_medium_searches() {
+        exhaust(TwoPhase, Size::Medium);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn three_phase_commit_behaves_like_one_store_in_medium_searches() {
+        exhaust(ThreePhase, Size::Medium);
+    }
 }
 
 mod soak {
@@ -81,8 +188,10 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn every_commit_protocol_behaves_like_one_store_in_every_order() {
-        exhaust(CommitProtocol::ALL.into_iter().flat_map(large).collect());
+    fn every_commit_protocol_behaves_like_one_store_in_large_searches() {
+        for protocol in CommitProtocol::ALL {
+            exhaust(protocol, Size::Large);
+        }
     }
 
     #[test]
