@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use base::planted::{Defect, plant};
-use explore::txn_queue::{Situation, run, searches, walk};
+use explore::txn::{Situation, run, searches, walk};
 use txn::CommitProtocol;
 
 const USAGE: &str = "txn [--defect ID] and one of
@@ -53,7 +53,7 @@ fn run_searches(name: &str, protocols: &[CommitProtocol]) -> Result<(), String> 
     let mut configs: Vec<_> = protocols.iter().copied().flat_map(searches).collect();
     configs.retain(|config| name == "all" || config.name == name);
     if configs.is_empty() {
-        return Err(format!("no search is named {name:?}; the names are in src/txn_queue/sets.rs"));
+        return Err(format!("no search is named {name:?}; the names are in src/txn/sets.rs"));
     }
     for config in configs {
         let start = Instant::now();

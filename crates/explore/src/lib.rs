@@ -1,6 +1,6 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
 //! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
-//! cross-partition transactions ([`txn_queue`]), the moves of a partition between nodes ([`moves`]), its split
+//! cross-partition transactions ([`txn`]), the moves of a partition between nodes ([`moves`]), its split
 //! ([`split`]), and the agreement before a repair ([`repairs`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
@@ -57,7 +57,7 @@ mod shared;
 pub mod split;
 mod trace;
 mod transitions;
-pub mod txn_queue;
+pub mod txn;
 mod world;
 
 pub use config::{Bounds, Config, Limits, Target};

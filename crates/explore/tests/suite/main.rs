@@ -7,7 +7,7 @@ mod planted;
 mod repairs;
 mod revision_oracle;
 mod split;
-mod txn_queue;
+mod txn;
 
 /// The system allocator would take about a tenth of the time.
 #[global_allocator]

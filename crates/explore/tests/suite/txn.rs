@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use base::planted::{Defect, plant};
-use explore::txn_queue::{Config, Situation, Size, run, searches, walk};
+use explore::txn::{Config, Situation, Size, run, searches, walk};
 use txn::CommitProtocol::{self, Parallel, ThreePhase, TwoPhase};
 
 const WALKS: u64 = 600;
