@@ -1,23 +1,44 @@
 //! A cross-partition transaction has the same effects and response as in a single store with all keys.
 
-use base::{GroupId, NodeId, Revision, Threshold};
-use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, choose_branches, footprint, split};
-use mvcc::{Command, Op, Outcome, OutcomeResult, Put, RangeRequest, Reject, Span, Txn, txn_records};
-use proptest::test_runner::TestCaseError;
-use txn::{CommitProtocol, Entry, Footprint, Prepare, TxnId};
+use std::collections::BTreeMap;
 
+use base::{GroupId, NodeId, Revision, Threshold};
+use mvcc::cross_partition::{
+    Evaluation, FOUND_BYTES_MAX, Part, build_response, choose_branches, decide, fails_early, footprint, split,
+};
+use mvcc::{Command, Op, Outcome, OutcomeResult, Put, RangeRequest, Reject, Span, Txn};
+use proptest::test_runner::TestCaseError;
+use txn::{CommitProtocol, Entry, Footprint, Isolation, TxnId};
+
+use crate::group::{Group, stamped};
 use crate::multi_partition_reads::World;
 use crate::store::{delete, delete_of, get, put, put_of, span, success};
+use crate::transaction::{ORDERED, committed, entry, evaluation_of, finish, part_of, prepare, prepare_as, record_of};
 
 /// What a transaction came to.
 type Ended = Result<Outcome, Reject>;
 
 impl World {
-    /// Runs a transaction over all stores. `meanwhile` is written between the steps, as far as its locks let it.
+    /// Whether a transaction is valid and has keys. Any other runs in one store.
+    pub(crate) fn can_divide(txn: &Txn) -> bool {
+        txn.validate(&mvcc::Limits::default()).is_ok() && footprint(&Command::Txn(txn.clone())) != Footprint::default()
+    }
+
+    /// The next transaction, and its part in each store that it concerns.
+    pub(crate) fn divide(&self, command: &Command) -> (txn::Txn, BTreeMap<GroupId, Part>) {
+        let groups: Vec<GroupId> = (1..=self.parts.len() as u64).map(GroupId).collect();
+        let groups_of = |span: &Span, _| match span {
+            Span::Key(key) => vec![groups[self.place(key)]],
+            Span::Range(..) | Span::From(_) => groups.clone(),
+        };
+        let parts = split(command, &groups_of);
+        let id = TxnId { node: NodeId(1), number: self.revision as u64 };
+        (txn::Txn::new(id, Revision(1), parts.keys().copied(), CommitProtocol::Parallel, &groups).unwrap(), parts)
+    }
+
+    /// Runs a transaction over all stores. `meanwhile` is written between the steps.
     pub(crate) fn across(&mut self, txn: &Txn, meanwhile: &[Put]) -> Result<(), TestCaseError> {
-        // One without keys is done in one store.
-        let has_keys = footprint(&Command::Txn(txn.clone())) != Footprint::default();
-        if txn.validate(&mvcc::Limits::default()).is_err() || !has_keys {
+        if !Self::can_divide(txn) {
             return Ok(());
         }
         let txn = &known_revisions(txn, self.revision);
@@ -41,71 +62,54 @@ impl World {
 
     /// Runs it in the stores that it concerns; returns its revision and the client's response.
     fn joint(&mut self, whole: &Txn, meanwhile: &[Put]) -> (i64, Ended) {
-        let groups: Vec<GroupId> = (1..=self.parts.len() as u64).map(GroupId).collect();
-        let groups_of = |span: &Span, _| match span {
-            Span::Key(key) => vec![groups[self.place(key)]],
-            Span::Range(..) | Span::From(_) => groups.clone(),
-        };
-        let parts = split(&Command::Txn(whole.clone()), &groups_of);
+        let command = Command::Txn(whole.clone());
+        let (txn, parts) = self.divide(&command);
         let before = self.revision;
-        self.revision += 1;
-        let id = TxnId { node: NodeId(1), number: self.revision as u64 };
-        let txn = txn::Txn::new(id, Revision(1), parts.keys().copied(), CommitProtocol::Parallel, &groups).unwrap();
-        let mut held = Footprint::default();
+        // The oracle issues one revision for each participant, and all of them prepare at the last.
+        self.revision += parts.len() as i64;
+        let revision = Revision(self.revision);
+        let isolation = Isolation::Ordered { fails_early: fails_early(&command) };
+        let mut votes = BTreeMap::new();
+        let mut evaluations = Vec::new();
         for (group, part) in &parts {
-            let footprint = part.footprint();
-            held.shared.extend(footprint.shared.iter().cloned());
-            held.exclusive.extend(footprint.exclusive.iter().cloned());
-            let prepare =
-                Prepare { txn: txn.clone(), footprint, operations: part.encode(), isolation: txn::Isolation::Locking };
-            self.revision += 1;
-            let command = Command::Transaction(Box::new(Entry::Prepare(prepare)));
-            self.parts[group.0 as usize - 1].apply_at(self.revision, command);
+            let store = &mut self.parts[group.0 as usize - 1];
+            store.apply(&prepare_as(isolation, &txn, revision.0, part));
+            votes.insert(*group, record_of(store, &txn).vote.expect("nothing is queued before it"));
+            evaluations.push(evaluation_of(store, &txn));
         }
-        let revision = self.revision;
         let mut meanwhile = meanwhile.iter();
-        self.write_free(meanwhile.next(), &held);
+        self.write_beside(meanwhile.next(), &command);
         self.check_counts(before);
-        let evaluations: Vec<Evaluation> = parts.keys().map(|group| self.found(*group, id)).collect();
-        let chosen_or_reject = choose_branches(&evaluations);
-        let outcome = match &chosen_or_reject {
-            Ok(chosen) => txn::Outcome::Committed { revision: Revision(revision), branch: chosen.encode() },
-            Err(_) => txn::Outcome::Aborted,
+        let outcome = match txn::coordinator::commit_revision(&votes).zip(decide(votes.values())) {
+            Some((revision, branch)) => txn::Outcome::Committed { revision, branch },
+            None => txn::Outcome::Aborted,
         };
         for group in parts.keys() {
-            let end = Command::Transaction(Box::new(Entry::Finish(txn.clone(), outcome.clone())));
-            self.parts[group.0 as usize - 1].apply(&end);
-            // Others may still be open, and hold their locks.
-            self.write_free(meanwhile.next(), &held);
+            self.parts[group.0 as usize - 1].apply(&finish(txn.clone(), outcome.clone()));
+            self.write_beside(meanwhile.next(), &command);
         }
-        let response =
-            mvcc::cross_partition::build_response(&Command::Txn(whole.clone()), &evaluations, Revision(revision))
-                .unwrap();
-        (revision, chosen_or_reject.map(|_| response))
+        let response = build_response(&command, &evaluations, revision).unwrap();
+        (revision.0, choose_branches(&evaluations).map(|_| response))
     }
 
-    /// Writes what needs none of the keys that are locked.
-    fn write_free(&mut self, put: Option<&Put>, held: &Footprint) {
+    /// Writes a key while a transaction may be open. Only a conflict with that can prevent it.
+    fn write_beside(&mut self, put: Option<&Put>, open: &Command) {
         let Some(put) = put else { return };
         let command = Command::Put(put.clone());
-        if footprint(&command).conflicts(held) {
-            return;
-        }
         self.revision += 1;
         let store = self.place(&put.key);
-        self.parts[store].apply_at(self.revision, command);
-        self.later.push((self.revision, put.clone()));
-    }
-
-    fn found(&self, group: GroupId, id: TxnId) -> Evaluation {
-        let records = txn_records(&*self.parts[group.0 as usize - 1].view()).unwrap().records;
-        let record = records.into_iter().find(|record| record.txn.id == id).expect("it has prepared");
-        Evaluation::decode(record.vote.expect("it has prepared").evaluation).unwrap()
+        if self.parts[store].apply_at(self.revision, command.clone()).result
+            == OutcomeResult::Rejected(Reject::Conflict)
+        {
+            assert!(footprint(&command).conflicts(&footprint(open)), "{put:?} conflicts with {open:?}");
+        } else {
+            self.later.push((self.revision, put.clone()));
+        }
     }
 }
 
 /// A client can know no revision that is given out while its transaction runs.
-fn known_revisions(txn: &Txn, now: i64) -> Txn {
+pub(crate) fn known_revisions(txn: &Txn, now: i64) -> Txn {
     let known = |ops: &[Op]| {
         let known = ops.iter().cloned().map(|op| match op {
             Op::Range(range) if range.revision.0 > now => Op::Range(crate::store::at(i64::MAX, range)),
@@ -119,32 +123,17 @@ fn known_revisions(txn: &Txn, now: i64) -> Txn {
 
 #[test]
 fn a_store_is_complete_up_to_where_a_transaction_may_still_write() {
-    let mut world = World::new(2);
-    let whole = Txn { success: vec![Op::Put(put_of("a", "1"))], ..Txn::default() };
-    let store = world.place(b"a");
-    let group = GroupId(store as u64 + 1);
-    let part = split(&Command::Txn(whole.clone()), &|_, _| vec![group]).remove(&group).unwrap();
-    let id = TxnId { node: NodeId(1), number: 7 };
-    let txn = txn::Txn::new(id, Revision(1), [group], CommitProtocol::Parallel, &[group]).unwrap();
-    let prepare = Prepare {
-        txn: txn.clone(),
-        footprint: part.footprint(),
-        operations: part.encode(),
-        isolation: txn::Isolation::Locking,
-    };
-    let store = &mut world.parts[store];
-    store.apply_at(10, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+    let mut store = Group::latest(&std::sync::Arc::default(), 1);
+    let (txn, command) = prepare(10, &part_of(&put("a", "1")));
+    store.apply(&command);
     store.apply_at(20, put("c", "1"));
     let state = store.machine.state();
     assert_eq!((state.revision, state.newest()), (Revision(9), Revision(20)));
     // Whoever begins with the store as it is now knows what was held back.
     let copy = std::sync::Arc::new(mvcc::MemEngine::clone(store.engine.shared()));
-    let mut again = crate::group::Group::open(&copy, group.0);
-    for store in [store, &mut again] {
-        let branch = choose_branches([]).unwrap().encode();
-        let end = Entry::Finish(txn.clone(), txn::Outcome::Committed { revision: Revision(15), branch });
-        let (_, changes) = store.try_apply(&Command::Transaction(Box::new(end))).unwrap();
-        assert_eq!(changes.iter().map(|change| change.revision.0).collect::<Vec<_>>(), [15, 20]);
+    for mut store in [store, Group::open(&copy, 1)] {
+        let (_, changes) = store.try_apply(&finish(txn.clone(), committed(10))).unwrap();
+        assert_eq!(changes.iter().map(|change| change.revision.0).collect::<Vec<_>>(), [10, 20]);
         assert_eq!((store.machine.state().revision, store.machine.state().ahead), (Revision(20), 0));
         store.apply_at(21, delete("a", ""));
     }
@@ -152,28 +141,15 @@ fn a_store_is_complete_up_to_where_a_transaction_may_still_write() {
 
 #[test]
 fn the_changes_of_a_transaction_are_reported_before_later_writes() {
-    let group = GroupId(1);
-    let whole = Txn { success: vec![Op::Put(put_of("a", "1"))], ..Txn::default() };
-    let part = split(&Command::Txn(whole), &|_, _| vec![group]).remove(&group).unwrap();
-    let id = TxnId { node: NodeId(1), number: 7 };
-    let txn = txn::Txn::new(id, Revision(1), [group], CommitProtocol::Parallel, &[group]).unwrap();
-    let prepare = Prepare {
-        txn: txn.clone(),
-        footprint: part.footprint(),
-        operations: part.encode(),
-        isolation: txn::Isolation::Locking,
-    };
-    let branch = choose_branches([]).unwrap().encode();
-    let end = Entry::Finish(txn, txn::Outcome::Committed { revision: Revision(15), branch });
-    let prepare = crate::group::stamped(10, Command::Transaction(Box::new(Entry::Prepare(prepare))));
-    let commands = [prepare, crate::group::stamped(20, put("c", "1")), Command::Transaction(Box::new(end))];
+    let (txn, prepare) = prepare(10, &part_of(&put("a", "1")));
+    let commands = [prepare, stamped(20, put("c", "1")), finish(txn, committed(10))];
     // Wherever the log is cut into batches.
     for cut in 0..=commands.len() {
         let mut world = World::new(1);
         let (first, second) = commands.split_at(cut);
         let batches = [first, second].into_iter().filter(|batch| !batch.is_empty());
         let reported = batches.flat_map(|batch| world.parts[0].try_apply_all(batch).unwrap().1);
-        assert_eq!(reported.map(|change| change.revision.0).collect::<Vec<_>>(), [15, 20], "cut at {cut}");
+        assert_eq!(reported.map(|change| change.revision.0).collect::<Vec<_>>(), [10, 20], "cut at {cut}");
     }
 }
 
@@ -187,20 +163,17 @@ fn parts_and_evaluations_have_these_bytes() {
     let part = split(&Command::Txn(whole.clone()), &|_, _| vec![GroupId(1)]).remove(&GroupId(1)).unwrap();
     let golden = b"\x01\0\x01\0\x01\0\0\x01a\0\0\0\0\x01\x02\x02\x01\x01b\0\0\0\0";
     assert_eq!(part.encode().as_ref(), golden);
-    assert_eq!(mvcc::cross_partition::Part::decode(part.encode()), Ok(part.clone()));
-    let id = TxnId { node: NodeId(1), number: 7 };
-    let txn = txn::Txn::new(id, Revision(1), [GroupId(1)], CommitProtocol::Parallel, &[GroupId(1)]).unwrap();
-    let prepare =
-        Prepare { txn, footprint: part.footprint(), operations: part.encode(), isolation: txn::Isolation::Locking };
-    world.parts[0].apply_at(3, Command::Transaction(Box::new(Entry::Prepare(prepare))));
-    let found = world.found(GroupId(1), id);
+    assert_eq!(Part::decode(part.encode()), Ok(part.clone()));
+    let (txn, command) = prepare(3, &part);
+    world.parts[0].apply(&command);
+    let found = evaluation_of(&world.parts[0], &txn);
     assert_eq!(found.encode().as_ref(), b"\x01\x01\0\x01\0\0\x02\0\0\x01\x01b\x04\x04\x02\0\x011\0");
     let chosen = choose_branches([&found]).unwrap();
     assert_eq!(chosen.encode().as_ref(), b"\0\x02");
     for bytes in [&golden[..], &found.encode()[..]] {
         for cut in 0..bytes.len() {
             let cut = bytes::Bytes::copy_from_slice(&bytes[..cut]);
-            assert!(mvcc::cross_partition::Part::decode(cut.clone()).is_err() && Evaluation::decode(cut).is_err());
+            assert!(Part::decode(cut.clone()).is_err() && Evaluation::decode(cut).is_err());
         }
     }
 }
@@ -224,11 +197,49 @@ fn only_values_in_the_response_count_against_the_bound() {
     }
 }
 
+/// Salvages two stores after these steps of a transaction that writes `a` and `b`, and a later write of `z`.
+///
+/// P: prepares, A: the commit is accepted, F: finishes; in capitals in the first store, else in the second.
+/// 0: group 0 has the decision record, as for a batch, and accepts the commit.
+pub(crate) fn check_salvage(
+    isolation: Isolation,
+    prepared_at: [i64; 2],
+    protocol: CommitProtocol,
+    steps: &str,
+    expected: &str,
+) {
+    let mut world = World::new(2);
+    let groups = [GroupId(1), GroupId(2)];
+    let whole = Command::Txn(success(vec![Op::Put(put_of("a", "1")), Op::Put(put_of("b", "1"))]));
+    let parts = split(&whole, &|span, _| vec![groups[usize::from(span.contains(b"b"))]]);
+    let txn = txn::Txn::new(TxnId::default(), Revision(1), groups, protocol, &groups).unwrap();
+    let txn = if steps.contains('0') { txn.decided_in(GroupId::META) } else { txn };
+    let mut first = Group::latest(world.parts[0].engine.shared(), 0);
+    let commit = committed(prepared_at[1]);
+    for step in steps.chars() {
+        let at = usize::from(step.is_lowercase());
+        let store = if step == '0' { &mut first } else { &mut world.parts[at] };
+        store.apply(&match step.to_ascii_uppercase() {
+            'P' => prepare_as(isolation, &txn, prepared_at[at], &parts[&groups[at]]),
+            'A' | '0' => entry(Entry::Accept(txn.clone(), txn::Attempt::FIRST, commit.clone(), false)),
+            _ => finish(txn.clone(), commit.clone()),
+        });
+    }
+    world.parts[0].apply_at(20, put("z", "1"));
+    let shared = mvcc::Engine::view(&**world.parts[0].engine.shared()).into();
+    let salvaged = |groups| mvcc::cross_partition::salvage(&shared, groups, &[]).unwrap();
+    let found = mvcc::range(&salvaged(&groups), &span("a", "zz")).unwrap();
+    let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
+    assert_eq!(keys, expected, "{protocol}: {steps}");
+    let saved = mvcc::Saved::new(first.view(), salvaged(&groups));
+    assert!(!mvcc::has_txn_records(&saved.unwrap()).unwrap(), "a snapshot has no decision records");
+    // A partition that is given up does not roll the others back.
+    assert_eq!(mvcc::range(&salvaged(&groups[..1]), &get("z")).unwrap().result.count, 1, "{protocol}: {steps}");
+}
+
 #[test]
 fn a_lone_member_salvages_whole_transactions() {
     use CommitProtocol::{Parallel, TwoPhase};
-    // P: prepares, A: the commit is accepted, F: finishes; in capitals in the first store, else in the second.
-    // 0: group 0 has the decision record, as for a batch, and accepts the commit.
     for (protocol, steps, expected) in [
         (Parallel, "P", "z"),
         (Parallel, "Pp", "abz"),
@@ -238,46 +249,14 @@ fn a_lone_member_salvages_whole_transactions() {
         (TwoPhase, "PA", "z"),
         (TwoPhase, "PpA", "abz"),
         (TwoPhase, "Ppf", "abz"),
-        (TwoPhase, "Pp0", "abz"),
-        (TwoPhase, "P0", "z"),
     ] {
-        let (mut world, groups) = (World::new(2), [GroupId(1), GroupId(2)]);
-        let whole = Command::Txn(success(vec![Op::Put(put_of("a", "1")), Op::Put(put_of("b", "1"))]));
-        let parts = split(&whole, &|span, _| vec![groups[usize::from(span.contains(b"b"))]]);
-        let txn = txn::Txn::new(TxnId::default(), Revision(1), groups, protocol, &groups).unwrap();
-        let txn = if steps.contains('0') { txn.decided_in(GroupId::META) } else { txn };
-        let mut first = crate::group::Group::open(world.parts[0].engine.shared(), 0);
-        let commit = txn::Outcome::Committed { revision: Revision(11), branch: choose_branches([]).unwrap().encode() };
-        let command = |entry| Command::Transaction(Box::new(entry));
-        for step in steps.chars() {
-            let at = usize::from(step.is_lowercase());
-            let (store, part) = (if step == '0' { &mut first } else { &mut world.parts[at] }, &parts[&groups[at]]);
-            let prepare = Prepare {
-                txn: txn.clone(),
-                footprint: part.footprint(),
-                operations: part.encode(),
-                isolation: txn::Isolation::Locking,
-            };
-            match step.to_ascii_uppercase() {
-                'P' => store.apply_at(10 + at as i64, command(Entry::Prepare(prepare))),
-                'A' | '0' => {
-                    store.apply(&command(Entry::Accept(txn.clone(), txn::Attempt::FIRST, commit.clone(), false)))
-                }
-                _ => store.apply(&command(Entry::Finish(txn.clone(), commit.clone()))),
-            };
-        }
-        world.parts[0].apply_at(20, put("z", "1"));
-        let shared = mvcc::Engine::view(&**world.parts[0].engine.shared()).into();
-        let found =
-            mvcc::range(&mvcc::cross_partition::salvage(&shared, &groups, &[]).unwrap(), &span("a", "zz")).unwrap();
-        let keys: String = found.result.kvs.iter().map(|kv| char::from(kv.key[0])).collect();
-        assert_eq!(keys, expected, "{protocol}: {steps}");
-        let saved = mvcc::Saved::new(first.view(), mvcc::cross_partition::salvage(&shared, &groups, &[]).unwrap());
-        assert!(!mvcc::has_txn_records(&saved.unwrap()).unwrap(), "a snapshot has no decision records");
-        // A partition that is given up does not roll the others back.
-        let alone = mvcc::cross_partition::salvage(&shared, &groups[..1], &[]).unwrap();
-        assert_eq!(mvcc::range(&alone, &get("z")).unwrap().result.count, 1, "{protocol}: {steps}");
+        check_salvage(ORDERED, [11, 11], protocol, steps, expected);
     }
+}
+
+#[test]
+fn a_salvage_aborts_a_transaction_that_has_prepared_at_two_revisions() {
+    check_salvage(ORDERED, [10, 11], CommitProtocol::Parallel, "Pp", "z");
 }
 
 #[test]

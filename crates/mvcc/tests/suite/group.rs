@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::{Fault, GroupId, Revision};
+use base::{ClusterVersion, Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space, Stamped, View, mark, sweep};
 
@@ -23,6 +23,17 @@ impl Group {
         let applied = mark(&*engine.view()).unwrap().map_or(0, |mark| u64::from_be_bytes(mark[..].try_into().unwrap()));
         let reported = machine.state().revision;
         Self { engine, machine, applied, reported }
+    }
+
+    /// A new group, after its first leader has raised it to the latest cluster version.
+    pub(crate) fn latest(shared: &Arc<MemEngine>, number: u64) -> Self {
+        Self::at_version(shared, number, ClusterVersion::LATEST)
+    }
+
+    pub(crate) fn at_version(shared: &Arc<MemEngine>, number: u64, version: ClusterVersion) -> Self {
+        let mut group = Self::open(shared, number);
+        group.apply(&Command::ClusterVersion(version));
+        group
     }
 
     /// One batch with one command.

@@ -3,8 +3,6 @@
 #[cfg(test)]
 mod access;
 #[cfg(test)]
-mod batches;
-#[cfg(test)]
 mod codec;
 #[cfg(test)]
 mod cross_partition;
@@ -18,6 +16,8 @@ mod generate;
 mod group;
 #[cfg(test)]
 mod import;
+#[cfg(test)]
+mod legacy;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
@@ -36,5 +36,7 @@ mod snapshots;
 mod split;
 #[cfg(test)]
 mod store;
+#[cfg(test)]
+mod transaction;
 #[cfg(test)]
 mod txn_cost;

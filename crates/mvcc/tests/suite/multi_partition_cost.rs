@@ -5,18 +5,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base::{ClusterVersion, Fault, GroupId, Prng, Revision};
+use base::{Fault, Prng, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::{choose_branches, split};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{
     Change, Command, Engine as _, EventBudget, EventCache, EventQuery, Joined, ListCounts, MemEngine, RangeRequest,
     Scan, SortOrder, Span, View,
 };
-use txn::{CommitProtocol, Entry, Outcome, Prepare, Txn, TxnId};
 
 use crate::group::Group;
 use crate::store::{at, delete, put, span};
+use crate::transaction::{committed, finish, part_of, prepare};
 
 #[derive(Default)]
 struct Cost {
@@ -60,7 +59,7 @@ struct Cluster {
 impl Cluster {
     fn new(partitions: u64, keys: usize) -> Self {
         let engine = Arc::new(MemEngine::new());
-        let groups = (1..=partitions).map(|number| Group::open(&engine, number)).collect();
+        let groups = (1..=partitions).map(|number| Group::latest(&engine, number)).collect();
         let mut cluster = Self { engine, groups, revision: 1 };
         (0..keys).for_each(|key| cluster.write(key, put(&name(key), "v")));
         cluster
@@ -95,9 +94,6 @@ fn a_short_range_scans_only_the_partitions_that_have_its_keys_or_later_changes()
 fn the_last_keys_of_a_range_cost_the_same_in_a_range_ten_times_as_long() {
     let rows_read = |partitions, keys: usize| {
         let (mut cluster, value) = (Cluster::new(partitions, 0), "v".repeat(32 << 10));
-        for group in &mut cluster.groups {
-            group.apply(&Command::ClusterVersion(ClusterVersion::BUCKETS_BY_BYTES));
-        }
         (0..keys).for_each(|key| cluster.write(key, put(&name(key), &value)));
         let before = cluster.revision;
         cluster.write(keys - 1, delete(&name(keys - 1), ""));
@@ -168,20 +164,12 @@ fn remembered_counts_never_change_a_response() {
 
 #[test]
 fn a_remembered_count_is_not_used_across_the_keys_of_an_open_transaction() {
-    let (mut cluster, counts, group) = (Cluster::new(1, 20), ListCounts::default(), GroupId(1));
-    let part = split(&put("k00005a", "v"), &|_, _| vec![group]).remove(&group).unwrap();
-    let txn = Txn::new(TxnId::default(), Revision(1), [group], CommitProtocol::Parallel, &[]).unwrap();
-    let prepare = Prepare {
-        txn: txn.clone(),
-        footprint: part.footprint(),
-        operations: part.encode(),
-        isolation: txn::Isolation::Locking,
-    };
-    cluster.write(0, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+    let (mut cluster, counts) = (Cluster::new(1, 20), ListCounts::default());
+    cluster.revision += 1;
+    let (txn, command) = prepare(cluster.revision, &part_of(&put("k00005a", "v")));
+    cluster.groups[0].apply(&command);
     let while_open = cluster.view(&Arc::default());
-    let (revision, branch) = (Revision(cluster.revision), choose_branches([]).unwrap().encode());
-    cluster.groups[0]
-        .apply(&Command::Transaction(Box::new(Entry::Finish(txn, Outcome::Committed { revision, branch }))));
+    cluster.groups[0].apply(&finish(txn, committed(cluster.revision)));
     let count = |view: &Joined, from| {
         let request = RangeRequest { limit: 2, ..span(&name(from), "l") };
         counts.range_whole(view, &|_| true, &request, usize::MAX).unwrap().unwrap().result.count

@@ -2,7 +2,7 @@
 
 mod alarms;
 mod auth;
-mod commit_records;
+pub(crate) mod commit_records;
 mod counts;
 mod groups;
 mod history;
@@ -14,6 +14,6 @@ mod members;
 mod queue;
 mod reads;
 mod refounding;
-mod splits;
+pub(crate) mod splits;
 mod transactions;
 mod writes;

@@ -6,20 +6,20 @@ use std::sync::Arc;
 
 use base::planted::{Defect, plant};
 use base::threshold::Thresholds;
-use base::{ClusterVersion, GroupId, LeaseId, NodeId, Prng, Revision};
-use mvcc::cross_partition::{Evaluation, Part, choose_branches, split};
+use base::{ClusterVersion, GroupId, LeaseId, Prng, Revision};
 use mvcc::{
     Command, Engine as _, EventBudget, ImportCursor, Joined, LeaseInstance, LeaseStep, Machine, OutcomeResult,
     RangeRequest, Reject, SourceReader, SplitState, SplitStep, View,
 };
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
-use txn::{CommitProtocol, Entry, Outcome, Prepare, Txn, TxnId};
+use txn::{Entry, Outcome, Txn};
 
 use crate::generate;
 use crate::group::{Group, stamped};
 use crate::import::history;
 use crate::store::{at, compact, put, span};
+use crate::transaction::{decide, entry, finish, part_of, prepare};
 
 pub(crate) fn step(step: SplitStep) -> Command {
     Command::Split(Box::new(step))
@@ -33,38 +33,6 @@ pub(crate) fn apply_step(store: &mut Group, next: SplitStep) -> SplitState {
     store.machine.state().split
 }
 
-/// The part that does all of a command in one partition.
-pub(crate) fn part_of(command: &Command) -> Part {
-    split(command, &|_, _| vec![GroupId(1)]).into_values().next().unwrap()
-}
-
-/// A transaction of partitions 1 and 2, and the entry that prepares it at `revision`.
-pub(crate) fn prepare(revision: i64, part: &Part) -> (Txn, Command) {
-    let (id, groups) = (TxnId { node: NodeId(1), number: revision as u64 }, [GroupId(1), GroupId(2)]);
-    let txn = Txn::new(id, Revision(1), groups, CommitProtocol::Parallel, &groups).unwrap();
-    let prepare = Prepare {
-        txn: txn.clone(),
-        footprint: part.footprint(),
-        operations: part.encode(),
-        isolation: txn::Isolation::Locking,
-    };
-    (txn, stamped(revision, Command::Transaction(Box::new(Entry::Prepare(prepare)))))
-}
-
-/// The outcome that follows from the store's vote, if the highest vote of the transaction is at `revision`.
-pub(crate) fn decide(store: &Group, txn: &Txn, revision: i64) -> Outcome {
-    let records = mvcc::txn_records(&*store.view()).unwrap().records;
-    let vote = records.into_iter().find(|record| record.txn == *txn).unwrap().vote.unwrap();
-    match choose_branches([&Evaluation::decode(vote.evaluation).unwrap()]) {
-        Ok(chosen) => Outcome::Committed { revision: Revision(revision), branch: chosen.encode() },
-        Err(_) => Outcome::Aborted,
-    }
-}
-
-pub(crate) fn finish(txn: Txn, outcome: Outcome) -> Command {
-    Command::Transaction(Box::new(Entry::Finish(txn, outcome)))
-}
-
 /// The target of a key, among `targets`.
 fn place(key: &[u8], targets: &[GroupId]) -> GroupId {
     targets[(key.len() + usize::from(key[0])) % targets.len()]
@@ -73,7 +41,6 @@ fn place(key: &[u8], targets: &[GroupId]) -> GroupId {
 /// A transaction that has prepared in the source.
 struct Open {
     txn: Txn,
-    revision: i64,
     key: String,
     is_refused: bool,
 }
@@ -86,6 +53,8 @@ struct Reached {
     floors_with_events: u32,
     compactions_during_copy: u32,
     commits_after_seal: u32,
+    conflicts: u32,
+    commits_out_of_order: u32,
     partial_revisions: u32,
 }
 
@@ -139,6 +108,7 @@ impl<'a> World<'a> {
     fn apply(&mut self, command: &Command, is_original_too: bool) {
         let [first, second] = self.replicas.each_mut().map(|replica| replica.apply(command));
         assert_eq!(first, second);
+        self.reached.conflicts += u32::from(first.result == OutcomeResult::Rejected(Reject::Conflict));
         if is_original_too && first.result != OutcomeResult::Rejected(Reject::Moved) {
             self.original.apply(command);
         }
@@ -161,8 +131,7 @@ impl<'a> World<'a> {
         };
         if self.source() == GroupId::META || !command.needs_revision() {
             self.apply(&command, true);
-        } else if self.open.is_empty() || matches!(command, Command::Put(_)) {
-            // Other writes might need the locks of the open transactions.
+        } else {
             let revision = self.tick();
             self.apply(&stamped(revision, command), true);
         }
@@ -176,13 +145,22 @@ impl<'a> World<'a> {
         self.apply(&compact(revision), true);
     }
 
+    /// The writes before this are those of an older release, so the targets must inherit the history of versions.
+    fn raise_version(&mut self) {
+        if self.original.machine.cluster_version() < ClusterVersion::LATEST {
+            self.apply(&Command::ClusterVersion(ClusterVersion::LATEST), true);
+        }
+    }
+
+    /// It may queue behind others for the same key.
     fn begin_txn(&mut self) {
         let key = format!("{}txn", self.below(3));
-        if self.source() != GroupId::META && self.open.iter().all(|open| open.key != key) {
-            let (revision, is_refused) = (self.tick(), matches!(self.split(), SplitState::Sealed(..)));
-            let (txn, command) = prepare(revision, &part_of(&put(&key, "v")));
+        if self.source() != GroupId::META {
+            self.raise_version();
+            let is_refused = matches!(self.split(), SplitState::Sealed(..));
+            let (txn, command) = prepare(self.tick(), &part_of(&put(&key, "v")));
             self.apply(&command, !is_refused);
-            self.open.push(Open { txn, revision, key, is_refused });
+            self.open.push(Open { txn, key, is_refused });
         }
     }
 
@@ -191,13 +169,22 @@ impl<'a> World<'a> {
             return;
         }
         let nth = self.below(self.open.len());
-        let Open { txn, revision, is_refused, .. } = self.open.swap_remove(nth);
-        // Another participant may have voted later.
-        let revision = if self.below(2) == 0 { revision } else { self.tick() };
-        let outcome = decide(&self.replicas[0], &txn, revision);
+        let Open { txn, key, is_refused } = self.open.remove(nth);
+        let outcome = decide(&self.replicas[0], &txn);
         assert_eq!(outcome == Outcome::Aborted, is_refused);
         self.reached.commits_after_seal += u32::from(!is_refused && matches!(self.split(), SplitState::Sealed(..)));
+        let is_behind = self.open[..nth].iter().any(|earlier| earlier.key == key && !earlier.is_refused);
+        self.reached.commits_out_of_order += u32::from(!is_refused && is_behind);
+        // The other participant may abort it.
+        let outcome = if self.below(5) == 0 { Outcome::Aborted } else { outcome };
         self.apply(&finish(txn, outcome), !is_refused);
+    }
+
+    /// With small thresholds, an outcome may release only some of the records that wait for it.
+    fn resume(&mut self) {
+        if self.source() != GroupId::META {
+            self.apply(&entry(Entry::Resume), true);
+        }
     }
 
     fn sweep(&mut self) {
@@ -244,13 +231,12 @@ impl<'a> World<'a> {
         if self.attempt > 0 {
             self.reached.aborts += 1;
             self.send(self.source(), SplitStep::Reopen { attempt: self.attempt });
-        } else {
-            self.apply(&Command::ClusterVersion(ClusterVersion::SPLITS), true);
         }
+        self.raise_version();
         self.attempt += 1;
         let (shared, first) = (Arc::default(), 10 * self.attempt);
         let numbers = first..first + 2 + self.below(3) as u64;
-        self.targets = numbers.map(|number| (GroupId(number), Group::open(&shared, number))).collect();
+        self.targets = numbers.map(|number| (GroupId(number), Group::latest(&shared, number))).collect();
         self.reader = SourceReader::new(self.attempt);
     }
 
@@ -306,7 +292,8 @@ impl<'a> World<'a> {
                     0..4 => self.begin_txn(),
                     4..14 => self.end_txn(),
                     14..16 => self.compact(),
-                    16..40 => self.sweep(),
+                    16..18 => self.resume(),
+                    18..40 => self.sweep(),
                     _ if self.attempt == 0 => self.restart(),
                     40..42 => self.restart(),
                     42..55 => self.repeat(),
@@ -325,6 +312,7 @@ impl<'a> World<'a> {
                 0 => self.end_txn(),
                 1 => self.sweep(),
                 2 => self.repeat(),
+                3 => self.resume(),
                 _ => self.copy(),
             }
         }
@@ -399,13 +387,17 @@ fn check(seeds: u64) -> Reached {
 #[test]
 fn the_targets_of_a_split_equal_the_original_at_every_revision() {
     let reached = check(400);
-    let Reached { aborts, floors_above_revision, floors_with_events, .. } = reached;
-    let Reached { compactions_during_copy, commits_after_seal, partial_revisions, .. } = reached;
-    let floors = [floors_above_revision, floors_with_events, compactions_during_copy];
-    assert!(
-        [floors, [aborts, commits_after_seal, partial_revisions]].as_flattened().iter().all(|n| *n >= 5),
-        "{reached:?}"
-    );
+    let counts = [
+        reached.aborts,
+        reached.floors_above_revision,
+        reached.floors_with_events,
+        reached.compactions_during_copy,
+        reached.commits_after_seal,
+        reached.conflicts,
+        reached.commits_out_of_order,
+        reached.partial_revisions,
+    ];
+    assert!(counts.iter().all(|count| *count >= 5), "{reached:?}");
 }
 
 #[test]

@@ -12,20 +12,21 @@ use mvcc::{
 };
 
 use crate::group::Group;
-use crate::split::{decide, finish, part_of, prepare, step};
+use crate::split::step;
 use crate::store::{bytes, delete_of, never, put_of, success};
+use crate::transaction::{decide, finish, part_of, prepare};
 
-pub(super) fn record(key: &str, id: u64, since: i64) -> CommitRecord {
+pub(crate) fn record(key: &str, id: u64, since: i64) -> CommitRecord {
     CommitRecord { key: bytes(key), id: RecordId(0, id), sequence: 1, since: Revision(since), rules: 0, time_s: 0 }
 }
 
 /// Puts the key of the record.
-pub(super) fn recorded(record: &CommitRecord) -> Txn {
+pub(crate) fn recorded(record: &CommitRecord) -> Txn {
     let put = mvcc::Put { key: record.key.clone(), ..put_of("", "v") };
     success(vec![Op::Put(put), Op::Record(Box::new(record.clone()))])
 }
 
-pub(super) fn settle(store: &mut Group, record: &CommitRecord) -> Result<Option<i64>, Reject> {
+pub(crate) fn settle(store: &mut Group, record: &CommitRecord) -> Result<Option<i64>, Reject> {
     match apply(store, Command::Settle(Box::new(record.clone())))?.result {
         OutcomeResult::Settled(committed_at) => Ok(committed_at.map(|revision| revision.0)),
         other => panic!("{other:?}"),
@@ -47,7 +48,7 @@ fn newest(store: &Group) -> i64 {
 }
 
 fn group(number: u64) -> Group {
-    Group::open(&Arc::default(), number)
+    Group::latest(&Arc::default(), number)
 }
 
 /// The rows of the records of group 0, including their head.
@@ -93,18 +94,18 @@ fn only_the_success_branch_is_recorded_even_if_it_changes_nothing() {
     ] {
         let command = Command::Txn(txn);
         assert_eq!(command.space_bytes(), 0);
-        let [mut only, mut locking] = [0, 1].map(group);
+        let [mut only, mut partition] = [0, 1].map(group);
         assert_eq!(only.try_apply(&command).unwrap().1, []);
         assert_eq!(settle(&mut only, &own), Ok(commits.then_some(1)), "{command:?}");
 
         let (txn, entry) = prepare(5, &part_of(&command));
-        locking.apply(&entry);
-        let outcome = decide(&locking, &txn, 7);
-        locking.apply(&finish(txn, outcome));
-        assert_eq!(settle(&mut locking, &own), Ok(commits.then_some(7)), "{command:?}");
+        partition.apply(&entry);
+        let outcome = decide(&partition, &txn);
+        partition.apply(&finish(txn, outcome));
+        assert_eq!(settle(&mut partition, &own), Ok(commits.then_some(5)), "{command:?}");
         let (txn, entry) = prepare(9, &part_of(&command));
-        locking.apply(&entry);
-        assert_eq!(decide(&locking, &txn, 9), txn::Outcome::Aborted);
+        partition.apply(&entry);
+        assert_eq!(decide(&partition, &txn), txn::Outcome::Aborted);
     }
 }
 

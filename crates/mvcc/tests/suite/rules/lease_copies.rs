@@ -8,7 +8,7 @@ use base::planted::{Defect, plant};
 use base::{GroupId, LeaseId};
 use mvcc::{
     Command, Lease, LeaseChange, LeaseCheckpoint, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep,
-    MemEngine, Outcome, OutcomeResult, Put, Reject, SplitStep,
+    MemEngine, Outcome, OutcomeResult, Put, Reject,
 };
 
 use crate::group::{Group, stamped};
@@ -49,7 +49,7 @@ fn remove(lease: LeaseInstance) -> Command {
 impl Groups {
     fn new() -> Self {
         let shared = Arc::new(MemEngine::new());
-        Self { first: Group::open(&shared, 0), partition: Group::open(&shared, PARTITION.0) }
+        Self { first: Group::latest(&shared, 0), partition: Group::latest(&shared, PARTITION.0) }
     }
 
     fn lease(&self, id: i64) -> Option<Lease> {
@@ -85,30 +85,6 @@ impl Groups {
         assert_matches!(put.result, OutcomeResult::Put(_), "{put:?}");
         number
     }
-}
-
-#[test]
-fn the_seal_before_a_joint_end_lists_a_bounded_number_of_keys() {
-    for (count, key_bytes, is_listed) in [(4096, 4, true), (4097, 4, false), (128, 4096, true), (129, 4096, false)] {
-        let (mut groups, copies) = (Groups::new(), vec![instance(7, 1), instance(8, 2)]);
-        groups.at_next(Command::LeaseStep(LeaseStep::Copy(copies.clone())));
-        for number in 0..count {
-            let key = number.to_string() + &"-".repeat(key_bytes - number.to_string().len());
-            groups.at_next(Command::Put(Put { key: key.into(), lease: LeaseId(7 + number % 2), ..Put::default() }));
-        }
-        let sealed = groups.at_next(Command::LeaseStep(LeaseStep::SealAll(copies)));
-        assert_eq!(sealed.result, OutcomeResult::LeaseSeal(is_listed), "{count} keys");
-    }
-}
-
-#[test]
-fn copies_are_sealed_in_the_batch_that_reopens_their_store() {
-    let (mut groups, split) = (Groups::new(), |step| Command::Split(Box::new(step)));
-    groups.partition.apply(&split(SplitStep::Begin { attempt: 1, rules: 0 }));
-    groups.partition.apply(&split(SplitStep::Seal { attempt: 1 }));
-    assert!(groups.partition.machine.state().is_sealed());
-    let batch = [split(SplitStep::Reopen { attempt: 1 }), Command::LeaseStep(LeaseStep::SealAll(vec![instance(7, 1)]))];
-    assert_eq!(groups.partition.try_apply_all(&batch).unwrap().0.result, OutcomeResult::LeaseSeal(true));
 }
 
 #[test]

@@ -5,48 +5,43 @@ use std::assert_matches;
 use std::sync::Arc;
 
 use base::limits::DELETE_BYTES_MAX;
-use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision};
-use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, Part, choose_branches, split};
+use base::planted::{Defect, plant};
+use base::{ClusterVersion, LeaseId, Revision};
+use mvcc::cross_partition::{Evaluation, FOUND_BYTES_MAX, Part, choose_branches};
 use mvcc::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, LeaseInstance, LeaseStep, MemEngine, Op, Put, Reject,
-    Txn,
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, LeaseInstance, LeaseStep, Op, Put, Reject, Txn,
 };
-use txn::{CommitProtocol, Entry, Footprint, Isolation, Outcome, Prepare, TxnId, Vote, VoteKind};
+use txn::{Entry, Isolation, Outcome, Vote, VoteKind};
 
 use super::commit_records::{record, recorded, settle};
 use crate::group::Group;
 use crate::store::{bytes, compare, delete_of, get, put, put_leased, put_of, success};
+use crate::transaction::{committed, finish, numbered, part_of, prepare_as, record_of};
 
-const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
+const COPY: LeaseInstance = LeaseInstance { id: LeaseId(1), instance: 1 };
 
 /// The first of two participants. Transactions are identified by their revisions.
 struct Queue(Group);
 
 impl Queue {
     fn new() -> Self {
-        Self(Group::open(&Arc::new(MemEngine::new()), 1))
+        Self(Group::latest(&Arc::default(), 1))
     }
 
     fn prepare(&mut self, revision: i64, txn: Txn) {
-        let part = &split(&Command::Txn(txn), &|_, _| vec![GROUPS[0]])[&GROUPS[0]];
-        self.prepare_part(revision, part, part.footprint());
+        self.prepare_part(revision, &part_of(&Command::Txn(txn)));
     }
 
-    fn prepare_part(&mut self, revision: i64, part: &Part, footprint: Footprint) {
-        let isolation = Isolation::Ordered { fails_early: true };
-        let prepare = Prepare { txn: transaction(revision), footprint, operations: part.encode(), isolation };
-        self.0.apply_at(revision, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+    fn prepare_part(&mut self, revision: i64, part: &Part) {
+        self.0.apply(&prepare_as(Isolation::Ordered { fails_early: true }, &numbered(revision), revision, part));
     }
 
     fn finish(&mut self, revision: i64, commits: bool) {
-        let commit = Outcome::Committed { revision: Revision(revision), branch: choose_branches([]).unwrap().encode() };
-        let outcome = if commits { commit } else { Outcome::Aborted };
-        self.0.apply(&Command::Transaction(Box::new(Entry::Finish(transaction(revision), outcome))));
+        self.0.apply(&finish(numbered(revision), if commits { committed(revision) } else { Outcome::Aborted }));
     }
 
     fn vote(&self, revision: i64) -> Option<Vote> {
-        let records = mvcc::txn_records(&*self.0.view()).unwrap().records;
-        records.into_iter().find(|record| record.txn == transaction(revision)).unwrap().vote
+        record_of(&self.0, &numbered(revision)).vote
     }
 
     /// Whether the compares hold, once it has voted.
@@ -59,9 +54,10 @@ impl Queue {
     }
 }
 
-fn transaction(revision: i64) -> txn::Txn {
-    let id = TxnId { node: NodeId(1), number: revision as u64 };
-    txn::Txn::new(id, Revision(1), GROUPS, CommitProtocol::Parallel, &GROUPS).unwrap()
+fn with_lease() -> Queue {
+    let mut queue = Queue::new();
+    queue.0.apply(&Command::LeaseStep(LeaseStep::Copy(vec![COPY])));
+    queue
 }
 
 fn only_if(compare: Compare) -> Txn {
@@ -196,7 +192,7 @@ fn a_vote_waits_if_an_earlier_write_decides_whether_it_reads_too_much() {
 
 #[test]
 fn a_vote_counts_deleted_values_only_with_prev_kv_or_below_version_6() {
-    let mut queue = Queue::new();
+    let mut queue = Queue(Group::open(&Arc::default(), 1));
     let value = "v".repeat(1 << 20);
     for number in 0..=DELETE_BYTES_MAX >> 20 {
         queue.0.apply_at(2 + number as i64, put(&format!("k{number}"), &value));
@@ -221,12 +217,52 @@ fn an_end_with_too_many_keys_to_list_seals_all_its_leases() {
     for revision in 2..600 {
         queue.0.apply_at(revision, Command::Put(put_leased(&format!("{revision:01000}"), 1)));
     }
-    queue.prepare_part(700, &Part::ending(copies), Footprint::default());
+    queue.prepare_part(700, &Part::ending(copies));
     assert_eq!(queue.0.apply_at(701, put("other", "v")).result, mvcc::OutcomeResult::Rejected(Reject::Conflict));
     queue.prepare(703, success(vec![Op::Put(put_leased("late", 2))]));
     assert_eq!(queue.reject(703), Some(Reject::LeaseNotFound));
     queue.finish(700, true);
     assert_eq!(queue.0.machine.state().keys, 0);
+}
+
+#[test]
+fn an_end_lists_a_bounded_number_of_keys() {
+    for (count, key_bytes, is_listed) in [(4096, 4, true), (4097, 4, false), (128, 4096, true), (129, 4096, false)] {
+        let mut queue = with_lease();
+        for number in 0..count {
+            queue.0.apply_at(2 + number, Command::Put(put_leased(&format!("{number:-<key_bytes$}"), 1)));
+        }
+        queue.prepare_part(5000, &Part::ending(vec![COPY]));
+        let unrelated = queue.0.apply_at(5001, put("other", "v")).result;
+        assert_eq!(unrelated != mvcc::OutcomeResult::Rejected(Reject::Conflict), is_listed, "{count} keys");
+    }
+}
+
+#[test]
+fn k13_an_end_that_lists_its_keys_without_a_seal_is_found() {
+    for (defect, is_attached) in [(None, false), (Some(Defect::ListedWithoutSeal), true)] {
+        let mut queue = with_lease();
+        plant(defect);
+        queue.prepare_part(4, &Part::ending(vec![COPY]));
+        plant(None);
+        let late = queue.0.apply_at(5, Command::Put(put_leased("late", 1))).result;
+        assert_eq!(late != mvcc::OutcomeResult::Rejected(Reject::LeaseNotFound), is_attached);
+    }
+}
+
+#[test]
+fn k12_an_end_that_ignores_the_queued_uses_of_its_lease_is_found() {
+    for op in [Op::Put(put_leased("new", 1)), Op::Put(put_of("a", "2")), Op::DeleteRange(delete_of("a", "c"))] {
+        for (defect, ended) in [(None, 0), (Some(Defect::EndIgnoresLocks), 1)] {
+            let mut queue = with_lease();
+            queue.0.apply_at(2, Command::Put(put_leased("a", 1)));
+            queue.prepare(4, success(vec![op.clone()]));
+            plant(defect);
+            let result = queue.0.apply_at(5, Command::LeaseStep(LeaseStep::End(vec![COPY]))).result;
+            plant(None);
+            assert_eq!(result, mvcc::OutcomeResult::LeaseExpire(ended), "{op:?}");
+        }
+    }
 }
 
 #[test]

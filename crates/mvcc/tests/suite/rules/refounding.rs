@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use base::{ClusterVersion, GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::{choose_branches, split};
 use mvcc::{
-    Command, Engine as _, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemEngine, Op, OutcomeResult, ReadError,
-    Reject, RuleStep,
+    Command, Engine as _, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, MemEngine, Op, OutcomeResult, Put,
+    ReadError, Reject, RuleStep,
 };
-use txn::{CommitProtocol, Entry, Outcome, Prepare, Progress, Txn, TxnId};
+use txn::{CommitProtocol, Outcome, Progress, Txn, TxnId};
 
 use super::commit_records::{record, settle};
 use crate::group::Group;
 use crate::store::{at, bytes, put, put_leased, put_of, span, success};
+use crate::transaction::{ORDERED, committed, finish, part_of, prepare_as, record_of};
 
 const PARTITION: GroupId = GroupId(3);
 
@@ -28,7 +28,9 @@ struct Cluster {
 impl Cluster {
     fn new() -> Self {
         let shared = Arc::new(MemEngine::new());
-        Self { first: Group::open(&shared, 0), survivor: Group::open(&shared, PARTITION.0), shared }
+        // The survivor lacks the last raise of the version.
+        let survivor = Group::at_version(&shared, PARTITION.0, ClusterVersion::BASELINE);
+        Self { first: Group::latest(&shared, 0), survivor, shared }
     }
 
     /// Founds the partition again, sweeps it, and opens it like a new replica.
@@ -67,22 +69,17 @@ impl Cluster {
     }
 
     fn prepare(&mut self, revision: i64, key: &str) -> Txn {
-        let whole = Command::Txn(success(vec![Op::Put(put_of(key, "1"))]));
-        let part = &split(&whole, &|_, _| vec![PARTITION])[&PARTITION];
+        self.prepare_command(revision, &put(key, "1"))
+    }
+
+    fn prepare_command(&mut self, revision: i64, command: &Command) -> Txn {
         let txn = transaction(revision);
-        let prepare = Prepare {
-            txn: txn.clone(),
-            footprint: part.footprint(),
-            operations: part.encode(),
-            isolation: txn::Isolation::Locking,
-        };
-        self.survivor.apply_at(revision, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+        self.survivor.apply(&prepare_as(ORDERED, &txn, revision, &part_of(command)));
         txn
     }
 
     fn commit(&mut self, txn: Txn, revision: i64) {
-        let commit = Outcome::Committed { revision: Revision(revision), branch: choose_branches([]).unwrap().encode() };
-        self.survivor.apply(&Command::Transaction(Box::new(Entry::Finish(txn, commit))));
+        self.survivor.apply(&finish(txn, committed(revision)));
     }
 }
 
@@ -94,7 +91,6 @@ fn transaction(begin: i64) -> Txn {
 #[test]
 fn the_keys_stay_and_their_history_is_compacted() {
     let mut cluster = Cluster::new();
-    cluster.first.apply(&Command::ClusterVersion(ClusterVersion::LATEST));
     cluster.survivor.apply_at(10, put("a", "1"));
     cluster.refound(100);
     let state = cluster.survivor.machine.state();
@@ -116,8 +112,24 @@ fn a_prepared_transaction_can_still_commit_and_an_unknown_one_is_ignored() {
     cluster.refound(100);
     assert_eq!(cluster.survivor.machine.state().revision, Revision(9), "reads wait for the transaction");
     cluster.commit(transaction(20), 21);
-    cluster.commit(txn, 11);
+    cluster.commit(txn, 10);
     assert_eq!((cluster.survivor.machine.state().revision, cluster.keys().as_str()), (Revision(100), "ab"));
+}
+
+#[test]
+fn a_queued_transaction_without_a_vote_is_aborted_and_a_committed_one_still_writes() {
+    let mut cluster = Cluster::new();
+    let first = cluster.prepare(10, "a");
+    let keeping = Put { ignore_lease: true, ..put_of("a", "2") };
+    let unvoted = cluster.prepare_command(12, &Command::Txn(success(vec![Op::Put(keeping)])));
+    let last = cluster.prepare(14, "a");
+    cluster.commit(last, 14);
+    cluster.refound(100);
+    let record = record_of(&cluster.survivor, &unvoted);
+    assert_eq!((record.progress, record.vote), (Progress::Closed(Outcome::Aborted), None));
+    cluster.commit(first, 10);
+    let pair = &mvcc::range(&*cluster.survivor.view(), &span("a", "b")).unwrap().result.kvs[0];
+    assert_eq!((pair.create_revision, pair.mod_revision, pair.version), (Revision(10), Revision(14), 2));
 }
 
 #[test]
@@ -139,14 +151,14 @@ fn copies_of_ended_leases_end_and_the_others_stay() {
 }
 
 #[test]
-fn a_transaction_is_aborted_if_keys_must_be_deleted_under_its_locks() {
+fn a_transaction_is_aborted_if_its_keys_may_have_to_be_deleted() {
     let mut cluster = Cluster::new();
     let (lease, copy) = cluster.grant(1);
     cluster.attach(10, "a", copy);
     let txn = cluster.prepare(11, "a");
     cluster.remove(lease);
     cluster.refound(100);
-    cluster.commit(txn, 12);
+    cluster.commit(txn, 11);
     let record = mvcc::txn_records(&*cluster.survivor.view()).unwrap().records.remove(0);
     assert_eq!((record.progress, record.vote.is_some()), (Progress::Closed(Outcome::Aborted), true));
     assert_eq!((cluster.survivor.machine.state().revision, cluster.keys().as_str()), (Revision(100), ""));
@@ -170,7 +182,6 @@ fn lost_rules_are_added_and_the_keys_that_they_moved_are_deleted() {
 #[test]
 fn a_missing_commit_record_proves_nothing_about_the_lost_entries() {
     let mut cluster = Cluster::new();
-    cluster.first.apply(&Command::ClusterVersion(ClusterVersion::COMMIT_RECORDS));
     cluster.refound(100);
     assert_eq!(settle(&mut cluster.survivor, &record("a", 1, 99)), Err(Reject::RecordExpired));
     assert_eq!(settle(&mut cluster.survivor, &record("a", 1, 100)), Ok(None));

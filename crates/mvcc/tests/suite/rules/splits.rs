@@ -7,27 +7,28 @@ use std::sync::Arc;
 
 use base::limits::{IMPORT_BATCH_BYTES, IMPORT_EVENTS_MAX};
 use base::planted::{Defect, plant};
-use base::{ClusterVersion, GroupId, LeaseId, Revision};
+use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::{Evaluation, Part, choose_branches, salvage};
 use mvcc::{
-    AddedRules, Command, Engine as _, EventBudget, EventQuery, ImportCursor, Joined, LeaseChange, LeaseExpire,
-    LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, Machine, MemEngine, Op, OutcomeResult, ReadError, Reject,
-    RuleStep, Saved, SourcePage, SourceReader, Span, SplitState, SplitStep, SplitSwitch, TopologyChange, Verifier,
-    View,
+    AddedRules, Command, CompareResult, CompareTarget, Engine as _, EventBudget, EventQuery, ImportCursor, Joined,
+    LeaseChange, LeaseExpire, LeaseGrant, LeaseInstance, LeaseRevoke, LeaseStep, Machine, MemEngine, Op, OutcomeResult,
+    ReadError, Reject, RuleStep, Saved, SourcePage, SourceReader, Span, SplitState, SplitStep, SplitSwitch,
+    TopologyChange, Verifier, View,
 };
 
 use crate::group::{Group, stamped};
 use crate::import::{history, standby};
-use crate::split::{apply_step, decide, finish, part_of, prepare, step};
-use crate::store::{bytes, compact, delete, get, put, put_leased, put_of, span, success};
+use crate::split::{apply_step, step};
+use crate::store::{bytes, compact, compare, delete, get, put, put_leased, put_of, span, success};
+use crate::transaction::{committed, decide, evaluation_of, finish, part_of, prepare};
 
 const TARGETS: [GroupId; 2] = [GroupId(8), GroupId(9)];
 const MOVED: OutcomeResult = OutcomeResult::Rejected(Reject::Moved);
 const UNBOUNDED: EventBudget = EventBudget { events_max: usize::MAX, bytes_max: usize::MAX };
 
 fn store(number: u64) -> Group {
-    Group::open(&Arc::default(), number)
+    Group::latest(&Arc::default(), number)
 }
 
 fn begin(source: &mut Group, attempt: u64) -> SplitState {
@@ -40,9 +41,9 @@ fn seal(source: &mut Group, attempt: u64) -> SplitState {
 }
 
 /// Copies a drained source into the [`TARGETS`], by the last byte of each key. Returns them and the pages.
-fn copy(source: &Group) -> (Vec<Group>, Vec<SourcePage>) {
+pub(crate) fn copy(source: &Group) -> (Vec<Group>, Vec<SourcePage>) {
     let begun = source.machine.state().split.source().unwrap();
-    let mut targets: BTreeMap<_, _> = TARGETS.map(|id| (id, Group::open(source.engine.shared(), id.0))).into();
+    let mut targets: BTreeMap<_, _> = TARGETS.map(|id| (id, Group::latest(source.engine.shared(), id.0))).into();
     let (mut reader, mut pages) = (SourceReader::new(begun.attempt), Vec::<SourcePage>::new());
     while pages.last().is_none_or(|page| !page.is_last) {
         let cursor = |(id, target): (&GroupId, &mut Group)| {
@@ -155,10 +156,7 @@ fn a_sealed_or_retired_partition_rejects_writes_and_refuses_every_transaction() 
         for part in [part_of(&put("a", "2")), part_of(&read), Part::ending(vec![lease])] {
             let (txn, command) = prepare(revisions.next().unwrap(), &part);
             source.apply(&command);
-            let records = mvcc::txn_records(&*source.view()).unwrap().records;
-            let vote = records.into_iter().find(|record| record.txn == txn).unwrap().vote.unwrap();
-            let (refusing, agreeing) = (Evaluation::decode(vote.evaluation).unwrap(), Evaluation::default());
-            assert_eq!(choose_branches([&agreeing, &refusing]), Err(Reject::Moved));
+            assert_eq!(choose_branches([&Evaluation::default(), &evaluation_of(&source, &txn)]), Err(Reject::Moved));
         }
         assert_eq!(Machine::open(&source.engine).as_ref(), Ok(&source.machine));
     }
@@ -170,18 +168,26 @@ fn a_sealed_or_retired_partition_rejects_writes_and_refuses_every_transaction() 
 #[test]
 fn a_source_is_drained_when_the_transactions_from_before_the_seal_have_finished() {
     let mut source = store(1);
-    let (before, command) = prepare(5, &part_of(&put("a", "1")));
-    source.apply(&command);
+    let swap = mvcc::Txn {
+        compares: vec![compare("a", CompareResult::Equal, CompareTarget::Version(0))],
+        ..success(vec![Op::Put(put_of("a", "3"))])
+    };
+    let (first, prepare_first) = prepare(5, &part_of(&put("a", "1")));
+    let (second, prepare_second) = prepare(7, &part_of(&put("a", "2")));
+    let (unvoted, prepare_unvoted) = prepare(9, &part_of(&Command::Txn(swap)));
+    source.try_apply_all(&[prepare_first, prepare_second, prepare_unvoted]).unwrap();
     assert_eq!(seal(&mut source, 1).final_revision(), None);
-    source.apply(&prepare(7, &part_of(&put("b", "1"))).1);
-    source.apply(&finish(before.clone(), decide(&source, &before, 9)));
+    source.apply(&prepare(11, &part_of(&put("b", "1"))).1);
+    source.apply(&finish(second, committed(7)));
+    assert_eq!(source.machine.state().split.final_revision(), None, "the committed one has yet to write");
+    assert_eq!(choose_branches([&evaluation_of(&source, &unvoted)]), Err(Reject::Moved));
+    source.apply(&finish(first, committed(5)));
     source.apply_at(20, put("c", "1"));
-    // The refused transaction is still open, and keeps the revision of the store below the commit.
-    let state = source.machine.state();
-    assert_eq!((state.revision, state.split.final_revision()), (Revision(6), Some(Revision(9))));
+    assert_eq!(source.machine.state().split.final_revision(), Some(Revision(9)));
     let (targets, _) = copy(&source);
     assert!(targets.iter().all(|target| target.machine.state().revision == Revision(9)));
-    assert_eq!(mvcc::range(&*targets[1].view(), &get("a")).unwrap().result.kvs[0].mod_revision, Revision(9));
+    let pair = &mvcc::range(&*targets[1].view(), &get("a")).unwrap().result.kvs[0];
+    assert_eq!((pair.create_revision, pair.mod_revision), (Revision(5), Revision(7)));
 }
 
 #[test]
@@ -204,7 +210,6 @@ fn late_steps_of_an_attempt_have_no_effect() {
 fn only_an_unused_partition_receives_and_a_standby_is_not_split() {
     let (mut used, mut first, mut unused) = (store(1), store(0), store(2));
     used.apply_at(5, put("a", "1"));
-    unused.apply(&Command::ClusterVersion(ClusterVersion::SPLITS));
     let receive = |store| apply_step(store, SplitStep::Receive { floor: Revision(4) });
     let receiving = SplitState::Receiving(ImportCursor::after(Revision(3)));
     assert_eq!([&mut used, &mut first, &mut unused].map(receive), [SplitState::Unused, SplitState::Unused, receiving]);
@@ -222,7 +227,7 @@ fn a_copy_waits_for_a_transaction_below_the_floor_and_then_holds_the_sweep() {
     source.apply_at(6, put("b", "1"));
     source.apply(&compact(6));
     assert_eq!(begin(&mut source, 1), SplitState::Unused);
-    source.apply(&finish(txn.clone(), decide(&source, &txn, 5)));
+    source.apply(&finish(txn.clone(), decide(&source, &txn)));
     assert_eq!(begin(&mut source, 1).source().unwrap().floor, Revision(6));
     source.apply_at(7, put("b", "2"));
     source.apply(&compact(8));
@@ -423,12 +428,12 @@ fn snapshots_have_no_trace_of_a_split() {
 #[test]
 fn a_salvage_completes_a_transaction_that_a_retired_source_has_committed() {
     let shared = Arc::new(MemEngine::new());
-    let (mut source, mut other) = (Group::open(&shared, 1), Group::open(&shared, 2));
+    let (mut source, mut other) = (Group::latest(&shared, 1), Group::latest(&shared, 2));
     let (txn, command) = prepare(5, &part_of(&put("a", "1")));
     source.apply(&command);
     other.apply(&prepare(5, &part_of(&Command::Txn(success(vec![Op::Put(put_of("b", "1"))])))).1);
     seal(&mut source, 1);
-    source.apply(&finish(txn.clone(), decide(&source, &txn, 5)));
+    source.apply(&finish(txn.clone(), decide(&source, &txn)));
     let count = |live: &[GroupId], retired: &[GroupId]| {
         let joined = salvage(&shared.view().into(), live, retired).ok()?;
         Some(mvcc::range(&joined, &span("a", "z")).unwrap().result.count)
@@ -450,7 +455,7 @@ fn a_recovered_source_is_retired_although_it_has_lost_its_seal() {
     let mut apply = survivor.machine.begin(survivor.engine.view()).unwrap();
     apply.refound(&*first.view(), Revision(50)).unwrap();
     survivor.engine.write(apply.finish(Bytes::from_static(&[0; 8])).0).unwrap();
-    survivor.apply(&finish(txn.clone(), decide(&survivor, &txn, 5)));
+    survivor.apply(&finish(txn.clone(), decide(&survivor, &txn)));
     survivor.sweep(1);
     assert_eq!((rejected_reads(&survivor), kinds(&*survivor.view()).as_str()), ([true; 7], "mt"));
 }

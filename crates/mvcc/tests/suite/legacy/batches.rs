@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
 use txn::{CommitProtocol, Entry, Footprint, Prepare, TxnId, Vote};
 
+use super::locking::LOCKING;
 use crate::generate;
 use crate::multi_partition_reads::World;
 use crate::store::{get, put_leased, put_of, span, success};
@@ -97,7 +98,7 @@ fn run_random_batches() -> Result<(), String> {
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let batches = prop::collection::vec(prop::collection::vec(generate::txn().prop_map(batchable), 0..16), 1..4);
     let result = runner.run(&(1u64..4, batches), |(partitions, batches)| {
-        let mut world = World::new(partitions);
+        let mut world = World::at_version(partitions, LOCKING);
         world.apply_everywhere(&Command::LeaseStep(LeaseStep::Copy(vec![LeaseInstance {
             id: LeaseId(7),
             instance: 1,
@@ -127,7 +128,7 @@ fn x26_a_replay_that_ignores_earlier_requests_is_found() {
 
 #[test]
 fn a_request_that_one_partition_cannot_run_is_skipped_in_all() {
-    let mut world = World::new(2);
+    let mut world = World::at_version(2, LOCKING);
     let with = |op| success(vec![op, Op::Put(put_of("b", "1"))]);
     world.batch(&[with(Op::Put(put_of("a", &"v".repeat(20_000))))]).unwrap();
     let requests = [
@@ -161,7 +162,7 @@ fn batches_and_their_votes_have_these_bytes() {
     assert!((0..padded.len()).all(|cut| BatchPart::decode(padded.slice(..cut)).is_err()));
     assert_eq!(BatchPart::decode(padded), Ok(BatchPart { is_padded: true, ..part }));
 
-    let mut world = World::new(1);
+    let mut world = World::at_version(1, LOCKING);
     let blind = |value| success(vec![Op::Put(Put { prev_kv: false, ..put_of("a", value) })]);
     world.batch(&[blind("old")]).unwrap();
     let (_, votes) = world.prepare_batch(&[success(vec![Op::Put(put_leased("c", 8))]), blind("new")]);
