@@ -1,22 +1,20 @@
-//! The stores and their clients: writes, transactions, compactions and the end of a lease.
+//! The stores and their clients: writes, compactions and the end of a lease.
 //!
 //! A gateway may have an outdated map for ever, so a source gets requests after the switch too. The history of the
 //! keys is recorded from the outcomes alone, and shares no code with the stores.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
-use base::{GroupId, LeaseId, NodeId, Revision};
+use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::{self, Evaluation};
 use mvcc::{
-    Command, Compact, DeleteRange, Lease, LeaseExpire, LeaseGrant, LeaseInstance, LeaseStep, Op, OutcomeResult, Put,
-    Reject, Span, SplitState, Stamped,
+    Command, Compact, DeleteRange, Lease, LeaseExpire, LeaseGrant, LeaseInstance, LeaseStep, OutcomeResult, Put,
+    Reject, Stamped,
 };
-use txn::{CommitProtocol, Entry, Prepare, Txn, TxnId};
 
 use super::commits::{CommitRequest, Commits};
 use super::store::{Store, fault};
+use super::transactions::{Open, TxnRequest};
 use super::{Budget, Config, Covered, Situation};
 use crate::shared::Shared;
 
@@ -30,35 +28,13 @@ pub(super) const LEASE: LeaseId = LeaseId(7);
 pub(super) enum Request {
     Put(GroupId, usize),
     Delete(GroupId, usize),
-    /// A transaction that puts the key prepares in its source. In a merge, one that puts key 1 also puts key 0.
-    Prepare(usize),
-    /// The oldest open transaction commits; at a later revision if another participant has voted later.
-    Commit {
-        is_later: bool,
-    },
-    Abort,
-    /// The second participant of the oldest transaction learns its outcome.
-    Finish,
+    Txn(TxnRequest),
     Compact,
     Sweep(GroupId),
     Expire,
     End(GroupId, u64),
     RemoveLease,
     Recorded(CommitRequest),
-}
-
-/// A transaction that has prepared in a source.
-#[derive(Clone, Hash)]
-pub(super) struct Open {
-    pub(super) txn: Txn,
-    pub(super) key: usize,
-    pub(super) revision: Revision,
-    /// What it writes; `None` if the vote refuses it.
-    pub(super) branch: Option<Bytes>,
-    /// Present once the other participant has finished it.
-    pub(super) outcome: Option<txn::Outcome>,
-    /// Whether it has a commit record. It is then ordered, so its revision is final.
-    pub(super) has_record: bool,
 }
 
 /// The stores of all groups, and what their clients know.
@@ -94,7 +70,9 @@ impl Cluster {
         let mut cluster = Self {
             sources,
             names: Shared::new(names),
-            stores: [GroupId::META, sources[0], sources[1]].map(|group| (group, Shared::new(Store::new(group)))).into(),
+            stores: [GroupId::META, sources[0], sources[1]]
+                .map(|group| (group, Shared::new(Store::latest(group))))
+                .into(),
             successors: None,
             history: Shared::new(Default::default()),
             revision: Revision(1),
@@ -147,11 +125,6 @@ impl Cluster {
         self.history[key].values().next_back() == Some(&true)
     }
 
-    /// Whether a transaction has locked a key in a group, so that other requests for it wait.
-    pub(super) fn is_locked(&self, group: GroupId, key: usize) -> bool {
-        group == self.sources[key % 2] && self.open.iter().any(|open| open.key == key)
-    }
-
     /// Whether the lease and all transactions that have begun to end have done so.
     pub(super) fn is_settled(&self) -> bool {
         self.open.is_empty() && self.lease().is_none_or(|lease| !lease.is_closing)
@@ -175,23 +148,18 @@ impl Cluster {
     pub(super) fn requests(&self, config: &Config, left: &Budget) -> Vec<Request> {
         let mut requests = Vec::new();
         for &key in config.written_keys {
-            for group in self.routes(key).into_iter().filter(|group| left.writes > 0 && !self.is_locked(*group, key)) {
-                requests.push(Request::Put(group, key));
-                requests.extend(self.exists(key).then_some(Request::Delete(group, key)));
+            if left.writes > 0 {
+                for group in self.routes(key) {
+                    requests.push(Request::Put(group, key));
+                    requests.extend(self.exists(key).then_some(Request::Delete(group, key)));
+                }
             }
-            let can_prepare = left.transactions > 0 && self.sources[0] != GroupId::META && key < FIRST_LEASED;
-            let is_free = self.keys_of_transaction(key).all(|key| !self.is_locked(self.sources[key % 2], key));
-            requests.extend((can_prepare && is_free).then_some(Request::Prepare(key)));
+            if left.transactions > 0 {
+                requests.extend(self.txn_starts(key).into_iter().map(Request::Txn));
+            }
         }
-        if self.open.first().is_some_and(|open| open.outcome.is_some()) {
-            requests.push(Request::Finish);
-        } else if let Some(open) = self.open.first() {
-            requests.push(Request::Abort);
-            if open.branch.is_some() {
-                requests.push(Request::Commit { is_later: false });
-                requests.extend((!open.has_record).then_some(Request::Commit { is_later: true }));
-            }
-        } else if left.compactions > 0 && self.compacted < self.revision {
+        requests.extend(self.txn_ends().into_iter().map(Request::Txn));
+        if self.open.is_empty() && left.compactions > 0 && self.compacted < self.revision {
             requests.push(Request::Compact);
         }
         let can_sweep = |(_, store): &(&GroupId, &Shared<Store>)| self.compacted.0 > 0 && store.can_sweep();
@@ -215,8 +183,6 @@ impl Cluster {
             Some(_) if left.expiries > 0 => requests.push(Request::Expire),
             Some(_) | None => {}
         }
-        // An end locks all keys of its group.
-        ends.retain(|(group, _)| self.open.iter().all(|open| self.sources[open.key] != *group));
         requests.extend(ends.into_iter().map(|(group, number)| Request::End(group, number)));
         requests
     }
@@ -227,12 +193,10 @@ impl Cluster {
                 left.writes -= 1;
                 self.write(group, key, matches!(request, Request::Put(..)))
             }
-            Request::Prepare(key) => {
-                left.transactions -= 1;
-                self.prepare(key)
+            Request::Txn(request) => {
+                left.transactions -= u8::from(matches!(request, TxnRequest::Put(_) | TxnRequest::Swap(_)));
+                self.take_txn_request(request)
             }
-            Request::Commit { is_later } => self.finish(Some(is_later)),
-            Request::Abort | Request::Finish => self.finish(None),
             Request::Compact => {
                 left.compactions -= 1;
                 self.compact()
@@ -265,7 +229,12 @@ impl Cluster {
 
     /// Like [`Self::execute`], but returns `None` for an expected reject, and fails for any other.
     pub(super) fn apply(&mut self, group: GroupId, command: Command) -> Result<Option<OutcomeResult>, String> {
-        match self.execute(group, command)? {
+        let result = self.execute(group, command)?;
+        self.accepted(group, result)
+    }
+
+    fn accepted(&self, group: GroupId, result: OutcomeResult) -> Result<Option<OutcomeResult>, String> {
+        match result {
             OutcomeResult::Rejected(Reject::Moved) if self.sources.contains(&group) => Ok(None),
             OutcomeResult::Rejected(Reject::LeaseNotFound) => Ok(None),
             OutcomeResult::Rejected(reject) => Err(format!("P4: group {} rejects a request: {reject}", group.0)),
@@ -280,75 +249,13 @@ impl Cluster {
     fn write(&mut self, group: GroupId, key: usize, is_put: bool) -> Result<(), String> {
         let delete = || Command::DeleteRange(DeleteRange { key: self.names[key].clone(), ..DeleteRange::default() });
         let command = if is_put { Command::Put(self.put(key)) } else { delete() };
-        if self.apply(group, command)?.is_some() {
+        let result = self.execute(group, command)?;
+        if result == OutcomeResult::Rejected(Reject::Conflict) && self.is_queued(group, key) {
+            self.covered.add_if(true, Situation::WriteConflicted);
+        } else if self.accepted(group, result)?.is_some() {
             self.history[key].insert(self.revision, is_put);
         }
         Ok(())
-    }
-
-    fn keys_of_transaction(&self, key: usize) -> RangeInclusive<usize> {
-        if self.sources[0] == self.sources[1] { key..=key } else { 0..=key }
-    }
-
-    fn prepare(&mut self, key: usize) -> Result<(), String> {
-        let (keys, sources) = (self.keys_of_transaction(key), self.sources);
-        let success = keys.clone().map(|key| Op::Put(self.put(key))).collect();
-        let source_of = |span: &Span, _| vec![sources[usize::from(!span.contains(&self.names[0]))]];
-        let parts = cross_partition::split(&Command::Txn(mvcc::Txn { success, ..mvcc::Txn::default() }), &source_of);
-        let id = TxnId { node: NodeId(1), number: self.revision.0.unsigned_abs() };
-        let groups: Vec<_> = parts.keys().copied().collect();
-        let txn = Txn::new(id, self.revision, groups.clone(), CommitProtocol::Parallel, &groups).map_err(fault)?;
-        let mut evaluations = Vec::new();
-        for (source, part) in parts {
-            let prepare = Prepare {
-                txn: txn.clone(),
-                footprint: part.footprint(),
-                operations: part.encode(),
-                isolation: ::txn::Isolation::Locking,
-            };
-            evaluations.push(self.vote(source, prepare)?);
-        }
-        let branch = cross_partition::choose_branches(&evaluations).ok().map(|chosen| chosen.encode());
-        self.covered.add_if(branch.is_none(), Situation::PrepareRefused);
-        let revision = self.revision;
-        self.open.extend(keys.map(|key| Open {
-            txn: txn.clone(),
-            key,
-            revision,
-            branch: branch.clone(),
-            outcome: None,
-            has_record: false,
-        }));
-        Ok(())
-    }
-
-    pub(super) fn vote(&mut self, source: GroupId, prepare: Prepare) -> Result<Evaluation, String> {
-        let id = prepare.txn.id;
-        self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
-        let records = mvcc::txn_records(&*self.store(source).view()).map_err(fault)?.records;
-        let vote = records.into_iter().find(|record| record.txn.id == id).and_then(|record| record.vote);
-        Evaluation::decode(vote.ok_or("P4: a prepare gets no vote")?.evaluation).map_err(fault)
-    }
-
-    fn finish(&mut self, commits_later: Option<bool>) -> Result<(), String> {
-        let Open { txn, key, revision, branch, outcome, has_record } = self.open.remove(0);
-        let outcome = outcome.unwrap_or_else(|| {
-            commits_later.zip(branch).map_or(txn::Outcome::Aborted, |(is_later, branch)| {
-                self.revision.0 += i64::from(is_later);
-                txn::Outcome::Committed { revision: if is_later { self.revision } else { revision }, branch }
-            })
-        });
-        let other = self.open.first_mut().filter(|other| other.txn == txn).map(|it| it.outcome = Some(outcome.clone()));
-        if let txn::Outcome::Committed { revision, .. } = outcome {
-            self.history[key].insert(revision, true);
-            if has_record {
-                self.commits.on_applied(key, revision)?;
-            }
-            let is_sealed = matches!(self.store(self.sources[key]).state().split, SplitState::Sealed(..));
-            self.covered.add_if(is_sealed, Situation::CommitAfterSeal);
-            self.covered.add_if(other.is_some(), Situation::CommitInBothSources);
-        }
-        self.apply(self.sources[key], Command::Transaction(Box::new(Entry::Finish(txn, outcome)))).map(drop)
     }
 
     fn compact(&mut self) -> Result<(), String> {
@@ -379,14 +286,19 @@ impl Cluster {
     fn end(&mut self, group: GroupId, number: u64) -> Result<(), String> {
         self.outdated_ends.retain(|(source, _)| *source != group);
         let command = Command::LeaseStep(LeaseStep::End(vec![LeaseInstance { id: LEASE, instance: number }]));
-        // A rejected end is repeated without limit. It must leave no trace, or the search would not end.
+        // A rejected or skipped end is repeated without limit. It must leave no trace, or the search would not end.
         let mut next = self.clone();
-        if next.apply(group, command)?.is_some() {
-            *self = next;
-            self.ended.insert(group);
-            self.covered.add_if(!self.sources.contains(&group), Situation::LeaseEndedInTarget);
-            self.on_ended(group);
+        if next.apply(group, command)?.is_none() {
+            return Ok(());
         }
+        let is_used = (FIRST_LEASED..KEYS).any(|key| self.is_queued(group, key));
+        if is_used && mvcc::lease(&*next.store(group).view(), LEASE).map_err(fault)?.is_some() {
+            return Ok(());
+        }
+        *self = next;
+        self.ended.insert(group);
+        self.covered.add_if(!self.sources.contains(&group), Situation::LeaseEndedInTarget);
+        self.on_ended(group);
         Ok(())
     }
 

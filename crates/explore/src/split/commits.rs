@@ -8,19 +8,14 @@
 //! | P7 | a commit is applied at most once, and never after it was settled as not committed |
 //! | P8 | a settlement reports exactly the revision of the commit, or none; it is unknown only after an expiry |
 
-use base::{GroupId, NodeId, Revision};
-use mvcc::cross_partition;
+use base::{GroupId, Revision};
 use mvcc::{Command, CommitRecord, Op, OutcomeResult, RECORD_PERIOD_S, RecordId, Reject};
-use txn::{CommitProtocol, Isolation, Prepare, Txn, TxnId};
 
 use super::Situation;
-use super::clients::{Cluster, Open};
-use super::store::fault;
+use super::clients::Cluster;
 
 const ID: RecordId = RecordId(1, 1);
 const OTHER_ID: RecordId = RecordId(2, 2);
-/// The second participant of a queued commit. Only its decision is modelled.
-const OTHER_PARTITION: GroupId = GroupId(99);
 
 /// A request about the commit to a key.
 #[derive(Clone, Copy, Debug)]
@@ -89,8 +84,8 @@ impl Cluster {
                     requests.push(CommitRequest::Settle(group, key));
                 }
             }
-            if !self.is_locked(self.sources[key], key) {
-                requests.extend((self.sources[key] != GroupId::META).then_some(CommitRequest::Queue(key)));
+            requests.extend((self.sources[key] != GroupId::META).then_some(CommitRequest::Queue(key)));
+            if !self.is_queued(self.sources[key], key) {
                 requests.extend(self.commits.of_key[key].is_sent.then_some(CommitRequest::Expire(key)));
             }
         }
@@ -172,30 +167,14 @@ impl Cluster {
     fn check_postponed(&self, group: GroupId, key: usize, result: &OutcomeResult) -> Result<(), String> {
         match result {
             OutcomeResult::Rejected(Reject::Moved) if self.sources.contains(&group) => Ok(()),
-            OutcomeResult::Rejected(Reject::Conflict) if self.is_locked(group, key) => Ok(()),
+            OutcomeResult::Rejected(Reject::Conflict) if self.is_queued(group, key) => Ok(()),
             _ => Err(format!("P4: group {} responds with {result:?} for the commit to key {key}", group.0)),
         }
     }
 
     fn queue(&mut self, key: usize) -> Result<(), String> {
-        let source = self.sources[key];
         let record = self.send_record(key);
-        let parts = cross_partition::split(&self.recorded_put(key, record), &|_, _| vec![source]);
-        let id = TxnId { node: NodeId(1), number: self.revision.0.unsigned_abs() };
-        let groups = [source, OTHER_PARTITION];
-        let txn = Txn::new(id, self.revision, groups, CommitProtocol::Parallel, &groups).map_err(fault)?;
-        let prepare = Prepare {
-            txn: txn.clone(),
-            footprint: parts[&source].footprint(),
-            operations: parts[&source].encode(),
-            isolation: Isolation::Ordered { fails_early: false },
-        };
-        // A refusing vote has closed the transaction.
-        if let Ok(chosen) = cross_partition::choose_branches([&self.vote(source, prepare)?]) {
-            let branch = Some(chosen.encode());
-            self.open.push(Open { txn, key, revision: self.revision, branch, outcome: None, has_record: true });
-        }
-        Ok(())
+        self.prepare(&self.recorded_put(key, record), vec![key], true)
     }
 
     /// These commits have fresh tickets, so no partition may refuse them as stale.

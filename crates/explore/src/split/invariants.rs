@@ -5,7 +5,7 @@
 //! | P1 | a group that serves a read of a key returns what the history has, at any revision from the floor |
 //! | P2 | each target has exactly the events of its keys, and the highest compaction floor of the sources |
 //! | P3 | no key outlives its lease |
-//! | P4 | no request is rejected, except by a source with `Moved`; no step of a copier is rejected or goes back |
+//! | P4 | only moved or queued keys are rejected; no step of a copier is rejected or goes back |
 //! | P5 | no store fails or panics |
 //! | P6 | once the faults end, the split or merge completes (walks only) |
 
@@ -31,7 +31,7 @@ pub(super) fn check(cluster: &Cluster) -> Result<(), String> {
 }
 
 fn check_reads(cluster: &Cluster, group: GroupId, key: usize) -> Result<(), String> {
-    if cluster.is_locked(group, key) {
+    if cluster.is_queued(group, key) {
         return Ok(());
     }
     let view = match Joined::new(vec![cluster.store(group).view()], cluster.revision) {

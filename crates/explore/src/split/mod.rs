@@ -3,7 +3,8 @@
 //!
 //! Invariant: the checked code is the code that a node runs: `node::split::Copier`, the machines of `mvcc` and the
 //! transitions of `placement::Topology`. `world` has the copiers and the topology, `clients` the requests,
-//! `commits` those with commit records, `invariants` what they must observe, and `store` one group.
+//! `transactions` those across partitions, `commits` those with commit records, `invariants` what they must observe,
+//! and `store` one group.
 //!
 //! Each group is one log that applies an entry at once. A proposal is applied at any later time, or never. Not
 //! modelled: elections, disks, watches, added rules, and several splits in a row.
@@ -13,6 +14,7 @@ mod commits;
 mod invariants;
 mod sets;
 pub(crate) mod store;
+mod transactions;
 mod walk;
 mod world;
 
@@ -81,6 +83,12 @@ breadth::situations! {
     CommitAfterSeal,
     /// A sealed source has refused a prepare.
     PrepareRefused,
+    /// A sealed source has refused a transaction that was waiting to vote.
+    RefusedInQueue,
+    /// A committed transaction has waited for an earlier one, and writes in a sealed source.
+    ReleasedAfterSeal,
+    /// A source has rejected a write to the key of a queued transaction.
+    WriteConflicted,
     /// A sealed source is reopened.
     ReopenedAfterSeal,
     /// A switch has lost against another change of the topology.

@@ -69,8 +69,10 @@ pub fn small(source: Source) -> Vec<Config> {
     ];
     if source == Source::Partition {
         let budget = Budget { writes: 1, transactions: 1, ..none };
-        let goals = &[Situation::CommitAfterSeal, Situation::PrepareRefused];
+        let goals = &[Situation::CommitAfterSeal, Situation::PrepareRefused, Situation::WriteConflicted];
         searches.push(Config { written_keys: &[0, 1], ..search("transaction", budget, goals) });
+        let goals = &[Situation::RefusedInQueue, Situation::ReleasedAfterSeal];
+        searches.push(search("queue", Budget { transactions: 2, ..none }, goals));
     }
     searches
 }

@@ -4,7 +4,7 @@ use std::hash::{Hash, Hasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use base::{Fault, GroupId, Revision};
+use base::{ClusterVersion, Fault, GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Batch, Change, Command, Engine, GroupEngine, Machine, MemEngine, Outcome, Space, State, TxnStep, View};
 
@@ -55,6 +55,13 @@ impl Store {
     pub(crate) fn new(group: GroupId) -> Self {
         let rows = Rows { engine: MemEngine::new(), space: Space::of(group).expect("a small group number") };
         Self { machine: Machine::open(&rows).expect("an empty engine is valid"), rows }
+    }
+
+    /// A new group, after its first leader has raised it to the latest cluster version.
+    pub(super) fn latest(group: GroupId) -> Self {
+        let mut store = Self::new(group);
+        store.apply(&Command::ClusterVersion(ClusterVersion::LATEST)).expect("this binary supports the version");
+        store
     }
 
     pub(crate) fn state(&self) -> State {

@@ -5,6 +5,7 @@
 use base::Prng;
 
 use super::clients::Request;
+use super::transactions::TxnRequest;
 use super::world::{State, Step};
 use super::{Budget, Config, Situation, Source};
 use crate::breadth::{Counterexample, Model};
@@ -25,14 +26,13 @@ pub fn walk(source: Source, seed: u64) -> Result<Vec<Situation>, Counterexample>
     run(config, random, seed)
 }
 
-/// Like [`walk`], with commit records instead of transactions that take locks.
+/// Like [`walk`], with commit records too.
 ///
 /// # Errors
 /// An invariant was violated.
 pub fn walk_with_commits(source: Source, seed: u64) -> Result<Vec<Situation>, Counterexample> {
     let mut random = Prng::new(seed);
     let mut config = config(source, &mut random);
-    config.budget.transactions = 0;
     config.budget.commits = 2 + random.below(7) as u8;
     run(config, random, seed)
 }
@@ -122,8 +122,10 @@ const fn weight(step: &Step) -> u64 {
         Step::Decide(_) | Step::Apply(_) | Step::StartAttempt => 60,
         Step::Request(Request::Sweep(_) | Request::End(..) | Request::RemoveLease) | Step::CatchUp { .. } => 12,
         Step::TimeOut(_) | Step::Request(Request::Compact) => 8,
-        Step::Elect(_) | Step::Stall(_) | Step::Request(Request::Prepare(_) | Request::Recorded(_)) => 4,
-        Step::Request(Request::Put(..) | Request::Commit { .. } | Request::Finish) | Step::Plan => 3,
-        Step::Request(Request::Delete(..) | Request::Abort | Request::Expire) | Step::Cancel => 2,
+        Step::Elect(_) | Step::Stall(_) | Step::Request(Request::Recorded(_)) => 4,
+        Step::Request(Request::Txn(TxnRequest::Put(_))) => 2,
+        Step::Request(Request::Txn(TxnRequest::Swap(_))) => 16,
+        Step::Request(Request::Put(..) | Request::Txn(TxnRequest::Commit(_) | TxnRequest::Finish(_))) | Step::Plan => 3,
+        Step::Request(Request::Delete(..) | Request::Txn(TxnRequest::Abort(_)) | Request::Expire) | Step::Cancel => 2,
     }
 }

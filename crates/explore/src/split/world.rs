@@ -285,7 +285,7 @@ impl State {
         let holders = vec![vec![NODE]; if config.source == Source::Pair { 1 } else { 2 }];
         let attempt = next.start_attempt(&holders).expect("a growth is pending");
         let targets = attempt.split.targets.iter().map(|target| target.group());
-        self.cluster.stores.extend(targets.map(|target| (target, Shared::new(Store::new(target)))));
+        self.cluster.stores.extend(targets.map(|target| (target, Shared::new(Store::latest(target)))));
         self.change_topology(config, &next)
     }
 

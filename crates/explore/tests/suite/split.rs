@@ -7,6 +7,13 @@ use explore::split::{Config, Situation, Source, for_defect, run, small, two_comm
 const WALKS: u64 = 1000;
 /// A defect must be found within this many walks.
 const DEFECT_WALKS_MAX: u64 = 20_000;
+const OF_TRANSACTIONS: [Situation; 5] = [
+    Situation::CommitAfterSeal,
+    Situation::PrepareRefused,
+    Situation::RefusedInQueue,
+    Situation::ReleasedAfterSeal,
+    Situation::WriteConflicted,
+];
 const OF_MERGES: [Situation; 2] = [Situation::CommitInBothSources, Situation::MergedUnequalFloors];
 
 fn exhaust(source: Source) {
@@ -73,10 +80,7 @@ fn walks_complete_the_split_of_a_partition() {
 
 #[test]
 fn walks_complete_the_split_of_group_0() {
-    assert_eq!(
-        missed_by_walks(Source::FirstGroup),
-        [[Situation::CommitAfterSeal, Situation::PrepareRefused], OF_MERGES].concat()
-    );
+    assert_eq!(missed_by_walks(Source::FirstGroup), [&OF_TRANSACTIONS[..], &OF_MERGES].concat());
 }
 
 #[test]
