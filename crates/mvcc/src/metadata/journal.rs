@@ -94,7 +94,7 @@ mod tests {
         let (command, mut rows) =
             (Command::Journal(Box::new(append(1, Some(1)))), Staged::new(MemEngine::new().view()));
         let golden = Bytes::from_static(b"\x01\x1a\x01\0\x01k\x01\x01t\0\x01\x01\x01o");
-        assert_eq!((command.encode(), command.since()), (golden.clone(), base::ClusterVersion(4)));
+        assert_eq!(command.encode(), golden);
         assert_eq!(Command::decode(golden), Ok(command));
         assert_eq!(Journal::append(&mut rows, &append(1, Some(1))), Ok(true));
         for (key, row) in

@@ -267,61 +267,38 @@ pub struct Txn {
 }
 
 impl Command {
-    /// The lowest cluster version whose members can decode and apply it. A leader does not append it before that.
+    /// The cluster version that all members must support before a leader appends it. Every peer supports the baseline.
+    /// [`since`](crate::since) must decode each kind of command that can need more.
     #[must_use]
     pub fn since(&self) -> ClusterVersion {
         match self {
-            Self::Txn(txn) if txn.record().is_some() => ClusterVersion::COMMIT_RECORDS,
-            Self::Settle(_) => ClusterVersion::COMMIT_RECORDS,
+            Self::ClusterVersion(version) => ClusterVersion::BASELINE.max(*version),
+            Self::Replication(change) => change.since().max(ClusterVersion::BASELINE),
+            Self::ByUser(request) => request.command.since(),
+            Self::Stamped(stamped) => stamped.command.since(),
             Self::Put(_)
             | Self::DeleteRange(_)
             | Self::Txn(_)
+            | Self::Settle(_)
             | Self::Compact(_)
             | Self::LeaseGrant(_)
             | Self::LeaseRevoke(_)
             | Self::LeaseExpire(_)
             | Self::LeaseCheckpoint(_)
+            | Self::LeaseStep(_)
+            | Self::LeaseEndLimit(_)
             | Self::Alarm(_)
-            | Self::Member(_) => ClusterVersion::FIRST,
-            Self::ClusterVersion(version) => ClusterVersion::SECOND.max(*version),
-            Self::Auth(_) => ClusterVersion::USERS,
-            Self::ByUser(request) => request.command.since().max(ClusterVersion::USERS),
-            Self::Stamped(stamped) => stamped.command.since().max(ClusterVersion::PARTITIONS),
-            Self::Rule(_)
-            | Self::LeaseStep(LeaseStep::Note(_) | LeaseStep::Copy(_) | LeaseStep::End(_) | LeaseStep::Remove(_)) => {
-                ClusterVersion::PARTITIONS
-            }
-            Self::Transaction(entry)
-                if matches!(&**entry, txn::Entry::Promise(txn, _) | txn::Entry::Accept(txn, ..)
-                    if txn.acceptors() == [GroupId::META]) =>
-            {
-                ClusterVersion::BATCHES_IN_GROUP_0
-            }
-            Self::Transaction(entry) if matches!(&**entry, txn::Entry::Prepare(part) if part.is_ordered()) => {
-                ClusterVersion::ORDERED_TRANSACTIONS
-            }
-            Self::Transaction(entry) if **entry == txn::Entry::Resume => ClusterVersion::ORDERED_TRANSACTIONS,
-            Self::Transaction(entry) => {
-                let is_batch = matches!(&**entry, txn::Entry::Prepare(part) if part.operations.starts_with(&[BATCH]));
-                if is_batch { ClusterVersion::TRANSACTION_BATCHES } else { ClusterVersion::PARTITIONS }
-            }
-            Self::LeaseStep(LeaseStep::Seal(_) | LeaseStep::Revoke(_)) => ClusterVersion::SEALED_LEASES,
-            Self::LeaseStep(LeaseStep::SealAll(_)) => ClusterVersion::SEALED_ENDS,
-            Self::ReserveRevisions(_) => ClusterVersion::RESERVED_REVISIONS,
-            // The first byte of a topology is its format.
-            Self::Topology(change) if change.topology.first() > Some(&2) => ClusterVersion::KEY_RANGES,
-            Self::Topology(_) => ClusterVersion::TOPOLOGY,
-            Self::Limit(_) => ClusterVersion::LIMITS,
-            Self::LeaseEndLimit(_) => ClusterVersion::LEASE_END_LIMIT,
-            Self::Journal(_) => ClusterVersion::EVENTS,
-            Self::Replication(change) => change.since(),
-            Self::Recovery(..) => ClusterVersion::HISTORY_ID,
-            Self::Import(_) => ClusterVersion::IMPORT,
-            Self::Split(step) if matches!(**step, SplitStep::Replace { .. } | SplitStep::Merge(..)) => {
-                ClusterVersion::KEY_RANGES
-            }
-            Self::Split(step) if matches!(**step, SplitStep::OpenWithRecords { .. }) => ClusterVersion::COMMIT_RECORDS,
-            Self::Split(_) => ClusterVersion::SPLITS,
+            | Self::Member(_)
+            | Self::Auth(_)
+            | Self::Rule(_)
+            | Self::Transaction(_)
+            | Self::ReserveRevisions(_)
+            | Self::Topology(_)
+            | Self::Recovery(..)
+            | Self::Limit(_)
+            | Self::Journal(_)
+            | Self::Import(_)
+            | Self::Split(_) => ClusterVersion::BASELINE,
         }
     }
 
@@ -560,7 +537,7 @@ pub struct RangeRequest {
     /// Only count.
     pub count_only: bool,
     /// Stop reading at the limit, and leave the count unspecified. Clients cannot set this. Members do so only in
-    /// read-only requests, from [`ClusterVersion::QUEUES`] on.
+    /// read-only requests.
     pub skips_count: bool,
     /// Leave out pairs modified before; 0 switches the filter off.
     pub min_mod_revision: Revision,

@@ -29,6 +29,7 @@ const TXN: u8 = 3;
 const RANGE: u8 = 5;
 const LEASE_GRANT: u8 = 6;
 const LEASE_CHECKPOINT: u8 = 9;
+const CLUSTER_VERSION: u8 = 12;
 const AUTH: u8 = 13;
 const BY_USER: u8 = 14;
 const STAMPED: u8 = 15;
@@ -55,7 +56,7 @@ codec!(enum Command {
     LEASE_CHECKPOINT => LeaseCheckpoint(checkpoint),
     10 => Alarm(change),
     11 => Member(change),
-    12 => ClusterVersion(version),
+    CLUSTER_VERSION => ClusterVersion(version),
     AUTH => Auth(change),
     BY_USER => ByUser(request),
     STAMPED => Stamped(stamped),
@@ -85,18 +86,14 @@ codec!(enum Command {
     },
 });
 
-/// [`Command::since`] of a log entry. Puts and deletes are not decoded. A malformed entry counts as the first version,
-/// since no later one would accept it either.
+/// [`Command::since`] of a log entry. Only the kinds of commands that can need more than the baseline are decoded. A
+/// malformed entry counts as the baseline, since no later version would accept it either.
 #[must_use]
 pub fn since(entry: &Bytes) -> ClusterVersion {
-    let decoded = || Command::decode(entry.clone()).map_or(ClusterVersion::FIRST, |command| command.since());
-    match (entry.get(1), unwrapped(entry)) {
-        (Some(&(STAMPED | ROUTED)), [PUT | DELETE_RANGE, ..]) => ClusterVersion::PARTITIONS,
-        (Some(&BY_USER), [PUT | DELETE_RANGE, ..]) => ClusterVersion::USERS,
-        (_, [PUT | DELETE_RANGE, ..]) => ClusterVersion::FIRST,
-        (Some(&ROUTED), [TXN, ..]) => decoded().max(ClusterVersion::PARTITIONS),
-        _ => decoded(),
+    if !matches!(unwrapped(entry), [CLUSTER_VERSION | REPLICATION, ..]) {
+        return ClusterVersion::BASELINE;
     }
+    Command::decode(entry.clone()).map_or(ClusterVersion::BASELINE, |command| command.since())
 }
 
 /// Whether a log entry may change users, roles or the fence. The command is not decoded.

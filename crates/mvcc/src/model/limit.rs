@@ -260,7 +260,7 @@ mod tests {
             (LimitChange::Remove("a".into()), b"\x01\x18\x02\x01a"),
         ] {
             let (command, golden) = (Command::Limit(Box::new(change)), Bytes::from_static(golden));
-            assert_eq!((command.encode(), command.since()), (golden.clone(), base::ClusterVersion(4)));
+            assert_eq!(command.encode(), golden);
             assert!((0..golden.len()).all(|end| Command::decode(golden.slice(..end)).is_err()));
             assert_eq!(Command::decode(golden), Ok(command));
         }

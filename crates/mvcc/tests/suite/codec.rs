@@ -194,8 +194,25 @@ fn commit_records_have_these_bytes() {
     let (_, records) = mvcc::inherited_records(&*view, [GroupId(1)], &|_| GroupId(1)).unwrap().pop_first().unwrap();
     let open = step(SplitStep::OpenWithRecords { side: None, opening: SplitOpening::default(), records });
     check_command(&open, &[&b"\x01\x17\x0b\0\0\0\0\0\0\0\0\x01"[..], row].concat());
-    for command in [settle, commit, open] {
-        assert_eq!(mvcc::since(&command.encode_routed(1)).0, 6, "{command:?}");
+}
+
+#[test]
+fn a_command_needs_the_same_version_in_every_wrapper() {
+    let raise = Command::ClusterVersion;
+    for (command, version) in [
+        (crate::store::put("k", "v"), ClusterVersion::BASELINE),
+        (Command::Replication(Box::new(mvcc::ReplicationChange::Fence(None))), ClusterVersion::BASELINE),
+        (raise(ClusterVersion::SECOND), ClusterVersion::BASELINE),
+        (raise(ClusterVersion::LATEST), ClusterVersion::LATEST),
+    ] {
+        let identity = mvcc::Identity { user: "root".into(), revision: 9 };
+        let by_user = Command::ByUser(Box::new(mvcc::ByUser { identity, command: command.clone() }));
+        for command in [command, by_user] {
+            let stamped = crate::group::stamped(300, command.clone());
+            assert_eq!([command.since(), stamped.since()], [version; 2], "{command:?}");
+            let entries = [command.encode(), command.encode_routed(1), stamped.encode()];
+            assert_eq!(entries.each_ref().map(mvcc::since), [version; 3], "{command:?}");
+        }
     }
 }
 
