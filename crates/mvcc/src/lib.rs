@@ -35,6 +35,7 @@ pub mod store;
 
 pub use apply::cross_partition;
 pub use apply::import_plan::check_import;
+pub use apply::legacy;
 pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, has_txn_records, txn_records};
 pub use apply::offline_import::OfflineImport;
 pub use apply::txn::{check_range, read_txn};

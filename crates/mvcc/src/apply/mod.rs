@@ -7,6 +7,7 @@
 
 pub mod cross_partition;
 pub(crate) mod import_plan;
+pub mod legacy;
 pub mod machine;
 pub(crate) mod offline_import;
 pub(crate) mod txn;

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use txn::Vote;
 
-use super::batch::{Branches, is_batch, replay};
 use super::evaluation::{Evaluation, choose_branches};
+use crate::apply::legacy::batch::{Branches, is_batch, replay};
 
 /// The branch that the participants are to write, or `None` if the transaction must abort.
 #[must_use]

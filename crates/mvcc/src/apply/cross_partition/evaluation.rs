@@ -29,20 +29,20 @@ use crate::store::state::State;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Evaluation {
     /// As in the [`Part`].
-    pub(super) nested_in: Vec<u32>,
-    pub(super) compared: Vec<Compared>,
-    pub(super) refused: Vec<Refused>,
+    pub(crate) nested_in: Vec<u32>,
+    pub(crate) compared: Vec<Compared>,
+    pub(crate) refused: Vec<Refused>,
     /// Keys that were only to be counted before they are deleted.
-    pub(super) counted: u64,
+    pub(crate) counted: u64,
     /// The pairs in the latest state.
-    pub(super) pairs: Vec<KeyValue>,
+    pub(crate) pairs: Vec<KeyValue>,
     /// The pairs at the past revisions that were requested.
-    pub(super) past: Vec<(Revision, KeyValue)>,
+    pub(crate) past: Vec<(Revision, KeyValue)>,
 }
 
 /// A list that cannot run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Refused {
+pub(crate) struct Refused {
     pub(super) list: u32,
     /// Only if this one runs before it.
     pub(super) after: Option<u32>,
@@ -51,13 +51,13 @@ pub(super) struct Refused {
 
 /// The result of a compare in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Compared {
-    pub(super) number: u32,
-    pub(super) level: u32,
+pub(crate) struct Compared {
+    pub(crate) number: u32,
+    pub(crate) level: u32,
     /// There are keys to compare.
-    pub(super) found: bool,
+    pub(crate) found: bool,
     /// All of them pass; or a missing key would, if there are none.
-    pub(super) holds: bool,
+    pub(crate) holds: bool,
 }
 
 /// The lists of operations that run.
@@ -350,7 +350,7 @@ fn pair(key: Bytes, row: &Bytes, with_value: bool) -> Result<KeyValue, Fault> {
 }
 
 /// The leases that a put may name.
-pub(super) fn lease_of(op: &Op) -> Option<LeaseId> {
+pub(crate) fn lease_of(op: &Op) -> Option<LeaseId> {
     match op {
         Op::Put(put) if put.lease.0 != 0 => Some(put.lease),
         _ => None,

@@ -14,18 +14,16 @@
 //! - `evaluation`: what a partition reads for its part, before anything is written.
 //! - `early_vote`: the evaluation of a queued part, whatever its `earlier_writes` turn out to be.
 //! - `response`: replays the whole transaction in a store built from the evaluations.
-//! - `batch`: many small transactions as one.
 //! - `decision`: the branch of a transaction or a batch, from its votes.
 //! - `codec`: the encoding of parts and evaluations.
 //! - `salvage`: a view of single replicas of the partitions that contains no partial transaction.
 
-pub mod batch;
 mod codec;
 mod decision;
 mod earlier_writes;
 mod early_vote;
-mod evaluation;
-mod part;
+pub(super) mod evaluation;
+pub(super) mod part;
 mod response;
 mod salvage;
 
@@ -38,4 +36,5 @@ pub use part::{GroupsOf, Part, fails_early, footprint, locked, split};
 pub use response::build_response;
 pub use salvage::{salvage, salvage_from};
 
+pub use crate::apply::legacy::batch;
 pub use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};

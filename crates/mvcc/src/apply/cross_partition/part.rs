@@ -30,20 +30,20 @@ pub(super) const fn failure_of(level: u32) -> u32 {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Part {
     /// The list that contains each nested transaction, by level. The outermost transaction is level 0 and has no entry.
-    pub(super) nested_in: Vec<u32>,
+    pub(crate) nested_in: Vec<u32>,
     /// The compares, each with its number and level.
-    pub(super) compares: Vec<(u32, u32, Compare)>,
+    pub(crate) compares: Vec<(u32, u32, Compare)>,
     /// The operations, each with its list. None of them is a transaction.
-    pub(super) ops: Vec<(u32, Op)>,
+    pub(crate) ops: Vec<(u32, Op)>,
     /// The response contains only the number of deleted keys.
     pub(super) counts_only: bool,
     /// Leases that end, with their keys here: in place of operations. See
     /// [`LeaseStep::End`](crate::LeaseStep::End).
-    pub(super) ends: Vec<LeaseInstance>,
+    pub(crate) ends: Vec<LeaseInstance>,
     /// The number of [partition rules](crate::AddedRules) used to route these keys here.
     pub(super) rules: u32,
     /// It does nothing but refuse the transaction, see [`Part::unauthorized`].
-    pub(super) is_unauthorized: bool,
+    pub(crate) is_unauthorized: bool,
 }
 
 impl Part {

@@ -3,8 +3,8 @@
 
 use base::{ClusterVersion, LeaseId};
 use bytes::Bytes;
-use mvcc::cross_partition::batch::BatchPart;
 use mvcc::cross_partition::{Part, decide};
+use mvcc::legacy::batch::BatchPart;
 use mvcc::{Command, LeaseInstance, LeaseStep, Op, Put, RuleStep, Txn};
 use txn::{Entry, Footprint, Isolation, Outcome, Prepare};
 

@@ -19,8 +19,7 @@ use base::codec::{put_bytes, put_list};
 use base::{DecodeError, Reader, codec, put};
 use bytes::Bytes;
 
-use super::evaluation::Chosen;
-use super::part::Part;
+use crate::apply::cross_partition::{Chosen, Part};
 use crate::apply::txn::needs_existing;
 use crate::model::command::{BATCH, Op};
 pub use replay::{Replayed, replay};
@@ -90,7 +89,7 @@ impl BatchPart {
 pub(crate) struct Branches(Vec<Bytes>);
 
 impl Branches {
-    pub(super) fn encode(requests: &[Option<Replayed>]) -> Bytes {
+    pub(crate) fn encode(requests: &[Option<Replayed>]) -> Bytes {
         let mut out = Vec::new();
         put_list(&mut out, requests, |out, request| {
             put_bytes(out, &request.as_ref().map_or_default(|request| request.chosen.encode()));
