@@ -24,6 +24,8 @@
 //! | [`apply`] | the state machine, imports, splits, and transactions within or [across partitions](cross_partition) |
 //! | [`snapshot`] | merges, distributes, restores and verifies snapshots; reads the source of a split |
 //!
+//! What only the logs of earlier releases need is in [`legacy`], a part of `apply`.
+//!
 //! The crate is in layer 1: it uses no clock, file, thread or randomness.
 
 pub mod apply;
@@ -36,6 +38,7 @@ pub mod store;
 pub use apply::cross_partition;
 pub use apply::import_plan::check_import;
 pub use apply::legacy;
+pub use apply::legacy::hash::hash;
 pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, has_txn_records, txn_records};
 pub use apply::offline_import::OfflineImport;
 pub use apply::txn::{check_range, read_txn};
@@ -85,7 +88,7 @@ pub use model::split::{
 pub use model::validate::Limits;
 pub use read::capped::capped;
 pub use read::event_cache::EventCache;
-pub use read::hash::{StateHash, append as append_hash, hash};
+pub use read::hash::{StateHash, append as append_hash};
 pub use read::history::{EventBudget, EventPage, EventQuery, events, revision_before_last};
 pub use read::list_counts::ListCounts;
 pub use read::multi_partition::{Joined, newest as newest_state};

@@ -3,7 +3,7 @@
 //! Invariant: the result of a command depends only on the commands applied before it.
 //!
 //! `machine` dispatches the commands. `txn` checks every write against the store, for example that its lease exists,
-//! and `writer` then performs the puts and deletes.
+//! and `writer` then performs the puts and deletes. `legacy` has the entries and rules of earlier releases.
 
 pub mod cross_partition;
 pub(crate) mod import_plan;

@@ -9,6 +9,7 @@ use base::limits::{DELETE_HELD_BYTES_MAX, DELETE_PAIR_BYTES};
 use base::{ClusterVersion, Fault, LeaseId, Revision};
 use bytes::Bytes;
 
+use crate::apply::legacy;
 use crate::apply::txn::needs_existing;
 use crate::model::command::{DeleteRange, Put};
 use crate::model::import::ImportEvent;
@@ -28,7 +29,7 @@ use crate::store::state::State;
 
 /// What a pair counts towards the limit of a request that deletes it.
 pub(crate) fn charged_bytes(version: ClusterVersion, delete: &DeleteRange, key: &[u8], row: &[u8]) -> usize {
-    let counts_value = delete.prev_kv || version < ClusterVersion::LARGE_DELETES;
+    let counts_value = delete.prev_kv || legacy::rules::counts_all_deleted_values(version);
     if counts_value { deleted_bytes(key, row) } else { deleted_bytes(key, &[]) }
 }
 
@@ -249,7 +250,7 @@ impl<'a> Writer<'a> {
     }
 
     fn write_current(&mut self, key: &Bytes, (row_key, row): (Bytes, Bytes), is_new: bool) -> Result<(), Fault> {
-        let is_boundary = self.version >= ClusterVersion::BUCKETS_BY_BYTES && key_counts::is_boundary(key, &row);
+        let is_boundary = !legacy::rules::buckets_ignore_bytes(self.version) && key_counts::is_boundary(key, &row);
         if self.usage_changes.is_some() {
             self.count(key, Usage::of_row(key, &rows::read_header(&row)?, &row));
         }
@@ -368,7 +369,7 @@ impl<'a> Writer<'a> {
         self.attach(key, header.lease, LeaseId(0));
         assert!(self.state.keys > 0, "deleted {key:?} from a store without keys");
         self.state.keys -= 1;
-        if key_counts::remove(self.staged, key)? && self.version >= ClusterVersion::BUCKETS_BY_BYTES {
+        if key_counts::remove(self.staged, key)? && !legacy::rules::buckets_ignore_bytes(self.version) {
             self.bucket_starts.push(key.clone());
         }
         Ok(())

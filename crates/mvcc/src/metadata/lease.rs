@@ -101,7 +101,7 @@ pub struct SealedCopies {
 }
 
 impl SealedCopies {
-    /// What their end must lock.
+    /// The keys that their end may delete.
     #[must_use]
     pub fn footprint(&self) -> txn::Footprint {
         let exclusive = match &self.keys {

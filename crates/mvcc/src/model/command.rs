@@ -17,9 +17,6 @@ use crate::model::replication::ReplicationChange;
 use crate::model::rule_step::RuleStep;
 use crate::model::split::SplitStep;
 
-/// The first byte of the part of a batch and of its vote. Those of a single transaction begin with 1.
-pub(crate) const BATCH: u8 = 2;
-
 /// A request that may change the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -75,7 +72,7 @@ pub enum Command {
     Transaction(Box<txn::Entry>),
     /// A step of an import. Never stamped.
     Import(Box<Import>),
-    /// A step of a split. Never stamped, and takes no locks.
+    /// A step of a split. Never stamped, and conflicts with no transaction.
     Split(Box<SplitStep>),
 }
 
@@ -216,7 +213,7 @@ pub enum LeaseStep {
     Seal(LeaseInstance),
     /// In group 0: a [`LeaseRevoke`] that is rejected if the lease, or a copy of it, has a number above this one.
     Revoke(LeaseInstance),
-    /// In a partition: seals the copies before their end, and reports their keys as [`crate::SealedCopies`].
+    /// Only in old logs. In a partition: seals the copies, and reports their keys as [`crate::SealedCopies`].
     SealAll(Vec<LeaseInstance>),
 }
 

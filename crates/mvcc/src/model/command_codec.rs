@@ -111,7 +111,7 @@ pub fn changes_permissions(entry: &Bytes) -> bool {
 }
 
 /// Whether an entry of group 0 changes no key, permission or routing, so that learners need it only on request: the
-/// decision of a batch, or the grant, note or checkpoint of a lease. The command is not decoded.
+/// decision of an old batch, or the grant, note or checkpoint of a lease. The command is not decoded.
 #[must_use]
 pub fn is_bookkeeping(entry: &Bytes) -> bool {
     matches!(unwrapped(entry), [TRANSACTION | LEASE_GRANT | LEASE_CHECKPOINT, ..] | [LEASE_STEP, NOTE, ..])

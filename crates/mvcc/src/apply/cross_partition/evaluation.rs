@@ -17,7 +17,6 @@ use crate::model::command::{DeleteRange, Op, Put, RangeRequest, SortTarget};
 use crate::model::outcome::KeyValue;
 use crate::model::reject::{ReadError, Reject};
 use crate::model::span::Span;
-use crate::read::compare;
 use crate::read::range::stored_bytes;
 use crate::read::scan;
 use crate::read::stream::RangeStream;
@@ -153,24 +152,6 @@ impl Evaluation {
     }
 }
 
-/// Reads and compares everything that the part touches. `state` is the state just before the transaction.
-pub(crate) fn evaluate(
-    view: &dyn View,
-    state: &State,
-    version: ClusterVersion,
-    part: &Part,
-) -> Result<Evaluation, Fault> {
-    if part.is_unauthorized {
-        return Ok(Evaluation::refusing(part, Reject::OldAuthRevision));
-    }
-    let mut compared = Vec::with_capacity(part.compares.len());
-    for (number, level, compare) in &part.compares {
-        let (found, holds) = compare::evaluate(view, compare)?;
-        compared.push(Compared { number: *number, level: *level, found, holds });
-    }
-    Ok(Evaluation { compared, ..evaluate_ops(view, state, version, part)? })
-}
-
 /// Adds the pairs to the evaluation of an early vote, just before the part writes. The vote has checked everything that
 /// could reject it, including their size.
 pub(crate) fn complete(
@@ -204,8 +185,8 @@ pub(crate) fn complete(
     Ok(Evaluation { pairs: evaluator.pairs.into_values().collect(), counted: evaluator.found.counted, ..early })
 }
 
-/// [`evaluate`] without the compares.
-pub(super) fn evaluate_ops(
+/// Reads everything that the operations of a part touch. `state` is the state just before the transaction.
+pub(crate) fn evaluate_ops(
     view: &dyn View,
     state: &State,
     version: ClusterVersion,

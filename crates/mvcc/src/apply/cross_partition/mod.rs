@@ -1,7 +1,7 @@
 //! Transactions whose keys are stored in several partitions: splitting, evaluation and the response.
 //!
 //! Invariant: the combined writes of all partitions, and the client's response, are those of a single store with all
-//! the keys. The crate `txn` provides isolation.
+//! the keys. The queue of the state machine provides isolation.
 //!
 //! ```text
 //! Txn ──split──► Part of each group ──evaluate, at its revision──► Evaluation of each group
@@ -14,7 +14,7 @@
 //! - `evaluation`: what a partition reads for its part, before anything is written.
 //! - `early_vote`: the evaluation of a queued part, whatever its `earlier_writes` turn out to be.
 //! - `response`: replays the whole transaction in a store built from the evaluations.
-//! - `decision`: the branch of a transaction or a batch, from its votes.
+//! - `decision`: the branch of a transaction, from its votes.
 //! - `codec`: the encoding of parts and evaluations.
 //! - `salvage`: a view of single replicas of the partitions that contains no partial transaction.
 
@@ -30,8 +30,8 @@ mod salvage;
 pub use decision::decide;
 pub(crate) use earlier_writes::EarlierWrites;
 pub(crate) use early_vote::{EarlyVote, early_vote};
+pub(crate) use evaluation::complete;
 pub use evaluation::{Chosen, Evaluation, choose_branches};
-pub(crate) use evaluation::{complete, evaluate};
 pub use part::{GroupsOf, Part, fails_early, footprint, locked, split};
 pub use response::build_response;
 pub use salvage::{salvage, salvage_from};

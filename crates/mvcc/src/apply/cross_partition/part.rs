@@ -1,4 +1,4 @@
-//! Splits a cross-partition transaction into one part for each partition, and determines what each part locks.
+//! Splits a cross-partition transaction into one part for each partition, and determines the keys of each part.
 //!
 //! Invariant: the nesting levels and compares of a transaction have the same numbers in all its parts. The operations
 //! of a part are in execution order.
@@ -110,7 +110,7 @@ impl Part {
     /// The keys that it uses.
     #[must_use]
     pub fn footprint(&self) -> Footprint {
-        locks_for(self.needs())
+        footprint_of(self.needs())
     }
 
     /// The permissions that it requires.
@@ -137,10 +137,10 @@ pub fn fails_early(command: &Command) -> bool {
 /// What a command may read and write in its store. Where that is not known before, it is everything.
 #[must_use]
 pub fn footprint(command: &Command) -> Footprint {
-    if matches!(command, Command::Split(_)) { Footprint::default() } else { locks_for(command.needs()) }
+    if matches!(command, Command::Split(_)) { Footprint::default() } else { footprint_of(command.needs()) }
 }
 
-fn locks_for(needs: Vec<Need>) -> Footprint {
+fn footprint_of(needs: Vec<Need>) -> Footprint {
     let mut footprint = Footprint::default();
     for need in needs {
         match need {
@@ -153,7 +153,7 @@ fn locks_for(needs: Vec<Need>) -> Footprint {
     footprint
 }
 
-/// The same keys, as locks name them.
+/// The same keys, as a footprint names them.
 #[must_use]
 pub fn locked(span: Span) -> txn::Span {
     match span {

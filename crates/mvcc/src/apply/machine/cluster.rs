@@ -9,6 +9,7 @@ use base::{ClusterVersion, Fault};
 use bytes::Bytes;
 
 use super::staged_store::StagedStore;
+use crate::apply::legacy;
 use crate::metadata::alarm::{self, alarms};
 use crate::metadata::auth::Auth;
 use crate::metadata::limits::LimitSet;
@@ -100,7 +101,8 @@ impl Settings {
     /// The identity at the current auth revision, if it is older and the check here is complete. That of a revocation
     /// is not: the lease may have keys in other groups, which were checked under the older permissions.
     fn carry_over(&self, who: &Identity, command: &Command) -> Option<Identity> {
-        if who.revision >= self.auth.revision() || self.cluster_version() < ClusterVersion::UNRELATED_AUTH_CHANGES {
+        if who.revision >= self.auth.revision() || legacy::rules::is_outdated_by_any_auth_change(self.cluster_version())
+        {
             return None;
         }
         let is_revocation = matches!(command, Command::LeaseRevoke(_) | Command::LeaseStep(_));
@@ -116,8 +118,7 @@ impl Settings {
         if !alarm::is_out_of_space(&self.alarms) {
             return Ok(0);
         }
-        let reserve =
-            if self.cluster_version() >= ClusterVersion::RESERVED_SPACE { self.reserve } else { Reserve::NONE };
+        let reserve = if legacy::rules::lacks_reserve(self.cluster_version()) { Reserve::NONE } else { self.reserve };
         reserve.admit(command.space_bytes())
     }
 

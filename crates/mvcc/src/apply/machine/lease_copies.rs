@@ -17,7 +17,7 @@ use crate::model::reject::{ReadError, Reject};
 use crate::store::keys;
 use crate::store::staged::Staged;
 
-/// The most keys that a joint end locks one by one in a partition, and their total size.
+/// The most keys that a joint end lists in a partition, and their total size.
 const LISTED_KEYS_MAX: usize = 4096;
 const LISTED_BYTES_MAX: usize = 512 * 1024;
 

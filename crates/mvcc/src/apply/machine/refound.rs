@@ -6,13 +6,14 @@
 //! Records with a vote stay open, so that the commit protocol ends them as it does in the other participants. Their
 //! writes may then be below the compaction floor. Reads wait for them, and no watch starts there.
 
-use base::{ClusterVersion, Fault, Revision};
+use base::{Fault, Revision};
 use bytes::Bytes;
 
 use super::cluster::Settings;
 use super::staged_store::StagedStore;
 use super::{Apply, import_leases, split};
 
+use crate::apply::legacy;
 use crate::metadata::commit_records;
 use crate::metadata::lease::{self, Lease};
 use crate::metadata::partition_rules::{AddedRules, RuleFate};
@@ -68,7 +69,7 @@ pub(super) fn refound(apply: &mut Apply<'_>, cluster: &dyn View, revision: Revis
     // A delayed copy may belong to a lease whose end is lost. Leases that still exist get new numbers.
     if !store.state().is_retired() {
         lease::raise_counter(&mut store.rows, keys::LEASES_ENDED, lease::granted(cluster)?)?;
-        if store.version >= ClusterVersion::COMMIT_RECORDS {
+        if !legacy::rules::lacks_commit_records(store.version) {
             commit_records::raise_floor(&mut store.rows, revision)?;
         }
     }

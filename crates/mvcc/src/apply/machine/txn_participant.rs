@@ -1,6 +1,8 @@
 //! Applies the log entries of cross-partition transactions to the store of one group (see [`txn`]).
 //!
 //! Invariant: a committed transaction writes at its own revision, which the store has not passed; see `staged_store`.
+//!
+//! `ordered` lets the records vote and write. [`Store::evaluate`] and [`Store::write`] serve only those of old logs.
 
 mod ordered;
 
@@ -8,30 +10,27 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, DecodeError, Fault, LeaseId, Revision, limits};
+use base::{DecodeError, Fault, LeaseId, Revision, limits};
 use bytes::Bytes;
 use txn::{Decision, Entry, Outcome, Progress, Record, Store, TxnId, VoteKind};
 
 use super::cluster::Settings;
 use super::leases::Leases;
 use super::staged_store::StagedStore;
-use super::txn_queue::Queue;
+use super::txn_queue::{QUEUED, Queue};
 use super::txn_table::{Location, TxnChanges, TxnTable, decoded, txn_records};
 use super::{commits, lease_copies, split};
-use crate::apply::cross_partition::{self, Chosen, Evaluation, Part};
-use crate::apply::legacy::batch::{self, BatchPart, Branches, is_batch};
+use crate::apply::cross_partition::{Chosen, Part};
+use crate::apply::legacy::{locking, rules};
 use crate::apply::writer::Writer;
 use crate::metadata::lease::{self, LeaseChange, SealedCopies};
 use crate::model::auth::Need;
 use crate::model::command::{LeaseInstance, Op};
-use crate::model::reject::{ReadError, Reject};
+use crate::model::reject::ReadError;
 use crate::model::response_budget::Budget;
 use crate::store::engine::View;
 use crate::store::keys;
 use ordered::Cascade;
-
-const PREPARED: &[u8] = b"of a prepared transaction";
-const COMMITTED: &[u8] = b"of a committed transaction";
 
 /// What one entry did about a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,10 +104,8 @@ impl Participant<'_> {
     /// transactions first, but not for one that is stalled.
     pub(super) fn end_unused_copies(&mut self, leases: &[LeaseInstance]) -> Result<u64, Fault> {
         let mut unused = leases.to_vec();
-        // A new partition may have a queue before it has raised its version.
-        let is_unlocked =
-            self.settings.cluster_version() >= ClusterVersion::UNLOCKED_LEASE_ENDS || !self.queue.is_empty();
-        if is_unlocked && !planted(Defect::EndIgnoresLocks) {
+        let is_locked = rules::ends_leases_under_locks(self.settings.cluster_version(), !self.queue.is_empty());
+        if !is_locked && !planted(Defect::EndIgnoresLocks) {
             let used = self.used_by_transactions(leases)?;
             unused.retain(|end| !used.contains(&end.id));
             if unused.is_empty() && !used.is_empty() {
@@ -119,7 +116,7 @@ impl Participant<'_> {
         lease_copies::end(self.store, self.leases, &unused, limits::LEASE_EXPIRE_KEYS_MAX)
     }
 
-    /// Seals copies before their joint end, and reports their keys. Returns whether they could be listed.
+    /// Applies a `SealAll` of an old log: seals copies, and reports their keys. Returns whether they could be listed.
     pub(super) fn seal_copies(&mut self, copies: &[LeaseInstance]) -> Result<bool, Fault> {
         let attaching = self.open_transactions()?.0;
         let may_gain_keys = copies.iter().any(|copy| attaching.contains(&copy.id));
@@ -133,33 +130,35 @@ impl Participant<'_> {
         Ok(is_listed)
     }
 
-    /// The leases to which an open transaction may attach a key, and the spans that are locked, by their starts.
+    /// The leases to which an open transaction may attach a key, and the spans that they use, by their starts.
     fn open_transactions(&self) -> Result<(BTreeSet<LeaseId>, Vec<txn::Span>), Fault> {
-        let (mut attaching, mut locked) = (BTreeSet::new(), Vec::new());
+        let mut attaching = BTreeSet::new();
+        let mut spans = Vec::new();
         for id in self.store.prepared().ids() {
             let Some(record) = self.record(id)? else { continue };
-            let Progress::Open { footprint, operations, .. } = &record.progress else { continue };
-            locked.extend_from_slice(&footprint.exclusive);
+            let Progress::Open { footprint, operations, position } = &record.progress else { continue };
+            spans.extend_from_slice(&footprint.exclusive);
             // With its final revision and a complete vote, it reads no more. So a fence does not keep its lock alive.
             if record.vote.as_ref().is_none_or(|vote| vote.kind != VoteKind::Complete) {
-                locked.extend_from_slice(&footprint.shared);
+                spans.extend_from_slice(&footprint.shared);
             }
-            let parts = match is_batch(operations) {
-                true => decoded(PREPARED, operations.clone(), decode_batch)?.1,
-                false => vec![(0, decoded(PREPARED, operations.clone(), Part::decode)?)],
+            let parts = match position {
+                Some(_) => vec![decoded(QUEUED, operations.clone(), Part::decode)?],
+                None => locking::parts(operations)?,
             };
-            let needs = parts.iter().flat_map(|(_, part)| part.needs());
+            let needs = parts.iter().flat_map(Part::needs);
             attaching.extend(needs.filter_map(|need| if let Need::Attached(_, id) = need { Some(id) } else { None }));
         }
-        locked.sort_unstable_by(|one, other| lease::start_of(one).cmp(lease::start_of(other)));
-        Ok((attaching, locked))
+        spans.sort_unstable_by(|one, other| lease::start_of(one).cmp(lease::start_of(other)));
+        Ok((attaching, spans))
     }
 
-    /// Those of these leases to which an open transaction may attach a key, or of which it has locked one.
+    /// Those of these leases to which an open transaction may attach a key, or of which it uses one.
     fn used_by_transactions(&self, leases: &[LeaseInstance]) -> Result<BTreeSet<LeaseId>, Fault> {
-        let ((attaching, locked), mut used) = (self.open_transactions()?, BTreeSet::new());
+        let (attaching, spans) = self.open_transactions()?;
+        let mut used = BTreeSet::new();
         for LeaseInstance { id, .. } in leases {
-            if attaching.contains(id) || lease::has_key_in(&self.store.rows, *id, &locked)? {
+            if attaching.contains(id) || lease::has_key_in(&self.store.rows, *id, &spans)? {
                 used.insert(*id);
             }
         }
@@ -266,44 +265,23 @@ impl Store for Participant<'_> {
     }
 
     fn evaluate(&self, operations: &Bytes) -> Result<Bytes, Fault> {
-        if is_batch(operations) {
-            let (size, parts) = decoded(PREPARED, operations.clone(), decode_batch)?;
-            if parts.iter().any(|(_, part)| self.has_moved(part)) {
-                return Ok(Evaluation::moved().encode());
-            }
-            return batch::vote(&self.store.rows, self.settings.cluster_version(), size, parts);
-        }
-        let part = decoded(PREPARED, operations.clone(), Part::decode)?;
-        if self.has_moved(&part) {
-            return Ok(Evaluation::refusing(&part, Reject::Moved).encode());
-        }
-        if let Some(reject) = commits::refusal(self.store, self.settings, part.record(), self.store.state().revision)? {
-            return Ok(Evaluation::refusing(&part, reject).encode());
-        }
-        Ok(cross_partition::evaluate(&self.store.rows, self.store.state(), self.store.version, &part)?.encode())
+        let state = self.store.state();
+        let voter = locking::Voter {
+            view: &self.store.rows,
+            state,
+            version: self.store.version,
+            has_moved: &|part| self.has_moved(part),
+            refusal: &|part| commits::refusal(self.store, self.settings, part.record(), state.revision),
+        };
+        voter.vote(operations)
     }
 
     fn write(&mut self, operations: &Bytes, branch: &Bytes, revision: Revision) -> Result<(), Fault> {
-        if !is_batch(operations) {
-            let part = decoded(PREPARED, operations.clone(), Part::decode)?;
-            return self.commit(&part, &decoded(COMMITTED, branch.clone(), Chosen::decode)?, revision);
-        }
-        let corrupt = |error: DecodeError| Fault::corrupt("a committed batch", error.to_string());
-        let branches = Branches::decode(branch.clone()).map_err(corrupt)?;
-        for (slot, part) in decode_batch(operations.clone()).map_err(corrupt)?.1 {
-            if let Some(chosen) = branches.of(slot).map_err(corrupt)? {
-                self.commit(&part, &chosen, Revision(revision.0.saturating_add(slot.into())))?;
-            }
+        for (part, chosen, revision) in locking::writes(operations, branch, revision)? {
+            self.commit(&part, &chosen, revision)?;
         }
         Ok(())
     }
-}
-
-/// The size of a batch, and the parts of its requests by slot.
-fn decode_batch(operations: Bytes) -> Result<(u8, Vec<(u8, Part)>), DecodeError> {
-    let BatchPart { size, requests, .. } = BatchPart::decode(operations)?;
-    let parts = requests.into_iter().map(|(slot, part)| Ok((slot, Part::decode(part)?)));
-    Ok((size, parts.collect::<Result<_, _>>()?))
 }
 
 fn write_chosen(writer: &mut Writer<'_>, part: &Part, chosen: &Chosen) -> Result<(), Fault> {

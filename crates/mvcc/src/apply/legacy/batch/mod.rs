@@ -1,4 +1,4 @@
-//! Runs many small transactions, the *requests* of a batch, as one cross-partition transaction.
+//! Applies many small transactions, the *requests* of a batch, as one cross-partition transaction.
 //!
 //! Invariant: the effects and responses are those of running the requests one after another. The request in slot `n`
 //! writes `n` revisions after the commit revision. A request that is skipped has no effect in any partition.
@@ -18,17 +18,27 @@ mod vote;
 use base::codec::{put_bytes, put_list};
 use base::{DecodeError, Reader, codec, put};
 use bytes::Bytes;
+use txn::Vote;
 
 use crate::apply::cross_partition::{Chosen, Part};
 use crate::apply::txn::needs_existing;
-use crate::model::command::{BATCH, Op};
+use crate::model::command::Op;
 pub use replay::{Replayed, replay};
-pub(crate) use vote::vote;
+pub(super) use vote::vote;
+
+/// The first byte of the part of a batch and of its vote. Those of a single transaction begin with 1.
+const BATCH: u8 = 2;
 
 /// Whether these are the operations or the evaluation of a batch.
 #[must_use]
 pub fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&BATCH)
+}
+
+/// The branch that the participants are to write, or `None` if the batch must abort.
+pub(crate) fn decide<'a>(votes: impl Iterator<Item = &'a Vote> + Clone) -> Option<Bytes> {
+    let first = votes.clone().map(|vote| vote.revision).max()?;
+    Some(Branches::encode(&replay(votes.map(|vote| &vote.evaluation), first)?))
 }
 
 /// The part of a batch that concerns the keys of one group.
@@ -86,10 +96,10 @@ impl BatchPart {
 }
 
 /// The branch of a committed batch: the encoded [`Chosen`] of each slot. That of a skipped request is empty.
-pub(crate) struct Branches(Vec<Bytes>);
+pub(super) struct Branches(Vec<Bytes>);
 
 impl Branches {
-    pub(crate) fn encode(requests: &[Option<Replayed>]) -> Bytes {
+    fn encode(requests: &[Option<Replayed>]) -> Bytes {
         let mut out = Vec::new();
         put_list(&mut out, requests, |out, request| {
             put_bytes(out, &request.as_ref().map_or_default(|request| request.chosen.encode()));
@@ -97,12 +107,12 @@ impl Branches {
         out.into()
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(super) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         codec::decode(bytes, "branches of a batch").map(Self)
     }
 
     /// The lists that a request runs, or `None` if it is skipped.
-    pub(crate) fn of(&self, slot: u8) -> Result<Option<Chosen>, DecodeError> {
+    pub(super) fn of(&self, slot: u8) -> Result<Option<Chosen>, DecodeError> {
         let branch = self.0.get(usize::from(slot)).ok_or(DecodeError { what: "slot of a branch", at: 0 })?;
         (!branch.is_empty()).then(|| Chosen::decode(branch.clone())).transpose()
     }

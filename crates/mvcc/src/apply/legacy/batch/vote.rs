@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::{BATCH, read_size, read_slots};
 use crate::apply::cross_partition::evaluation::lease_of;
 use crate::apply::cross_partition::part::Part;
+use crate::apply::legacy::rules;
 use crate::metadata::lease::accepts_keys;
 use crate::model::command::{CompareTarget, Op};
 use crate::model::outcome::KeyValue;
@@ -50,7 +51,7 @@ impl Vote {
 /// Returns the encoded vote. `view` shows the state just before the batch.
 pub(crate) fn vote(view: &dyn View, version: ClusterVersion, size: u8, parts: Vec<(u8, Part)>) -> Result<Bytes, Fault> {
     let (mut pairs, mut with_values, mut requests) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-    let mut bytes_left = if version >= ClusterVersion::BOUNDED_BATCHES { REPLACED_BYTES_MAX } else { usize::MAX };
+    let mut bytes_left = if rules::has_unbounded_batches(version) { usize::MAX } else { REPLACED_BYTES_MAX };
     for (slot, part) in parts {
         let can_run =
             part.is_batchable() && has_leases(view, &part)? && read(view, &part, &mut pairs)? <= VALUE_BYTES_MAX;
