@@ -51,10 +51,9 @@ fn the_codes_of_a_standby_reach_grpc_and_json_clients() {
         let reply = Http::connect(&endpoint).await.post("/v3/kv/put", &json!({"key": "a2V5"})).await;
         assert_eq!((reply.status, reply.headers["sinew-error"].as_str()), (400, "standby"), "{}", reply.body);
 
-        let library = ::client::Client::connect(&format!("http://{endpoint}")).await.expect("a connection");
-        let mut txn = library.begin().await.expect("a snapshot");
-        txn.put("key", "v");
-        assert_eq!(txn.commit().await.expect_err("a standby").code(), Some(::client::ErrorCode::Standby));
+        let library = crate::support::library::connect(&[endpoint]).await;
+        let refused = crate::support::library::write(&library, "key", "v").await.expect_err("a standby");
+        assert_eq!(refused.code(), Some(sinew_client::ErrorCode::Standby));
     });
 }
 

@@ -7,7 +7,6 @@ mod failover;
 mod features;
 mod history;
 mod queues;
-mod release_0_4;
 mod release_0_6;
 mod security;
 mod serializability;

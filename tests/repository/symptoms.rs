@@ -8,7 +8,7 @@ use xtask::tidy::read_texts;
 use xtask::tidy::source::SourceFile;
 
 /// These crates repeat the server's messages in order to recognize them.
-const CLIENT_CRATES: [&str; 3] = ["check_cluster", "client", "sinew_client"];
+const CLIENT_CRATES: [&str; 2] = ["check_cluster", "sinew_client"];
 
 #[test]
 fn the_troubleshooting_guide_quotes_real_messages() {
@@ -24,7 +24,7 @@ fn a_symptom_that_the_product_does_not_print_is_found() {
                 #[cfg(test)]\nfn f() { \"unit\" }";
     let texts = [
         ("crates/member/src/lib.rs", code),
-        ("crates/client/src/lib.rs", "\"matched\""),
+        ("crates/sinew_client/src/lib.rs", "\"matched\""),
         ("xtask/src/lib.rs", "\"tool\""),
     ];
     let texts = texts.map(|(path, text)| (PathBuf::from(path), text.to_owned()));

@@ -1,6 +1,6 @@
 //! Cross-partition transactions, as clients and operators see them.
 
-use std::assert_matches;
+use std::cell::RefCell;
 
 use api::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use api::etcdserverpb::request_op::Request as AnyRequest;
@@ -8,6 +8,8 @@ use api::etcdserverpb::response_op::Response as AnyResponse;
 use api::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
+use futures_util::future::join_all;
+use sinew_client::{Error, ErrorKind};
 use tonic::{Code, Status};
 
 use crate::support::background::Ended;
@@ -16,6 +18,7 @@ use crate::support::client::{Client, get_request, prefix_request, put_op, put_re
 use crate::support::cluster::Cluster;
 use crate::support::commands::typed;
 use crate::support::leases::fenced;
+use crate::support::library;
 use crate::support::partitions::SIXTEEN;
 use crate::support::ports::free_port;
 use crate::support::scenario::run;
@@ -207,78 +210,70 @@ fn interactive_transactions_are_serializable() {
     run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
         wait_for_ordered_transactions(&cluster).await;
-        let connect = async |endpoint: String| client::Client::connect(&format!("http://{endpoint}")).await;
-        let clients = futures(cluster.endpoints().into_iter().map(connect)).await;
-        let mut open = clients[0].begin().await.expect("a transaction");
-        (0..4).for_each(|account| open.put(format!("acc/{account}"), "100"));
-        assert_matches!(open.commit().await, Ok(client::Outcome::Done(_)));
+        let clients = join_all(cluster.endpoints().chunks(1).map(library::connect)).await;
+        let opened = clients[0].transact(async |tx| {
+            for account in 0..4 {
+                tx.put(format!("acc/{account}"), "100");
+            }
+            Ok::<_, Error>(())
+        });
+        opened.await.expect("a commit");
         // Each client moves money between all accounts, and looks at the sum.
         let balance = |text: &[u8]| String::from_utf8_lossy(text).parse::<i64>().expect("a number");
         let work = clients.iter().enumerate().map(|(number, client)| async move {
             for step in 0..15 {
                 let (from, to) = ((number + step) % 4, (number + 2 * step + 1) % 4);
-                let moved = client.run(client::Retries { tries: 200, ..Default::default() }, async |txn| {
-                    let accounts = txn.prefix("acc/").await?;
+                let moved = client.transact(async |tx| {
+                    let accounts = tx.list("acc/").await?;
                     assert_eq!(accounts.iter().map(|(_, value)| balance(value)).sum::<i64>(), 400);
                     if from != to {
-                        txn.put(accounts[from].0.clone(), (balance(&accounts[from].1) - 1).to_string());
-                        txn.put(accounts[to].0.clone(), (balance(&accounts[to].1) + 1).to_string());
+                        tx.put(&accounts[from].0, (balance(&accounts[from].1) - 1).to_string());
+                        tx.put(&accounts[to].0, (balance(&accounts[to].1) + 1).to_string());
                     }
-                    Ok(())
+                    Ok::<_, Error>(())
                 });
                 moved.await.expect("a transfer");
             }
-            Ok::<_, client::Error>(())
         });
-        futures(work).await;
+        join_all(work).await;
 
-        // A key that appears, or goes, where a transaction has read.
-        for appears in [true, false] {
-            let mut reader = clients[1].begin().await.expect("a transaction");
-            let before = reader.prefix("seen/").await.expect("a read").len();
-            assert_eq!(before, usize::from(!appears));
-            let mut writer = clients[2].begin().await.expect("a transaction");
-            if appears {
-                writer.put("seen/1", "1")
-            } else {
-                writer.delete("seen/1")
-            }
-            assert_matches!(writer.commit().await, Ok(client::Outcome::Done(_)));
-            reader.put("elsewhere", before.to_string());
-            assert_eq!(reader.commit().await.expect("an answer"), client::Outcome::NotDone);
+        // A key that appears or disappears in a range that a transaction has read is a conflict.
+        for counts in [[0, 1], [1, 0]] {
+            let seen = RefCell::new(Vec::new());
+            let committed = clients[1].transact(async |tx| {
+                let count = tx.list("seen/").await?.len();
+                seen.borrow_mut().push(count);
+                match (counts[0], count) {
+                    (0, 0) => library::write(&clients[2], "seen/1", "1").await?,
+                    (1, 1) => assert!(clients[2].delete("seen/1").await?),
+                    _ => {}
+                }
+                tx.put("elsewhere", count.to_string());
+                Ok::<_, Error>(())
+            });
+            committed.await.expect("a commit");
+            // A commit can also be repeated after a lost request.
+            let mut seen = seen.take();
+            seen.dedup();
+            assert_eq!(seen, counts);
         }
 
-        // Whoever asks for an outcome before the commit has come settles it.
-        let mut late = clients[0].begin().await.expect("a transaction");
-        let id = client::TxnId::new("order-17");
-        late.set_id(id.clone());
-        late.put("late", "1");
-        assert_eq!(clients[1].outcome(&id).await.expect("an answer"), client::Recorded::NotRecently);
-        assert_matches!(late.commit().await, Err(client::Error::IdClosed(_)));
-        let mut soon = clients[0].begin().await.expect("a transaction");
-        let id = client::TxnId::random();
-        soon.set_id(id.clone());
-        soon.put("soon", "1");
-        let client::Outcome::Done(revision) = soon.commit().await.expect("an answer") else { panic!("a conflict") };
-        assert_eq!(clients[2].outcome(&id).await.expect("an answer"), client::Recorded::Done(revision));
+        // A query for the outcome that arrives before the commit prevents it.
+        let late = clients[0].transact(async |tx| {
+            tx.set_id("order-17").await?;
+            tx.put("late", "1");
+            assert_eq!(clients[1].outcome("order-17").await?, None);
+            Ok::<_, Error>(())
+        });
+        assert_eq!(library::kind(late.await), Some(ErrorKind::Rejected));
+        assert_eq!(clients[2].get("late").await.expect("a read"), None);
+        let soon = clients[0].transact_with_revision(async |tx| {
+            tx.put("soon", "1");
+            tx.set_id("order-18").await
+        });
+        let ((), revision) = soon.await.expect("a commit");
+        assert_eq!(clients[2].outcome("order-18").await.expect("an outcome"), Some(revision));
     });
-}
-
-/// All of them at once.
-async fn futures<T, E: std::fmt::Debug>(all: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>) -> Vec<T> {
-    let mut waiting: Vec<_> =
-        all.into_iter().map(|one| Box::pin(async move { one.await.expect("it succeeds") })).collect();
-    let mut done: Vec<Option<T>> = waiting.iter().map(|_| None).collect();
-    std::future::poll_fn(|context| {
-        for (one, done) in waiting.iter_mut().zip(&mut done).filter(|(_, done)| done.is_none()) {
-            if let std::task::Poll::Ready(value) = one.as_mut().poll(context) {
-                *done = Some(value);
-            }
-        }
-        if done.iter().all(Option::is_some) { std::task::Poll::Ready(()) } else { std::task::Poll::Pending }
-    })
-    .await;
-    done.into_iter().flatten().collect()
 }
 
 /// The revisions of the events in the next answer that has some.

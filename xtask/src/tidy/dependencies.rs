@@ -32,7 +32,6 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
     ("archive", &["durable", "tls", "api", "base", "fuzz"]),
-    // Both `sinew-client` and the layer over it for programs of release 0.4.
     ("client", &["api", "tls", "fake_server"]),
     ("tls", &["base", "durable"]),
     (
@@ -200,7 +199,7 @@ pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
     Ok(violations)
 }
 
-/// Published packages have a prefix, which the workspace's dependencies omit. The package without it re-exports them.
+/// Published packages have a prefix, which the tables above omit.
 fn short_name(package: &str) -> &str {
     package.trim_prefix("sinew-")
 }

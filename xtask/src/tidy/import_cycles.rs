@@ -18,7 +18,6 @@ const LAYERED_CRATES: &[&str] = &[
     "bench",
     "check",
     "check_cluster",
-    "client",
     "connect",
     "ctl",
     "durable",

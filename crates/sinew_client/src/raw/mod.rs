@@ -1,5 +1,5 @@
-//! The layer that the library shares with Sinew's command-line tools and with the package `client`. It exposes gRPC
-//! types, and may change in any release.
+//! The layer that the library shares with Sinew's command-line tools. It exposes gRPC types, and may change in any
+//! release.
 //!
 //! A [`Connector`] opens [`Session`]s, each with one endpoint. A [`Connection`] keeps one, replaces it when it fails,
 //! and retries calls. Invariant: nothing here depends on the modules of the application interface.

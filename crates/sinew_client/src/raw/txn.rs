@@ -259,7 +259,7 @@ impl<S: Store> Txn<S> {
 }
 
 /// Waits for a random half to all of `backoff`, so that conflicting clients do not retry in step, and doubles it.
-pub async fn back_off(backoff: &mut Duration, backoff_max: Duration) {
+pub(crate) async fn back_off(backoff: &mut Duration, backoff_max: Duration) {
     tokio::time::sleep(backoff.mul_f64(0.5 + (random() >> 12) as f64 / (1u64 << 53) as f64)).await;
     *backoff = (2 * *backoff).min(backoff_max);
 }
