@@ -337,7 +337,9 @@ mod tests {
     fn only_the_servers_own_refusals_are_certain() {
         assert!(is_refusal(&Status::out_of_range("etcdserver: mvcc: required revision has been compacted")));
         assert!(is_refusal(&Status::resource_exhausted("etcdserver: too many requests")));
-        assert!(is_refusal(&Status::failed_precondition("sinew: fence does not hold, nothing was done: k=1")));
+        let mut fence_lost = Status::failed_precondition("sinew: fence does not hold, nothing was done: k=1");
+        ErrorCode::FenceLost.attach(&mut fence_lost);
+        assert!(is_refusal(&fence_lost));
         assert!(!is_refusal(&Status::out_of_range("message length too large")));
         assert!(!is_refusal(&Status::unavailable("etcdserver: leader changed")));
         assert!(!is_refusal(&Status::deadline_exceeded("etcdserver: request timed out")));

@@ -8,10 +8,8 @@ use std::fs::File;
 use std::io::{self, BufWriter};
 use std::time::{Duration, Instant};
 
-use api::ErrorCode;
 use check::history::{Header, Lease, Lock, Operation, Outcome, Request, Response, Writer};
 use connect::server_error::ServerError;
-use tonic::Status;
 
 /// The file and the counters.
 pub(crate) struct Recorder {
@@ -46,11 +44,10 @@ pub(crate) struct Counts {
 /// Whether this is the correct response to a request that the workload sends on purpose, such as a write with a lost
 /// lock. It is counted as done, so that only a problem of the cluster shows as a failure.
 pub(crate) fn is_provoked(reason: &str) -> bool {
-    use ServerError::{Compacted, FutureRevision, LeaseNotFound, Own};
-    matches!(
-        ServerError::of(&Status::unknown(reason)),
-        Some(Compacted | FutureRevision | LeaseNotFound | Own(ErrorCode::FenceLost))
-    )
+    use ServerError::{Compacted, FutureRevision, LeaseNotFound};
+    // A history file stores the text of an error, and not its code.
+    reason.starts_with("sinew: fence does not hold")
+        || matches!(ServerError::parse(reason), Some(Compacted | FutureRevision | LeaseNotFound))
 }
 
 /// The client, node and connection of a request.

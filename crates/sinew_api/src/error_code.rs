@@ -114,7 +114,8 @@ impl ErrorCode {
     pub fn of(status: &Status) -> Option<Self> {
         match status.metadata().get(Self::METADATA) {
             Some(name) => Self::ALL.iter().copied().find(|code| name == code.name()),
-            None => Self::RELEASED_TEXTS.iter().find(|(start, _)| status.message().starts_with(start)).map(|row| row.1),
+            // A proxy may remove the metadata, and an applied write must not look like a refused one.
+            None => status.message().starts_with("the request was executed at ").then_some(Self::ResponseDropped),
         }
     }
 

@@ -3,15 +3,13 @@
 //! Invariant: every run produces one report, even if its handler panics or is stopped. A lost fence or a missing
 //! permission for the job ends the worker, and is not charged to its tasks.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use api::ErrorCode;
 use api::etcdserverpb::RangeRequest;
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is as Report;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
-use tonic::Status;
 
 use crate::client::Client;
 use crate::error::{BoxError, Error, ErrorKind};
@@ -19,7 +17,7 @@ use crate::job::Job;
 use crate::options::Consistency;
 use crate::raw::requests::{owned, read_key};
 use crate::raw::server_error::ServerError;
-use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Stopper, Tally};
+use crate::raw::work_stream::{self, Exit, Phase, Runner, StopReason, Tally};
 use crate::raw::{AttemptError, Boxed, CallError};
 use crate::transaction::{Transaction, Writer};
 
@@ -111,10 +109,8 @@ impl Job {
             client: self.client.clone(),
             handler: Arc::new(move |task| Box::pin(handler(task))),
             is_queue: self.is_queue,
-            stopper: Stopper::default(),
-            fault: OnceLock::new(),
         });
-        let runner = Handlers { executor: Arc::clone(&executor), reports };
+        let runner = Handlers { executor, reports };
         let mut worker = work_stream::Worker::new(
             &self.client.connection().connector,
             self.name.clone(),
@@ -123,7 +119,6 @@ impl Job {
             received,
         );
         worker.call = Some(self.client.write_call());
-        worker.stopper = executor.stopper.clone();
         worker.follows = self.follows && self.is_schedule().await?;
         let exit = worker.run(stop, if self.drains { Phase::Draining } else { Phase::Aborting }).await?;
         match exit {
@@ -132,9 +127,7 @@ impl Job {
                 let cause = AttemptError::Unreachable("some reports of the worker got no response".to_owned());
                 Err(Error::of_write(CallError { cause, may_be_applied: true }))
             }
-            Exit::Ended(_) | Exit::Disconnected | Exit::Unacknowledged => {
-                executor.fault.get().cloned().map_or(Ok(worker.tally), Err)
-            }
+            Exit::Ended(_) | Exit::Disconnected | Exit::Unacknowledged => Ok(worker.tally),
         }
     }
 
@@ -157,9 +150,6 @@ struct Executor {
     client: Client,
     handler: Handler,
     is_queue: bool,
-    stopper: Stopper,
-    /// The error of the worker, once its other runs are reported.
-    fault: OnceLock<Error>,
 }
 
 struct Run {
@@ -222,37 +212,11 @@ impl Runner for Handlers {
 
 impl Executor {
     async fn run(self: Arc<Self>, run: pb::Run, task: Task) -> Report {
-        if let Err(error) = self.check_fences().await {
-            if error.kind() == ErrorKind::Unavailable {
-                tracing::warn!(%error, "a task is released, because the fence cannot be checked");
-            } else {
-                self.fail(error);
-            }
-            return Report::Release(run);
-        }
         match execute(Arc::clone(&self.handler), run, task).await {
             Ok(report) => report,
             Err(error) if self.is_queue => failed(run, &with_sources(&*error), false),
             Err(error) => failed(run, &error.to_string(), false),
         }
-    }
-
-    /// A member of release 0.5 ignores the fences of a stream, and keeps assigning tasks.
-    async fn check_fences(&self) -> Result<(), Error> {
-        for (key, token) in &self.client.options.fences {
-            if created(&self.client, key.clone()).await? != Some(*token) {
-                let message = format!("the worker no longer holds the lock with the key {}", key.escape_ascii());
-                let mut status = Status::failed_precondition(message);
-                ErrorCode::FenceLost.attach(&mut status);
-                return Err(AttemptError::Refused(status).into());
-            }
-        }
-        Ok(())
-    }
-
-    fn fail(&self, error: Error) {
-        self.fault.get_or_init(|| error);
-        self.stopper.advance(Phase::Draining);
     }
 }
 

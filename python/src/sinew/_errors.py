@@ -206,9 +206,9 @@ _CONNECT_PREAMBLE = re.compile(
 
 def classify(status: StatusCode, text: str, code: str | None) -> tuple[type[Error], Outcome]:
     """The type of an error, and its outcome if the request was a write."""
-    # Members before 0.4 send no code.
-    if code == "fence-lost" or text.startswith("sinew: fence does not hold"):
+    if code == "fence-lost":
         return FenceLost, Outcome.NOT_APPLIED
+    # A proxy may remove the code, and an applied write must not look like a refused one.
     if code in ("response-dropped", "unconfirmed") or text.startswith(_EXECUTED):
         return Error, Outcome.APPLIED
     if code in ("read-too-large", "response-too-large"):

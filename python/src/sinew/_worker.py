@@ -15,7 +15,7 @@ from ._codecs import Codec
 from ._connection import after, log
 from ._ended import Ended
 from ._endpoint import Endpoint, Metadata
-from ._errors import Error, FenceLost, Outcome, Unavailable
+from ._errors import Error, Outcome, Unavailable
 from ._keys import Data, encode
 from ._options import Options
 from ._proto import Message, pb
@@ -191,29 +191,12 @@ class Worker(Stream):
 
     def _execute(self, task: Task) -> None:
         run = run_of(task)
-        try:
-            self._check_fences()
-        except Error as error:
-            report = pb.WorkRequest(release=run)
-            if isinstance(error, Unavailable):
-                log.warning("task %s is released, because the fence cannot be checked: %s", task.id, error)
-            else:
-                self._fault = self._fault or error
-        else:
-            report = self._handle(task)
+        report = self._handle(task)
         with self._changed:
             self._busy -= 1
             if not task.stop.is_set():
                 self._report(run, report)
             self._request_tasks(1)
-
-    def _check_fences(self) -> None:
-        """A member of release 0.5 ignores the fences of a stream, and keeps assigning tasks."""
-        for key, token in self._options.fences:
-            if self._created(key) != token:
-                error = FenceLost(f"the worker no longer holds the lock with the key {key!r}")
-                error.code = "fence-lost"
-                raise error
 
     def _created(self, key: Data) -> int:
         """The create revision of a key, or 0."""

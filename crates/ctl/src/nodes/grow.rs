@@ -149,8 +149,6 @@ pub(crate) async fn split(
     let action = match (arguments.into, &arguments.at[..]) {
         _ if arguments.cancel => return cancel(arguments.flags.dry_run, settings, streams).await,
         (Some(into), _) => Action::Into(into),
-        // Release 0.4 knows only this action.
-        (None, [key]) => Action::At(bytes_of(key).into()),
         (None, keys) => Action::AtKeys(SplitKeys { keys: keys.iter().map(|key| bytes_of(key).into()).collect() }),
     };
     request(action, arguments.rule.as_slice(), arguments.flags, settings, streams).await
@@ -175,8 +173,7 @@ async fn request(
     settings: &Settings,
     streams: &mut Streams<'_>,
 ) -> Result<(), Failure> {
-    let (client, is_ordered) =
-        (Client::new(settings), matches!(action, Action::At(_) | Action::AtKeys(_) | Action::Merge(_)));
+    let (client, is_ordered) = (Client::new(settings), matches!(action, Action::AtKeys(_) | Action::Merge(_)));
     let request = GrowRequest {
         action: Some(action),
         rules: rules.iter().map(ToString::to_string).collect(),

@@ -1,4 +1,4 @@
-//! Waits for an operator's limits, which apply if the user lacks the root role or the member runs release 0.4.
+//! Waits for an operator's limits, which apply if the user lacks the root role.
 //!
 //! Such a user cannot read the limits, and a refusal does not distinguish a rate of 0 from one at which earlier
 //! requests are still being paid for. Invariant: a wait is bounded by what the command's own requests can have cost.
@@ -44,8 +44,7 @@ impl LimitRefusal {
     /// The steps that help, as a sentence without its full stop.
     pub(crate) fn remedy(&self) -> String {
         format!(
-            "Raise the limit, run `sinew limit remove {}`, or give --user a user with the root role, which is exempt \
-             on members of release 0.5 or later",
+            "Raise the limit, run `sinew limit remove {}`, or give --user a user with the root role, which is exempt",
             self.limit
         )
     }

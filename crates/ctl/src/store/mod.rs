@@ -177,20 +177,12 @@ impl Store {
     /// The history ID, from a linearizable read; `None` for etcd and below cluster version 5. It is not cached, because
     /// a restore or a recovery changes it behind the same endpoints.
     pub(crate) async fn history(&self) -> Result<Option<HistoryId>, Error> {
-        match self.call(ReplicationStatusRequest { linearizable: true }).await {
-            Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
-            response => Ok(HistoryId::new(response?.history_id)),
-        }
+        Ok(HistoryId::new(self.replication_status().await?.history_id))
     }
 
-    /// The history IDs, the lag and the fence. etcd and releases before 0.4 have none of them.
+    /// The history IDs, the lag and the fence, from a linearizable read. etcd has none of them.
     pub(crate) async fn replication_status(&self) -> Result<ReplicationStatusResponse, Error> {
-        let read = self.with_link(async |link| {
-            // A member of release 0.4 responds with what it has applied, even if the request is linearizable.
-            self.revision_at(link).await?;
-            link.call(ReplicationStatusRequest::default()).await
-        });
-        match read.await {
+        match self.call(ReplicationStatusRequest { linearizable: true }).await {
             Err(error) if error.code() == Some(Code::Unimplemented) => Ok(ReplicationStatusResponse::default()),
             response => response,
         }
@@ -210,8 +202,8 @@ impl Store {
         let advice = match history {
             Some(_) => "",
             None => {
-                ". If they are correct, these are two clusters with the same cluster ID and no history IDs: start all \
-                 their members with Sinew 0.5, or restore one of them with another --initial-cluster-token"
+                ". If they are correct, these are two clusters with the same cluster ID and no history IDs: upgrade \
+                 all their members, or restore one of them with another --initial-cluster-token"
             }
         };
         Err(Error::Fatal(Failure::Usage(format!(

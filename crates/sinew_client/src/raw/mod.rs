@@ -45,4 +45,5 @@ pub use failover::Failover;
 pub use feature::Feature;
 pub use retry::{Call, Connection, Kind, RETRY_BACKOFF};
 pub use session::{Session, WatchStream, require_leader};
-pub use token::{Identity, Token};
+pub use token::Identity;
+use token::Token;

@@ -274,9 +274,9 @@ mod tests {
     }
 
     #[test]
-    fn own_errors_are_recognized_by_their_code_or_by_a_released_text() {
+    fn own_errors_are_recognized_by_their_code() {
         let mut status = Status::invalid_argument("etcdserver: too much to delete at once: at most 128 MiB");
-        assert_eq!(ServerError::of(&status), Some(ServerError::Own(ErrorCode::DeleteTooLarge)));
+        assert_eq!(ServerError::of(&status), None);
         for &code in ErrorCode::ALL {
             code.attach(&mut status);
             assert_eq!(ServerError::of(&status), Some(ServerError::Own(code)));

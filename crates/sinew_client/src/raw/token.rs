@@ -59,7 +59,7 @@ impl Identity {
 
 /// A token, which every member accepts. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Token {
+pub(super) struct Token {
     identity: Identity,
     pub(super) value: Arc<Mutex<Option<AsciiMetadataValue>>>,
     /// Held during a renewal, so that concurrent requests make the server verify the password only once.
@@ -68,7 +68,7 @@ pub struct Token {
 
 impl Token {
     /// Has no value until [`Token::authenticate`] succeeds.
-    pub fn new(identity: Identity) -> Self {
+    pub(super) fn new(identity: Identity) -> Self {
         Self { identity, value: Arc::default(), renewing: Arc::default() }
     }
 
@@ -78,7 +78,7 @@ impl Token {
     }
 
     /// Obtains a value, or replaces one that has expired.
-    pub fn authenticate<'a>(&'a self, channel: &'a Channel) -> Boxed<'a, Result<(), Status>> {
+    pub(super) fn authenticate<'a>(&'a self, channel: &'a Channel) -> Boxed<'a, Result<(), Status>> {
         Box::pin(async move {
             let value = self.identity.token(channel.clone()).await?.map(token_value).transpose()?;
             *self.value.lock() = value;
@@ -87,7 +87,7 @@ impl Token {
     }
 
     /// Builds a request with this token.
-    pub fn request<M>(&self, mut metadata: MetadataMap, message: M) -> Request<M> {
+    pub(super) fn request<M>(&self, mut metadata: MetadataMap, message: M) -> Request<M> {
         if let Some(value) = self.value.lock().clone() {
             metadata.insert("token", value);
         }
@@ -95,7 +95,7 @@ impl Token {
     }
 
     /// Calls `send`; a second time only if the request was refused for its token, and so was not applied.
-    pub async fn with_renewal<T, F>(&self, channel: &Channel, send: impl Fn() -> F) -> Result<T, Status>
+    pub(super) async fn with_renewal<T, F>(&self, channel: &Channel, send: impl Fn() -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
