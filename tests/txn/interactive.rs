@@ -109,7 +109,11 @@ fn a_lost_response_never_makes_a_transaction_run_twice() {
         assert_matches!(check(None, Some("c")).await, (Ok(_), 1), "the revoked lease is replaced");
         assert_matches!(check(Some(RequestLost), Some("d")).await, (Err(Lost(_)), 0));
         assert_matches!(check(None, Some("d")).await, (Err(IdClosed), 0));
-        assert_matches!(check(Some(SentAgain), None).await, (Err(NotDone), 1), "the planted defect does not show");
+        assert_matches!(
+            check(Some(SentAgain), None).await,
+            (Err(NotDone), 1),
+            "a repeated commit conflicts with itself"
+        );
         assert_matches!(check(Some(SentAgain), Some("e")).await, (Ok(_), 1), "a record protects even from that");
     });
 }
