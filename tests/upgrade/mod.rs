@@ -9,6 +9,7 @@ mod repairs;
 mod rolling;
 mod stored_clusters;
 mod stored_data;
+mod stored_logs;
 mod stored_operations;
 mod stored_queues;
 mod stored_ranges;
