@@ -10,6 +10,8 @@ import re
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -31,10 +33,14 @@ EVERYTHING = [
     "restore.from=/backups,tls.generate=true,tls.clientCertAuth=true,auth.rootPasswordSecret=root,zones.enabled=true",
     "serviceAccount.create=true,podMonitor.enabled=true,prometheusRule.enabled=true,service.type=NodePort",
     "commonLabels.team=a,podLabels.tier=b,autoCompactionRetention=1h,standby.from=source:2379,updateGuard=true",
+    "metricsFrom[0].namespaceSelector.matchLabels.team=monitoring",
 ]
 
 
 def helm(command: str, *values: str, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
+    if not command.startswith("package"):
+        # Without a cluster, the chart needs a join token. A later value can clear it.
+        values = ("joinTokenSecret=join", *values)
     arguments = [os.environ["HELM"], *command.split(), str(chart), *(f"--set={value}" for value in values)]
     return subprocess.run([*arguments, "--namespace=store"], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
@@ -61,7 +67,8 @@ def node(*values: str) -> Object:
 
 
 def lint() -> None:
-    for values in ([], EVERYTHING, ["maintenance=true,tls.secretName=tls,tls.issuerRef.name=ca,antiAffinity=required"]):
+    others = "maintenance=true,tls.secretName=tls,tls.issuerRef.name=ca,antiAffinity=required"
+    for values in (["joinTokenSecret="], EVERYTHING, [others]):
         result = helm("lint --strict", *values)
         same(f"the exit code of helm lint ({result.stdout})", 0, result.returncode)
     for value in (
@@ -73,6 +80,9 @@ def lint() -> None:
         "tls.generate=true,tls.secretName=tls",
         "quota=4Gi,extraArgs={--quota-backend-bytes=1}",
         "scratch.className=fast",
+        "joinTokenSecret=",
+        "joinTokenSecret=,restore.from=/backups",
+        "podMonitor.enabled=true",
         "restore.from=/backups,extraArgs={--join-token=a}",
         "restore.toTime=10m",
         "restore.toTime=10m,restore.toRevision=5,restore.from=/backups",
@@ -211,6 +221,20 @@ def access(objects: dict[str, Object]) -> None:
     same("the pods with a protected peer port", ["node", "backup"], protected)
 
 
+def metrics_port(everything: dict[str, Object]) -> None:
+    def sources(objects: dict[str, Object]) -> list[object]:
+        """A rule without sources admits everyone."""
+        rules = objects["NetworkPolicy/sinew"]["spec"]["ingress"]
+        return [each for rule in rules if {"port": 2381} in rule["ports"] for each in rule.get("from") or ["everyone"]]
+
+    for values in ([], ["auth.rootPasswordSecret=root"]):
+        same(f"who reaches the metrics port with {values}", [], sources(render(*values)))
+    chosen = {"namespaceSelector": {"matchLabels": {"team": "monitoring"}}}
+    same("who reaches it with metricsFrom", [chosen], sources(everything))
+    unprotected = render("podMonitor.enabled=true,networkPolicy=false")
+    same("a PodMonitor without the policy", True, "PodMonitor/sinew" in unprotected)
+
+
 def monitoring(objects: dict[str, Object]) -> None:
     job = objects["PodMonitor/sinew"]["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
     source = yaml.safe_load((ROOT / "deploy/prometheus/sinew.rules.yaml").read_text())["groups"][0]["rules"]
@@ -235,18 +259,23 @@ def backups() -> None:
 
 
 def join_token() -> None:
-    def upgrade(existing: list[Object], *values: str) -> dict[str, Object]:
+    @contextmanager
+    def upgrading(existing: list[Object]) -> Iterator[str]:
         with api_server(existing) as kubeconfig:
-            options = f"--is-upgrade --dry-run=server --disable-openapi-validation --kubeconfig={kubeconfig}"
-            return render("restore.from=/backups", *values, command=f"template sinew {options}")
+            yield f"template sinew --is-upgrade --dry-run=server --disable-openapi-validation --kubeconfig={kubeconfig}"
+
+    def upgrade(existing: list[Object], *values: str) -> dict[str, Object]:
+        with upgrading(existing) as command:
+            return render("joinTokenSecret=,restore.from=/backups", *values, command=command)
+
+    def variables(objects: dict[str, Object], owner: str = "StatefulSet/sinew") -> list[Object]:
+        return [each for each in pod(objects, owner)["containers"][0]["env"] if each["name"] == "SINEW_JOIN_TOKEN"]
 
     def token(objects: dict[str, Object]) -> str:
         """The token of the nodes, which must also be that of the source of a restore."""
-        nodes, source = (
-            [each for each in pod(objects, owner)["containers"][0]["env"] if each["name"] == "SINEW_JOIN_TOKEN"]
-            for owner in ("StatefulSet/sinew", "Deployment/sinew-backup")
-        )
-        same("the token of the source", nodes, source)
+        nodes = variables(objects)
+        if "Deployment/sinew-backup" in objects:
+            same("the token of the source", nodes, variables(objects, "Deployment/sinew-backup"))
         if "value" in nodes[0]:
             return str(nodes[0]["value"])
         reference = nodes[0]["valueFrom"]["secretKeyRef"]
@@ -266,14 +295,24 @@ def join_token() -> None:
     own = upgrade([], "joinTokenSecret=own")
     same("the operator's token", ("in own", False), (token(own), "Secret/sinew-join-token" in own))
 
-    # Release 0.6 has the same token as a rendering without a cluster.
-    fixed = render("restore.from=/backups")
+    flagged = render("joinTokenSecret=,extraEnv[0].name=ETCD_JOIN_TOKEN")
+    same("the chart's token beside one in extraEnv", [], variables(flagged))
+
+    # Release 0.6 has the same token as a rendering without a cluster, which only TLS permits.
+    fixed = render("joinTokenSecret=,restore.from=/backups,tls.secretName=tls")
     same("the token without a cluster", ("store/sinew", False), (token(fixed), "Secret/sinew-join-token" in fixed))
     same("the length of the token that replaces it", 32, len(token(upgrade(running(fixed, 3)))))
     for ready, replicas in ((0, 3), (2, 3), (3, 5)):
-        kept = upgrade(running(fixed, ready), f"replicas={replicas}")
-        same(f"the token with {ready} of {replicas} pods", "store/sinew", token(kept))
+        for value in ("restore.from=", "tls.secretName=tls"):
+            kept = upgrade(running(fixed, ready), f"replicas={replicas}", value)
+            same(f"the token with {ready} of {replicas} pods and {value}", "store/sinew", token(kept))
     same("its length at the next upgrade", 32, len(token(upgrade(running(kept, 5), "replicas=5"))))
+
+    # Without TLS, only the token protects the snapshot of a restore.
+    same("the length of the token that restores lost pods", 32, len(token(upgrade(running(fixed, 0)))))
+    with upgrading(running(fixed, 2)) as command:
+        refusal = helm(command, "joinTokenSecret=,restore.from=/backups")
+    same("a restore beside pods that keep their token", (1, True), (refusal.returncode, "all pods" in refusal.stderr))
 
 
 def subchart(parent: Path) -> None:
@@ -287,7 +326,7 @@ def subchart(parent: Path) -> None:
         ("sinew.fullnameOverride=etcd", ["StatefulSet/etcd"]),
         ("sinew.enabled=false", []),
     ):
-        objects = render(value, command="template app", chart=parent)
+        objects = render(value, "sinew.joinTokenSecret=join", command="template app", chart=parent)
         same(f"a subchart with {value}", expected, [name for name in objects if name.startswith("StatefulSet")])
 
 
@@ -309,7 +348,7 @@ def main() -> None:
     backups()
     pod_values(CHART)
     everything = render(*EVERYTHING)
-    for check in (update_guard, pods, access, monitoring):
+    for check in (update_guard, pods, access, metrics_port, monitoring):
         check(everything)
     with tempfile.TemporaryDirectory() as directory:
         os.environ["KUBECACHEDIR"] = directory

@@ -81,7 +81,8 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# Objects for the Prometheus Operator. `labels` are those by which your Prometheus selects them.
+# Objects for the Prometheus Operator. `labels` are those by which your Prometheus selects them. The PodMonitor
+# needs `metricsFrom`.
 podMonitor:
   enabled: false
   # The default is that of Prometheus.
@@ -94,10 +95,13 @@ prometheusRule:
   labels: {}
 
 # A Secret whose key `token` admits new nodes, and lets them download the snapshot of restore.from. By default, the
-# chart generates a random token. `helm template` cannot keep one, and uses NAMESPACE/NAME, which is not secret.
+# chart generates a random token. `helm template` cannot keep one, so it needs this value unless TLS is enabled.
 joinTokenSecret: ""
-# Let only the nodes of this release connect to the peer port.
+# Let only the nodes of this release connect to the peer port, and only `metricsFrom` to the metrics port.
 networkPolicy: true
+# Who may scrape port 2381, which shows the names of queues, limits and archives without authentication. The format is
+# that of `from` in a NetworkPolicy: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}].
+metricsFrom: []
 # Let rolling updates wait until all pods are ready. Recommended unless Kubernetes has the feature gate
 # MaxUnavailableStatefulSet, which is on by default from 1.37. It installs a cluster-scoped ValidatingAdmissionPolicy,
 # which not every user may create.

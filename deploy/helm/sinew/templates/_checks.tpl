@@ -28,6 +28,9 @@
     {{- fail (printf "%[1]sscratch.className needs %[1]sscratch.size: set it to the size of the volume" $prefix) }}
   {{- end }}
 {{- end }}
+{{- if and (.Values.podMonitor).enabled .Values.networkPolicy (not .Values.metricsFrom) }}
+  {{- fail "podMonitor.enabled needs metricsFrom, or the NetworkPolicy blocks Prometheus: select its pods there" }}
+{{- end }}
 {{- with .Values.restore }}
   {{- if and .from (include "sinew.hasFlag" (list $ "join-token")) }}
     {{- fail "restore.from needs the nodes' join token: move it from extraArgs or extraEnv to joinTokenSecret" }}

@@ -203,25 +203,40 @@ even an empty one: each rendering would generate another token, which the runnin
 {{- end }}
 {{- end }}
 
-{{/* The variable with the join token. Running pods that have the token NAMESPACE/NAME keep it while a pod is missing or
-unready: that pod may have to join them, and the rolling update would wait for it before it changes their token. */}}
+{{/* The variable with the join token. NAMESPACE/NAME is no secret, so it is used only in two cases:
+  - No token can be generated, and peers need a certificate anyway.
+  - Running pods have it, and one is missing or unready. That pod may have to join them, and the rolling update would
+    wait for it before it changes their token. Without TLS, this token must never open the snapshot of a restore. */}}
 {{- define "sinew.joinTokenEnv" -}}
 {{- $name := include "sinew.name" . }}
 {{- $fixed := dict "name" "SINEW_JOIN_TOKEN" "value" (printf "%s/%s" .Release.Namespace $name) }}
-{{- $generated := include "sinew.generatedTokenSecret" . }}
+{{- $secret := .Values.joinTokenSecret | default (include "sinew.generatedTokenSecret" .) }}
+{{- $hasTls := include "sinew.tlsSecret" . }}
+{{- $isFixed := and (not $secret) $hasTls }}
+{{- if not (or $secret $hasTls (include "sinew.hasFlag" (list . "join-token"))) }}
+  {{- $advice := "set joinTokenSecret to a Secret with a random `token`" }}
+  {{- fail (printf "a join token cannot be generated without a cluster, as under `helm template`: %s" $advice) }}
+{{- end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-  {{- $isIncomplete := lt (dig "status" "readyReplicas" 0 . | int) (int $.Values.replicas) }}
-  {{- range .spec.template.spec.containers }}
-    {{- if and $isIncomplete (has $fixed (.env | default list)) }}{{ $generated = "" }}{{ end }}
+  {{- $ready := dig "status" "readyReplicas" 0 . | int }}
+  {{- $hasFixed := has $fixed ((first .spec.template.spec.containers).env | default list) }}
+  {{- if and $hasFixed (lt $ready (int $.Values.replicas)) (not $.Values.joinTokenSecret) }}
+    {{- if or $hasTls (not ($.Values.restore).from) }}
+      {{- $isFixed = true }}
+    {{- else if $ready }}
+      {{- $advice := "upgrade once all pods are ready, and add none; or clear restore.from, or set joinTokenSecret" }}
+      {{- fail (printf "restore.from needs a secret join token, which the running pods would refuse: %s" $advice) }}
+    {{- end }}
   {{- end }}
-{{- end -}}
+{{- end }}
+{{- if $isFixed -}}
 - name: SINEW_JOIN_TOKEN
-  {{- with .Values.joinTokenSecret | default $generated }}
-  valueFrom:
-    secretKeyRef: {name: {{ quote . }}, key: token}
-  {{- else }}
   value: {{ $fixed.value }}
-  {{- end }}
+{{- else if $secret -}}
+- name: SINEW_JOIN_TOKEN
+  valueFrom:
+    secretKeyRef: {name: {{ quote $secret }}, key: token}
+{{- end }}
 {{- end }}
 
 {{/* The source of a variable with root's password. */}}

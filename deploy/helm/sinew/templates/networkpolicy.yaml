@@ -13,7 +13,12 @@ spec:
         values: [node{{ if (.Values.restore).from }}, backup{{ end }}]
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 2379}, {port: 2381}]
+    - ports: [{port: 2379}]
+    {{- /* Metrics there have the names of queues, limits and archives. No policy blocks the kubelet's probes. */}}
+    {{- with .Values.metricsFrom }}
+    - ports: [{port: 2381}]
+      from: {{- toYaml . | nindent 8 }}
+    {{- end }}
     - ports: [{port: 2380}]
       from:
         - podSelector:
