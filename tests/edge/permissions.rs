@@ -8,10 +8,12 @@ use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::mvccpb::KeyValue;
 use api::sinew::v1::replication_client::ReplicationClient;
-use api::sinew::v1::{Reader, ReadersRequest};
+use api::sinew::v1::{Reader, ReadersRequest, ReadersResponse, ReplicationStatusResponse};
 use fake_server::Reply;
 use prost::Message as _;
 use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Request, Status, Streaming};
 
 use crate::support::auth::{Admin, DENIED, sign_in, with};
@@ -19,6 +21,7 @@ use crate::support::certificates::{CLIENT_URLS, Certificates, with_tls};
 use crate::support::client::{Client, get_request, prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::edge::{Edge, Mode, Relay, read};
+use crate::support::history_id::history_id;
 use crate::support::json_client::{Http, base64};
 use crate::support::ports::free_port;
 use crate::support::scenario::{eventually, run};
@@ -48,10 +51,21 @@ impl Site {
         let mut cluster = Cluster::prepare(1, &[&["--bcrypt-cost=4", "--client-cert-auth"], flags].concat());
         with_tls(&mut cluster.nodes[0].flags, &CLIENT_URLS);
         cluster.nodes[0].flags.extend(certificates.flags(""));
-        cluster.restart(0);
         for name in ["root", "alice", "bob", "writer", "forward"] {
             certificates.issue(name, 1);
         }
+        Self::install(certificates, cluster).await
+    }
+
+    /// Replaces the cluster by a new one with the same address, cluster ID, users and keys.
+    async fn reinstall(mut self) -> Self {
+        self.cluster.kill(0);
+        std::fs::remove_dir_all(&self.cluster.nodes[0].data_dir).expect("a data directory");
+        Self::install(self.certificates, self.cluster).await
+    }
+
+    async fn install(certificates: Certificates, mut cluster: Cluster) -> Self {
+        cluster.restart(0);
         let endpoint = cluster.nodes[0].endpoint();
         let root = eventually("a connection", || certificates.client_as("root", &endpoint)).await;
         eventually("a write", || async { root.put(PUBLIC, "public").await.map_err(|status| status.to_string()) }).await;
@@ -112,6 +126,44 @@ impl SecureEdge {
         edge.restart();
         edge.wait_metric("sinew_edge_following", |is_following| is_following == 1.0).await;
         Self { edge, secure }
+    }
+}
+
+/// Starts a relay that passes only so many bytes from the server on each connection. Returns its endpoint and that
+/// limit, which may be raised later.
+async fn limited_relay(target: String) -> (String, tokio::sync::watch::Sender<usize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let endpoint = listener.local_addr().expect("an address").to_string();
+    let (bytes_max, limit) = tokio::sync::watch::channel(usize::MAX);
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(carry(client, target.clone(), limit.clone()));
+        }
+    });
+    (endpoint, bytes_max)
+}
+
+async fn carry(
+    client: TcpStream,
+    target: String,
+    mut limit: tokio::sync::watch::Receiver<usize>,
+) -> std::io::Result<()> {
+    let (mut responses, mut to_server) = TcpStream::connect(target).await?.into_split();
+    let (mut requests, mut to_client) = client.into_split();
+    let back = async {
+        let mut chunk = Vec::with_capacity(16 * 1024);
+        let mut total_bytes = 0;
+        while responses.read_buf(&mut chunk).await? > 0 {
+            total_bytes += chunk.len();
+            limit.wait_for(|bytes_max| total_bytes <= *bytes_max).await.map(drop).map_err(std::io::Error::other)?;
+            to_client.write_all(&chunk).await?;
+            chunk.clear();
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = tokio::io::copy(&mut requests, &mut to_server) => ended.map(drop),
+        ended = back => ended,
     }
 }
 
@@ -283,6 +335,46 @@ fn a_cut_off_edge_uses_the_last_permissions_and_refuses_unknown_clients() {
 }
 
 #[test]
+fn each_copy_is_read_only_with_the_permissions_of_its_own_history() {
+    run(async {
+        let site = Site::start(&[]).await;
+        let (upstream, bytes_max) = limited_relay(site.endpoint()).await;
+        let mut edge = site.edge(&upstream).await;
+        for name in ["alice", "bob"] {
+            assert!(get(&site.client(name, &edge).await, None, PUBLIC).await.expect("permitted"));
+        }
+
+        bytes_max.send_replace(0);
+        let site = site.reinstall().await;
+        site.grant("alice", "server").await;
+        site.revoke("bob").await;
+        put(&site.root, SECRET, "new").await;
+        put(&site.root, "k/large", vec![7; 1 << 20]).await;
+        // Only the list of keys exceeds this.
+        bytes_max.send_replace(1 << 18);
+        eventually("a reload", || async {
+            if edge.edge.output().contains("another history") { Ok(()) } else { Err(edge.edge.output()) }
+        })
+        .await;
+        let reads = async |edge: &SecureEdge| {
+            let alice = read(&site.client("alice", edge).await, "eventual", SECRET).await;
+            let bob = read(&site.client("bob", edge).await, "eventual", PUBLIC).await;
+            [alice, bob].map(|result| result.map_or_else(|status| status.message().to_owned(), |read| read.value))
+        };
+        assert_eq!(reads(&edge).await, [DENIED, "public"]);
+        edge.edge.kill();
+        edge.edge.restart();
+        assert_eq!(reads(&edge).await, [DENIED, "public"]);
+
+        bytes_max.send_replace(usize::MAX);
+        edge.edge.wait_metric("sinew_edge_following", |is_following| is_following == 1.0).await;
+        assert_eq!(reads(&edge).await, ["new", DENIED]);
+        let saved = std::fs::read_to_string(edge.edge.data_dir().join("PERMISSIONS")).expect("a file");
+        assert!(saved.contains("alice") && !saved.contains("bob"), "{saved}");
+    });
+}
+
+#[test]
 fn an_expired_token_reads_nothing_but_its_watch_continues() {
     run(async {
         let folder = tempfile::tempdir().expect("a folder");
@@ -290,21 +382,33 @@ fn an_expired_token_reads_nothing_but_its_watch_continues() {
         std::fs::write(&secret, "a key that is long enough for HS256").expect("written");
         let site =
             Site::start(&[&format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=2s", secret.display())]).await;
-        let edge = site.edge(&site.endpoint()).await;
-        let client = site.client("root", &edge).await;
+        let edges = site.chain().await;
+        let relay = Relay::to(site.endpoint()).await;
+        let cut_off = site.edge(&relay.endpoint).await;
+        let client = site.client("root", &edges[0]).await;
+        let clients = [&edges[0], &edges[1], &cut_off].map(|edge| edge.edge.client());
         let (token, mut responses) = eventually("a watch before its token expires", || async {
             let token = site.token("alice").await;
+            for client in &clients {
+                let is_local = get(client, Some(&token), PUBLIC).await.map_err(|status| status.to_string())?;
+                is_local.ok_or_else(|| String::from("the read was forwarded"))?;
+            }
             let (created, responses) = watch(&client, Some(&token), key(PUBLIC)).await;
             if created.canceled { Err(created.cancel_reason) } else { Ok((token, responses)) }
         })
         .await;
-        eventually("the expiry", || async {
-            match get(&client, Some(&token), PUBLIC).await {
+        relay.set(Mode::Cut);
+        eventually("the expiry at the member", || async {
+            match get(&site.root, Some(&token), PUBLIC).await {
                 Err(status) if status.message() == INVALID_TOKEN => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
         .await;
+        for (client, expected) in clients.iter().zip([Code::Unauthenticated, Code::Unauthenticated, Code::Unavailable])
+        {
+            assert_eq!(get(client, Some(&token), PUBLIC).await.expect_err("an expired token").code(), expected);
+        }
         site.revoke("bob").await;
         put(&site.root, PUBLIC, "later").await;
         assert_eq!(responses.message().await.expect("a response").expect("an open stream").events.len(), 1);
@@ -335,6 +439,55 @@ fn permissions_are_reported_only_for_keys_that_the_caller_may_read() {
             assert_eq!(readers("k/", &["root"]).await.expect_err("other keys").message(), DENIED);
             assert_eq!(readers("k/app/", &["root"; 129]).await.expect_err("too many").code(), Code::InvalidArgument);
         }
+    });
+}
+
+#[test]
+fn a_lookup_reports_its_history_and_the_lifetime_of_a_simple_token() {
+    run(async {
+        let site = Site::start(&["--auth-token-ttl=1000"]).await;
+        let edge = site.edge(&site.endpoint()).await;
+        let pb::RangeRequest { key, range_end, .. } = prefix_request("k/");
+        let tokens = vec![site.token("alice").await.into()];
+        let request = ReadersRequest { key, range_end, readers: vec![], tokens };
+        for client in [&site.root, &site.client("root", &edge).await] {
+            let response = ReplicationClient::new(client.channel()).readers(request.clone()).await;
+            let response = response.expect("a lookup").into_inner();
+            assert_eq!(response.history_id, history_id(&site.root).await.get());
+            assert_eq!((response.tokens[0].token_ttl_ms, response.tokens[0].is_renewed_by_use), (1_000_000, true));
+        }
+    });
+}
+
+#[test]
+fn permissions_of_another_history_end_the_link() {
+    run(async {
+        let header = Some(pb::ResponseHeader { revision: 2, ..Default::default() });
+        let upstream = fake_server::start(move |_, path| {
+            Reply::Message(match path {
+                "/etcdserverpb.Auth/AuthStatus" => {
+                    pb::AuthStatusResponse { header, enabled: true, auth_revision: 1 }.encode_to_vec()
+                }
+                "/etcdserverpb.KV/RangeStream" => {
+                    let range_response = Some(pb::RangeResponse { header, ..Default::default() });
+                    pb::RangeStreamResponse { range_response }.encode_to_vec()
+                }
+                "/sinew.v1.Replication/Status" => {
+                    ReplicationStatusResponse { history_id: 7, ..Default::default() }.encode_to_vec()
+                }
+                "/sinew.v1.Replication/Readers" => {
+                    ReadersResponse { auth_enabled: true, history_id: 8, ..Default::default() }.encode_to_vec()
+                }
+                _ => pb::RangeResponse { header, ..Default::default() }.encode_to_vec(),
+            })
+        });
+        let mut edge = Edge::prepare(&upstream.await, &[]);
+        edge.restart();
+        eventually("a refusal", || async {
+            edge.output().contains("the history ID of the upstream has changed").ok_or_else(|| edge.output())
+        })
+        .await;
+        assert_eq!(edge.metric("sinew_edge_loads_total").await, 0.0);
     });
 }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use api::ErrorCode;
 use api_server::grpc::key_ranges::KeyRanges;
 use base::Instant;
-use bytes::Bytes;
 use http::{Extensions, HeaderMap};
 use member::access::caller::{CertificateName, TOKEN_HEADERS};
 use member::clock;
@@ -17,12 +16,12 @@ use mvcc::{Need, Reject, Right, Span};
 use tokio::time::timeout;
 
 use crate::metadata;
-use crate::permissions::{Credential, Permissions, Reader};
+use crate::permissions::{Credential, Permissions, Reader, Verified};
 use crate::standing::{Caller, LinkState};
 use crate::state::{EdgeState, Status};
 
-/// While the edge follows an upstream, it accepts a token for this long after the cluster has. Nothing announces that a
-/// token has expired, or that its signing key was replaced.
+/// While the edge follows an upstream, it accepts a token for at most this long after the cluster has. Nothing
+/// announces that a signing key was replaced.
 const TOKEN_TRUST: Duration = Duration::from_secs(2);
 
 /// The client that has sent a request.
@@ -38,7 +37,7 @@ impl Sender {
     pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let caller = metadata::caller(headers, extensions);
         let credential = match (TOKEN_HEADERS.iter().find_map(|name| headers.get(*name)), extensions.get()) {
-            (Some(token), _) => Some(Credential::Token(Bytes::copy_from_slice(token.as_bytes()))),
+            (Some(token), _) => Some(Credential::Token(token.clone())),
             (None, Some(CertificateName(name))) if !caller.is_proxied && !name.is_empty() => {
                 Some(Credential::Reader(Reader::certified(name.clone())))
             }
@@ -129,6 +128,13 @@ pub(crate) fn timed_out() -> Error {
     Error::unavailable_with(ErrorCode::UpstreamUnreachable, message)
 }
 
+/// Waits until the status meets a condition that a round of lookups can bring about.
+pub(crate) async fn wait_until(edge: &EdgeState, is_met: impl FnMut(&Status) -> bool) -> Result<(), Error> {
+    let mut status = edge.status.subscribe();
+    let waiting = async { status.wait_for(is_met).await.map(drop).map_err(|_| errors::stopped()) };
+    timeout(edge.config.failover_timeout(), waiting).await.map_err(|_| timed_out())?
+}
+
 /// The admission of one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Admission {
@@ -149,7 +155,8 @@ impl Admission {
             (Verdict::Pending, _) => true,
             // A token that is in use is verified again before any request has to wait for that.
             (Verdict::Allow(Some(_)), Some(Credential::Token(token))) => {
-                status.permissions.token(token).is_some_and(|verified| self.begun.since(verified.at) >= TOKEN_TRUST / 2)
+                let verified = status.permissions.token(token.as_bytes());
+                verified.is_some_and(|verified| self.begun.since(verified.at) >= TOKEN_TRUST / 2)
             }
             _ => false,
         };
@@ -161,16 +168,25 @@ impl Admission {
 
     /// Waits until the verdict is not [pending](Verdict::Pending).
     pub(crate) async fn settle(mut self, edge: &EdgeState, sender: &Sender, needs: &[Need]) -> Result<Self, Error> {
-        let mut status = edge.status.subscribe();
-        let settling = async {
-            let is_settled = |status: &Status| self.step(edge, status, sender, needs) != Verdict::Pending;
-            status.wait_for(is_settled).await.map(drop).map_err(|_| errors::stopped())
-        };
-        timeout(edge.config.failover_timeout(), settling).await.map_err(|_| timed_out())??;
+        wait_until(edge, |status| self.step(edge, status, sender, needs) != Verdict::Pending).await?;
         Ok(self)
     }
 
-    /// Pure.
+    /// The holder of a token, if its last verification still counts.
+    fn use_token<'a>(&self, verified: &'a Verified, link: LinkState) -> Option<&'a Reader> {
+        if verified.is_expired(self.begun) {
+            return None;
+        }
+        match link {
+            LinkState::Following if self.begun.since(verified.at) >= TOKEN_TRUST => return None,
+            // The next verification renews it.
+            LinkState::Following => {}
+            LinkState::Connecting | LinkState::Down => verified.on_use(self.begun),
+        }
+        Some(&verified.holder)
+    }
+
+    /// Reads no clock, and requests nothing.
     fn decide(&self, status: &Status, sender: &Sender, needs: &[Need]) -> Verdict {
         if sender.needs_no_permission(status) {
             return Verdict::Allow(None);
@@ -189,8 +205,7 @@ impl Admission {
                 None => Verdict::Unknown,
             },
             Some(Credential::Token(token)) => {
-                let is_trusted = |at| standing.link != LinkState::Following || self.begun.since(at) < TOKEN_TRUST;
-                let holder = permissions.token(token).filter(|verified| is_trusted(verified.at)).map(|it| &it.holder);
+                let holder = permissions.token(token.as_bytes()).and_then(|it| self.use_token(it, standing.link));
                 match holder.and_then(|holder| permissions.readable(holder)) {
                     Some(ranges) if satisfies(ranges, needs) => Verdict::Allow(holder.cloned()),
                     Some(_) if standing.link == LinkState::Down => Verdict::Deny,
@@ -224,7 +239,7 @@ mod tests {
     use member::access::caller::PROXY_HEADER;
 
     use super::*;
-    use crate::permissions::{Findings, Report};
+    use crate::permissions::{Findings, Lifetime, Report};
     use crate::standing::Standing;
 
     fn certified() -> Reader {
@@ -237,11 +252,15 @@ mod tests {
 
     /// Round 1 has found at time 0 that Alice may read `a`, with her certificate and with the token `hers`.
     fn status(link: LinkState) -> Status {
+        status_with(link, Lifetime { ttl: Duration::MAX, is_renewed_by_use: false })
+    }
+
+    fn status_with(link: LinkState, lifetime: Lifetime) -> Status {
         let ranges = KeyRanges::new([Span::Key("a".into())], &Span::all());
         let findings = Findings {
             certificates_name_users: true,
             readers: vec![(certified(), ranges.clone()), (holder(), ranges)],
-            tokens: vec![("hers".into(), Some(holder()))],
+            tokens: vec![("hers".into(), Some((holder(), lifetime)))],
             ..Findings::default()
         };
         let mut status =
@@ -299,6 +318,21 @@ mod tests {
         let down = status(LinkState::Down);
         assert_eq!(check(&down, &alice, "a", 999)[0], Verdict::Allow(Some(holder())));
         assert_eq!(check(&down, &alice, "b", 999)[0], Verdict::Deny);
+    }
+
+    #[test]
+    fn a_token_expires_when_it_would_at_a_member() {
+        let alice = sender("root", &[("token", "hers")]);
+        let lifetime = |ttl_s, is_renewed_by_use| Lifetime { ttl: Duration::from_secs(ttl_s), is_renewed_by_use };
+        let following = status_with(LinkState::Following, lifetime(1, false));
+        assert_eq!(check(&following, &alice, "a", 0)[0], Verdict::Allow(Some(holder())));
+        assert_eq!(check(&following, &alice, "a", 1), [Verdict::Pending, Verdict::Forward]);
+        for (is_renewed_by_use, expected) in [(false, [true, false, false, false]), (true, [true, true, false, false])]
+        {
+            let down = status_with(LinkState::Down, lifetime(60, is_renewed_by_use));
+            let is_served = |begun_s| check(&down, &alice, "a", begun_s)[0] != Verdict::Forward;
+            assert_eq!([59, 118, 178, 179].map(is_served), expected);
+        }
     }
 
     #[test]

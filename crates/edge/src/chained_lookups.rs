@@ -6,14 +6,14 @@
 use api::sinew::v1 as pb;
 use api_server::grpc::key_ranges::KeyRanges;
 use api_server::grpc::readers::requested_span;
-use base::Instant;
+use base::{HistoryId, Instant};
 use bytes::Bytes;
-use member::errors::{self, Error};
+use http::HeaderValue;
+use member::errors::Error;
 use mvcc::{Need, Right, Span};
-use tokio::time::timeout;
 
 use crate::admission::{self, Admission, Sender, Verdict};
-use crate::permissions::{Credential, Permissions, Reader};
+use crate::permissions::{Credential, Lifetime, Reader};
 use crate::standing::LinkState;
 use crate::state::{EdgeState, Status};
 
@@ -42,7 +42,7 @@ pub(crate) async fn serve(
         return Ok(None);
     }
     let round = edge.lookups.want(credentials(request));
-    wait_for_round(edge, round).await?;
+    admission::wait_until(edge, |status| is_over(status, round)).await?;
     let status = edge.status.borrow();
     if !is_served(&status)? {
         return Ok(None);
@@ -51,46 +51,45 @@ pub(crate) async fn serve(
     if permissions.round < round {
         return Err(admission::timed_out());
     }
-    response(permissions, request, &span, begun).map(Some).ok_or_else(|| admission::unknown(permissions))
+    response(&status, request, &span, begun).map(Some).ok_or_else(|| admission::unknown(permissions))
 }
 
 fn credentials(request: &pb::ReadersRequest) -> impl Iterator<Item = Credential> {
     let readers = request.readers.iter().map(|reader| Credential::Reader(Reader::from_wire(reader)));
-    let tokens = request.tokens.iter().map(|token| Credential::Token(Bytes::copy_from_slice(token)));
+    let tokens = request.tokens.iter().filter_map(|token| HeaderValue::from_bytes(token).ok()).map(Credential::Token);
     readers.chain(tokens).filter(Credential::is_within_limit)
 }
 
-/// Waits until the round has ended, or cannot end.
-async fn wait_for_round(edge: &EdgeState, round: u64) -> Result<(), Error> {
-    let mut status = edge.status.subscribe();
-    let is_over = |Status { standing, permissions, .. }: &Status| {
-        permissions.round >= round || standing.link == LinkState::Down || !standing.has_auth
-    };
-    let waiting = async { status.wait_for(is_over).await.map(drop).map_err(|_| errors::stopped()) };
-    timeout(edge.config.failover_timeout(), waiting).await.map_err(|_| admission::timed_out())?
+/// Whether the round has ended, or cannot end.
+fn is_over(Status { standing, permissions, .. }: &Status, round: u64) -> bool {
+    permissions.round >= round || standing.link == LinkState::Down || !standing.has_auth
 }
 
 /// The response to a request that arrived at `begun`; `None` if one of its readers has remained unknown.
 fn response(
-    permissions: &Permissions,
+    Status { permissions, history, .. }: &Status,
     request: &pb::ReadersRequest,
     span: &Span,
     begun: Instant,
 ) -> Option<pb::ReadersResponse> {
     let access = |reader: &Reader| {
         let ranges = KeyRanges::from_wire(&permissions.readable(reader)?.to_wire(), span);
-        Some(pb::ReaderAccess { reader: Some(reader.to_wire()), ranges: ranges.to_wire() })
+        Some(pb::ReaderAccess { reader: Some(reader.to_wire()), ranges: ranges.to_wire(), ..Default::default() })
     };
     // The other edge forwards the requests with a token that is reported as invalid, so nothing is lost.
     let holder = |token: &Bytes| {
-        let verified = permissions.token(token).filter(|verified| verified.at >= begun);
-        verified.and_then(|verified| access(&verified.holder)).unwrap_or_default()
+        let verified = permissions.token(token).filter(|verified| verified.at >= begun)?;
+        // The other edge counts this time from an earlier moment than this one does.
+        let Lifetime { ttl, is_renewed_by_use } = verified.lifetime();
+        let token_ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        Some(pb::ReaderAccess { token_ttl_ms, is_renewed_by_use, ..access(&verified.holder)? })
     };
     Some(pb::ReadersResponse {
         auth_enabled: true,
         auth_revision: permissions.auth_revision?,
         certificates_name_users: permissions.certificates_name_users,
         readers: request.readers.iter().map(|reader| access(&Reader::from_wire(reader))).collect::<Option<_>>()?,
-        tokens: request.tokens.iter().map(holder).collect(),
+        tokens: request.tokens.iter().map(|token| holder(token).unwrap_or_default()).collect(),
+        history_id: history.map_or(0, HistoryId::get),
     })
 }

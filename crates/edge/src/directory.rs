@@ -127,9 +127,10 @@ impl Directory {
         CopyName { number: self.last_number, cluster }
     }
 
-    /// Durably makes a copy the current one.
+    /// Durably makes a copy the current one, and discards the saved permissions, which belong to the previous one.
     pub(crate) fn set_current(&mut self, copy: CopyName, history: Option<HistoryId>) -> Result<(), Fault> {
-        self.store(Record { copy: Some(copy), history: history.map(HistoryId::get), ..self.record.clone() })
+        let history = history.map(HistoryId::get);
+        self.store(Record { copy: Some(copy), history, permissions: false, ..self.record.clone() })
     }
 
     /// The history of the current copy, if it is known.
@@ -227,6 +228,9 @@ mod tests {
         assert_eq!(std::fs::read_to_string(folder.path().join(FILE)).expect("read").trim_end(), golden);
         assert_eq!(open().permissions().expect("read"), saved);
         open().set_auth(true).expect("stored");
+        assert_eq!(open().permissions().expect("read"), SavedPermissions::default());
+        open().set_permissions(&saved).expect("stored");
+        open().set_current(CopyName { number: 1, cluster: 7 }, None).expect("stored");
         assert_eq!(open().permissions().expect("read"), SavedPermissions::default());
     }
 }

@@ -5,8 +5,8 @@
 //! or a watch is opened, so the changes of one history are never applied to the copy of another.
 //!
 //! Invariant: authentication is recorded before any change that followed its enabling is applied, and the record is
-//! cleared only after an anonymous watch has been accepted. The permissions of clients are looked up after the revision
-//! of a new copy has been chosen, and before that copy is served.
+//! cleared only after an anonymous watch has been accepted. The upstream's permissions apply only to a copy that it
+//! continues. Those for a new copy are looked up once it is loaded, and replace the old ones together with it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,23 +145,25 @@ impl Follower {
             self.set_auth(true)?;
             link.identify().await?;
         }
-        let history = link.history().await?;
+        let history = link.pin_history().await?;
         let confirmation = link.confirm(edge.begin_confirmation()).await?;
         self.set_superseded(false);
-        if has_auth {
-            let report = lookups::run_round(edge, &link, Scope::All).await?;
-            lookups::record(edge, &mut self.directory, report)?;
-        }
         if let (Some(copy), None) = (edge.copy(), &self.outdated) {
             self.outdated = divergence(edge, &link, &copy, confirmation, history).await?.map(str::to_owned);
         }
         let copy = match edge.copy().filter(|_| self.outdated.is_none()) {
-            Some(copy) => copy,
-            None => self.load(&link, upstream, confirmation, history).await?,
+            Some(copy) => {
+                if has_auth {
+                    let report = lookups::run_round(edge, &link, Scope::All).await?;
+                    lookups::record(edge, &mut self.directory, report)?;
+                }
+                copy
+            }
+            None => self.load(&link, upstream, confirmation, history, has_auth).await?,
         };
         let mut feed = link.watch(copy.store.cursor().revision).await?;
         link.in_time(feed.next().map(Ok)).await??;
-        link.check_history(history).await?;
+        link.check_history().await?;
         self.set_history(history)?;
         self.set_auth(has_auth)?;
         self.set_link(LinkState::Following);
@@ -171,13 +173,14 @@ impl Follower {
         Tail::new(edge, &copy, &mut self.directory, feed).run(&link, confirmation).await
     }
 
-    /// Lists the prefix into a new copy, and replaces the current one.
+    /// Lists the prefix into a new copy, and replaces the current one and its permissions.
     async fn load(
         &mut self,
         link: &Link<'_>,
         upstream: &str,
         at: Confirmation,
         history: Option<HistoryId>,
+        has_auth: bool,
     ) -> Result<Arc<LocalCopy>, Interruption> {
         if self.outdated.is_some() {
             self.set_link(LinkState::Down);
@@ -189,9 +192,10 @@ impl Follower {
         let (config, name) = (&self.edge.config, self.directory.next_name(at.cluster));
         let store = Store::create(self.directory.path_of(name), at.revision, config.cache_bytes)?;
         fill(&store, chunks, at.revision).await?;
-        link.check_history(history).await?;
+        link.check_history().await?;
         store.record_confirmation(unix_ms_of(at.sent))?;
         store.finish_loading()?;
+        let report = if has_auth { Some(lookups::run_round(&self.edge, link, Scope::All).await?) } else { None };
         // Kept first: the record may name the copy even if writing it fails.
         store.set_kept(true);
         self.directory.set_current(name, history)?;
@@ -202,12 +206,13 @@ impl Follower {
             (status.copy, status.history, status.raft_term) = (Some(Arc::clone(&copy)), history, at.raft_term);
             (status.standing.cursor, status.standing.confirmed) = (Some(at.revision), Some(at.sent));
             status.standing.link = LinkState::Connecting;
-            status.permissions.clear_tokens();
+            status.permissions.replace(report);
         });
         if let Some(old) = old {
             old.store.set_kept(false);
             old.retire();
         }
+        lookups::maybe_save(&self.edge, &mut self.directory)?;
         self.outdated = None;
         self.edge.loads.add(1);
         self.edge.readiness.send_replace(Readiness::Ready);

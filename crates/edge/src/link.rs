@@ -39,6 +39,8 @@ pub(crate) struct Confirmation {
 pub(crate) struct Link<'a> {
     edge: &'a EdgeState,
     session: Session,
+    /// The history that all responses must belong to, once it has been [pinned](Self::pin_history).
+    history: Option<HistoryId>,
 }
 
 impl<'a> Link<'a> {
@@ -54,7 +56,7 @@ impl<'a> Link<'a> {
         headers.insert(&VIA, edge.via.clone());
         headers.insert(&FOLLOWER, HeaderValue::from_static("true"));
         headers.insert(&PROXIED, HeaderValue::from_static("*/*"));
-        Ok(Self { edge, session })
+        Ok(Self { edge, session, history: None })
     }
 
     /// Whether the cluster has authentication enabled, by a linearizable read.
@@ -70,7 +72,11 @@ impl<'a> Link<'a> {
 
     /// Looks up the permissions of clients, by a linearizable read.
     pub(crate) async fn readers(&self, request: ReadersRequest) -> Result<ReadersResponse, Status> {
-        self.call(request).await.map(Response::into_inner)
+        let response = self.call(request).await?.into_inner();
+        if response.auth_enabled {
+            self.expect_history(HistoryId::new(response.history_id))?;
+        }
+        Ok(response)
     }
 
     /// Reads the current revision of the cluster, for the confirmation that has begun at `sent`.
@@ -81,8 +87,14 @@ impl<'a> Link<'a> {
         Ok(Confirmation { sent, revision, cluster, raft_term })
     }
 
+    /// Reads the history that the upstream serves, and expects that one from now on.
+    pub(crate) async fn pin_history(&mut self) -> Result<Option<HistoryId>, Status> {
+        self.history = self.read_history().await?;
+        Ok(self.history)
+    }
+
     /// The history that the upstream serves, by a linearizable read; `None` if it reports none.
-    pub(crate) async fn history(&self) -> Result<Option<HistoryId>, Status> {
+    async fn read_history(&self) -> Result<Option<HistoryId>, Status> {
         let headers = self.probe().await?.into_parts().0.into_headers();
         // An edge would forward the status request, although its copy may have another history than the cluster.
         if headers.contains_key(&STALENESS) {
@@ -95,9 +107,14 @@ impl<'a> Link<'a> {
         }
     }
 
-    /// Fails unless the upstream still has this history. Each call may reconnect, and so reach a restored cluster.
-    pub(crate) async fn check_history(&self, expected: Option<HistoryId>) -> Result<(), Status> {
-        match self.history().await? == expected {
+    /// Fails unless the upstream still has the pinned history.
+    pub(crate) async fn check_history(&self) -> Result<(), Status> {
+        self.expect_history(self.read_history().await?)
+    }
+
+    /// Each call may reconnect, or pass a load balancer, and so reach a restored cluster.
+    fn expect_history(&self, reported: Option<HistoryId>) -> Result<(), Status> {
+        match reported == self.history {
             true => Ok(()),
             false => Err(Status::unavailable("the history ID of the upstream has changed")),
         }

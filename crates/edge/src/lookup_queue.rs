@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
+use http::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -26,7 +26,7 @@ pub(crate) struct Wanted {
     /// The number of the last round that has begun.
     pub(crate) round: u64,
     pub(crate) readers: BTreeSet<Reader>,
-    pub(crate) tokens: BTreeSet<Bytes>,
+    pub(crate) tokens: BTreeSet<HeaderValue>,
 }
 
 impl Lookups {

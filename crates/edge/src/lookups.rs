@@ -3,10 +3,13 @@
 //! Invariant: rounds run one after another, and consist of linearizable reads. A round that finds another auth revision
 //! looks up every known client again. `lookup_queue` has the clients that wait for the next one.
 
+use std::time::Duration;
+
 use api::sinew::v1 as pb;
 use api_server::grpc::key_ranges::KeyRanges;
 use api_server::grpc::readers::READERS_PER_REQUEST_MAX;
 use base::Fault;
+use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use member::clock;
 use tonic::{Code, Status};
@@ -16,7 +19,7 @@ use crate::directory::Directory;
 use crate::interruption::Interruption;
 use crate::link::{Link, is_auth_refusal};
 use crate::lookup_queue::Wanted;
-use crate::permissions::{Credential, Findings, Reader, Report};
+use crate::permissions::{Credential, Findings, Lifetime, Reader, Report};
 use crate::saved_permissions::SavedPermissions;
 use crate::state::EdgeState;
 
@@ -32,7 +35,7 @@ pub(crate) enum Scope {
     Outdated,
 }
 
-/// Runs a round. Its report must be [recorded](record) before the next one begins.
+/// Runs a round. Its report describes the history of `link`, and must be applied before the next round begins.
 pub(crate) async fn run_round(edge: &EdgeState, link: &Link<'_>, scope: Scope) -> Result<Report, Interruption> {
     let wanted = edge.lookups.begin_round();
     let round = wanted.round;
@@ -47,33 +50,35 @@ pub(crate) async fn run_round(edge: &EdgeState, link: &Link<'_>, scope: Scope) -
         }
         Err(interruption) => return Err(interruption),
     };
-    Ok(Report { round, sent, findings })
-}
-
-/// Shows a report to requests and watches, and saves what a restarted edge needs of it.
-pub(crate) fn record(edge: &EdgeState, directory: &mut Directory, report: Report) -> Result<(), Fault> {
-    if report.findings.is_none() && !edge.status.borrow().permissions.is_withheld {
+    if findings.is_none() && !edge.status.borrow().permissions.is_withheld {
         warn!(
             "the upstream reports no permissions, so requests with a token are forwarded, and certificates are \
              refused; its members and edges need release 0.7, and --upstream-user or --upstream-cert must name a user \
              who may read the whole prefix"
         );
     }
+    Ok(Report { round, sent, findings })
+}
+
+/// Shows a report about the history of the current copy to requests and watches, and saves it.
+pub(crate) fn record(edge: &EdgeState, directory: &mut Directory, report: Report) -> Result<(), Fault> {
     let before = edge.status.borrow().permissions.generation;
-    let mut is_unsaved = false;
-    edge.status.send_modify(|status| {
-        status.permissions.apply(report);
-        is_unsaved = std::mem::take(&mut status.permissions.is_unsaved);
-    });
+    edge.status.send_modify(|status| status.permissions.apply(report));
     let after = edge.status.borrow().permissions.generation;
     if after != before {
         edge.copy().inspect(|copy| copy.publisher.wake_all());
     }
-    if is_unsaved {
-        let saved = SavedPermissions::of(&edge.status.borrow().permissions);
-        directory.set_permissions(&saved)?;
+    maybe_save(edge, directory)
+}
+
+/// Saves what a restarted edge needs of the permissions, if that has changed.
+pub(crate) fn maybe_save(edge: &EdgeState, directory: &mut Directory) -> Result<(), Fault> {
+    if !edge.status.borrow().permissions.is_unsaved {
+        return Ok(());
     }
-    Ok(())
+    edge.status.send_modify(|status| status.permissions.is_unsaved = false);
+    let saved = SavedPermissions::of(&edge.status.borrow().permissions);
+    directory.set_permissions(&saved)
 }
 
 async fn find(edge: &EdgeState, link: &Link<'_>, wanted: Wanted, scope: Scope) -> Result<Findings, Interruption> {
@@ -114,7 +119,7 @@ fn request(edge: &EdgeState, credentials: &[Credential]) -> pb::ReadersRequest {
     for credential in credentials {
         match credential {
             Credential::Reader(reader) => request.readers.push(reader.to_wire()),
-            Credential::Token(token) => request.tokens.push(token.clone()),
+            Credential::Token(token) => request.tokens.push(Bytes::copy_from_slice(token.as_bytes())),
         }
     }
     request
@@ -143,7 +148,9 @@ fn add(
         if let Some(holder) = &holder {
             findings.readers.push((holder.clone(), KeyRanges::from_wire(&access.ranges, &prefix)));
         }
-        findings.tokens.push((token, holder));
+        let ttl = Duration::from_millis(access.token_ttl_ms);
+        let lifetime = Lifetime { ttl, is_renewed_by_use: access.is_renewed_by_use };
+        findings.tokens.push((token, holder.map(|holder| (holder, lifetime))));
     }
     Ok(())
 }

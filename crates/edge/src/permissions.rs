@@ -1,16 +1,19 @@
 //! What the cluster has reported about an edge's clients: who holds a token, and which keys each may read. Pure.
 //!
 //! Invariant: every entry is at least as recent as the last change in the copy, because `tail` applies a change only
-//! after a [`Report`] that was requested after the change had arrived. A client without an entry reads nothing.
+//! after a [`Report`] that was requested after the change had arrived. A client without an entry reads nothing, and
+//! `follower` never combines a copy with the entries of another history.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
 use api_server::grpc::key_ranges::KeyRanges;
 use base::Instant;
 use bytes::Bytes;
+use http::HeaderValue;
 
 /// The maximum number of readers, and of tokens. Further clients remain unknown.
 const ENTRIES_MAX: usize = 65_536;
@@ -52,7 +55,7 @@ pub(crate) enum Credential {
     /// The common name of its certificate, or the identity that a following edge has established.
     Reader(Reader),
     /// The value of its header.
-    Token(Bytes),
+    Token(HeaderValue),
 }
 
 impl Credential {
@@ -68,11 +71,44 @@ impl Credential {
     }
 }
 
+/// How long the cluster accepts a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lifetime {
+    /// Counted from when the lookup was sent.
+    pub(crate) ttl: Duration,
+    pub(crate) is_renewed_by_use: bool,
+}
+
 /// A token that the cluster has accepted.
 pub(crate) struct Verified {
     pub(crate) holder: Reader,
     /// When the request was sent.
     pub(crate) at: Instant,
+    lifetime: Lifetime,
+    /// The [`Instant`] from which its lifetime counts. Client threads advance it while they share the status.
+    renewed: AtomicU64,
+}
+
+impl Verified {
+    fn new(holder: Reader, lifetime: Lifetime, at: Instant) -> Self {
+        Self { holder, at, lifetime, renewed: AtomicU64::new(at.0) }
+    }
+
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
+        now >= Instant(self.renewed.load(Ordering::Relaxed)) + self.lifetime.ttl
+    }
+
+    /// Records a use that the cluster does not see. The token must not have expired.
+    pub(crate) fn on_use(&self, now: Instant) {
+        if self.lifetime.is_renewed_by_use {
+            self.renewed.fetch_max(now.0, Ordering::Relaxed);
+        }
+    }
+
+    /// The lifetime that its lookup has reported.
+    pub(crate) const fn lifetime(&self) -> Lifetime {
+        self.lifetime
+    }
 }
 
 /// The result of one round of lookups.
@@ -94,7 +130,7 @@ pub(crate) struct Findings {
     pub(crate) is_complete: bool,
     pub(crate) readers: Vec<(Reader, KeyRanges)>,
     /// Each token with its holder, if it is valid.
-    pub(crate) tokens: Vec<(Bytes, Option<Reader>)>,
+    pub(crate) tokens: Vec<(Bytes, Option<(Reader, Lifetime)>)>,
 }
 
 /// The known clients. It has no `Debug`, because it contains tokens.
@@ -142,9 +178,13 @@ impl Permissions {
         *self = Self { round: self.round, generation: self.generation + 1, ..Self::default() };
     }
 
-    /// Forgets the tokens, which a cluster with another history would not accept.
-    pub(crate) fn clear_tokens(&mut self) {
-        self.tokens.clear();
+    /// Becomes the permissions of a new copy, which may have another history. `report` must have looked up all known
+    /// clients, and is absent if authentication is disabled.
+    pub(crate) fn replace(&mut self, report: Option<Report>) {
+        self.clear();
+        if let Some(report) = report {
+            self.apply(report);
+        }
     }
 
     pub(crate) fn apply(&mut self, Report { round, sent, findings }: Report) {
@@ -174,10 +214,10 @@ impl Permissions {
         self.maybe_prune(sent);
         for (token, holder) in findings.tokens {
             self.tokens.remove(&token);
-            if let Some(holder) = holder
+            if let Some((holder, lifetime)) = holder
                 && self.tokens.len() < ENTRIES_MAX
             {
-                self.tokens.insert(token, Verified { holder, at: sent });
+                self.tokens.insert(token, Verified::new(holder, lifetime, sent));
             }
         }
     }
@@ -245,8 +285,9 @@ mod tests {
     fn a_token_is_forgotten_when_it_is_invalid_or_idle() {
         let mut permissions = Permissions::default();
         let verifying = |tokens| Some(Findings { tokens, ..Findings::default() });
-        check(&mut permissions, 1, verifying(vec![("idle".into(), Some(alice())), ("old".into(), Some(alice()))]));
-        check(&mut permissions, 60, verifying(vec![("old".into(), None), ("new".into(), Some(alice()))]));
+        let valid = || Some((alice(), Lifetime { ttl: Duration::MAX, is_renewed_by_use: false }));
+        check(&mut permissions, 1, verifying(vec![("idle".into(), valid()), ("old".into(), valid())]));
+        check(&mut permissions, 60, verifying(vec![("old".into(), None), ("new".into(), valid())]));
         let known =
             |permissions: &Permissions| ["idle", "old", "new"].map(|it| permissions.token(it.as_bytes()).is_some());
         assert_eq!(known(&permissions), [true, false, true]);

@@ -27,7 +27,7 @@ use crate::standing::Standing;
 pub(crate) struct Status {
     pub(crate) standing: Standing,
     pub(crate) copy: Option<Arc<LocalCopy>>,
-    /// Empty while authentication is disabled.
+    /// Those of the copy's history. Empty while authentication is disabled.
     pub(crate) permissions: Permissions,
     /// The history of the copy, if its upstream has reported one.
     pub(crate) history: Option<HistoryId>,

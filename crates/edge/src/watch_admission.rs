@@ -14,14 +14,14 @@ use mvcc::{Need, Right, Span};
 use watch_hub::StreamId;
 
 use crate::admission::{self, Admission, Sender, Verdict};
+use crate::copy::LocalCopy;
 use crate::permissions::Reader;
 use crate::state::{EdgeState, Status};
 
 /// What becomes of a new watch within the prefix.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admitted {
-    /// The copy may serve it.
-    Local,
+    /// The copy whose permissions have admitted it may serve it, if there is one yet.
+    Local(Option<Arc<LocalCopy>>),
     Forwarded,
     Denied,
 }
@@ -60,7 +60,7 @@ impl WatchAdmission {
             match admission.step(edge, &status, sender, &needs) {
                 Verdict::Allow(reader) => {
                     self.reader = reader;
-                    return Poll::Ready(Ok(Admitted::Local));
+                    return Poll::Ready(Ok(Admitted::Local(status.copy.clone())));
                 }
                 Verdict::Deny => return Poll::Ready(Ok(Admitted::Denied)),
                 Verdict::Forward => return Poll::Ready(Ok(Admitted::Forwarded)),

@@ -205,7 +205,7 @@ impl WatchStream {
 
     fn try_create(&mut self, create: &pb::WatchCreateRequest, task: &mut Context<'_>) -> Result<bool, Status> {
         let local = match self.poll_admit(create, task)? {
-            Poll::Ready(Admitted::Local) => self.copy_for(create)?,
+            Poll::Ready(Admitted::Local(copy)) => self.copy_for(create, copy)?,
             Poll::Ready(Admitted::Forwarded) => None,
             Poll::Ready(Admitted::Denied) if self.table.is_settled() => {
                 let refusal = convert::watch_refused(Some(self.header()), &admission::denied());
@@ -260,11 +260,15 @@ impl WatchStream {
     }
 
     /// The copy that serves an admitted watch, and its compaction floor; `None` if it must be forwarded.
-    fn copy_for(&self, create: &pb::WatchCreateRequest) -> Result<Option<(Arc<LocalCopy>, Revision)>, Error> {
+    fn copy_for(
+        &self,
+        create: &pb::WatchCreateRequest,
+        copy: Option<Arc<LocalCopy>>,
+    ) -> Result<Option<(Arc<LocalCopy>, Revision)>, Error> {
         let Origin { edge, sender: Sender { caller, .. }, .. } = &self.origin;
         edge.check_switch()?;
         // Forwarding instead of these errors would burden the cluster for as long as the watch lasts.
-        let copy = edge.copy().ok_or_else(|| Error::unavailable("sinew: the edge has not loaded its copy yet"))?;
+        let copy = copy.ok_or_else(|| Error::unavailable("sinew: the edge has not loaded its copy yet"))?;
         if caller.needs_leader && !edge.leadership.is_known() {
             return Err(errors::no_leader());
         }

@@ -7597,6 +7597,9 @@ pub struct ReadersResponse {
     /// One for each token of the request, in the same order.
     #[prost(message, repeated, tag = "5")]
     pub tokens: ::prost::alloc::vec::Vec<ReaderAccess>,
+    /// The history to which these users and roles belong, as in `ReplicationStatusResponse`.
+    #[prost(uint64, tag = "6")]
+    pub history_id: u64,
 }
 /// An identified client.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7618,6 +7621,13 @@ pub struct ReaderAccess {
     /// The parts of the requested range that it may read, in ascending order. None if the user does not exist.
     #[prost(message, repeated, tag = "2")]
     pub ranges: ::prost::alloc::vec::Vec<ReadableRange>,
+    /// For a valid token, the time until it expires, counted from when the request was sent. The largest value if it
+    /// never does.
+    #[prost(uint64, tag = "3")]
+    pub token_ttl_ms: u64,
+    /// Whether each use of the token restarts that time.
+    #[prost(bool, tag = "4")]
+    pub is_renewed_by_use: bool,
 }
 /// A range of keys that may be read.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
