@@ -18,7 +18,7 @@ use crate::support::commands::{done, done_at, restore_words};
 use crate::support::edge::Edge;
 use crate::support::http::get;
 use crate::support::ports::free_port;
-use crate::support::scenario::{eventually, run, skip};
+use crate::support::scenario::{eventually, run, skip_for_lack_of};
 
 /// A member that logs to a file in JSON; it is killed when the test ends.
 struct Member {
@@ -180,7 +180,7 @@ fn variables_may_have_quotes_and_the_log_stays_on_its_own_disk() {
 fn either_wildcard_accepts_ipv4_and_ipv6_unless_another_listener_has_the_port() {
     run(async {
         if TcpListener::bind("[::1]:0").is_err() {
-            return skip("this machine has no IPv6");
+            return skip_for_lack_of("IPv6 on the loopback interface");
         }
         let (both, shared) = (free_port(), free_port());
         let metrics = format!("--listen-metrics-urls=http://0.0.0.0:{both},http://[::]:{both},http://0.0.0.0:{shared}");

@@ -17,6 +17,7 @@ pub mod paths;
 pub mod purity;
 pub mod scenarios;
 pub mod shape;
+pub mod skips;
 pub mod source;
 pub mod tiers;
 pub mod words;
@@ -78,6 +79,7 @@ pub fn run(root: &Path) -> Result<(), String> {
             violations.extend(attest::check(&file));
             violations.extend(identifiers::check(&file));
             violations.extend(scenarios::check(&file));
+            violations.extend(skips::check(&file));
             violations.extend(tiers::check(&file));
             sources.push(file);
         }
