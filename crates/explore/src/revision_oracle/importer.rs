@@ -36,7 +36,14 @@ impl Importer {
             Some(last) if !is_decided(last) => return None,
             Some(Command::Batch(through)) => Command::Cursor(through),
             Some(Command::Cursor(cursor)) => after(cursor),
-            Some(Command::Finish(_) | Command::Extension(_) | Command::Write(..) | Command::Seal | Command::Switch) => {
+            Some(
+                Command::Finish(_)
+                | Command::Reserve(_)
+                | Command::Other
+                | Command::Write(..)
+                | Command::Seal
+                | Command::Switch,
+            ) => {
                 return None;
             }
         };
@@ -58,9 +65,12 @@ pub(super) fn cursor(applied: &[Entry<Command>]) -> Option<Revision> {
     effective(applied).try_fold(Revision(0), |cursor, (_, command)| match command {
         Command::Cursor(next) => Some(next),
         Command::Finish(_) => None,
-        Command::Extension(_) | Command::Write(..) | Command::Batch(_) | Command::Seal | Command::Switch => {
-            Some(cursor)
-        }
+        Command::Reserve(_)
+        | Command::Other
+        | Command::Write(..)
+        | Command::Batch(_)
+        | Command::Seal
+        | Command::Switch => Some(cursor),
     })
 }
 

@@ -100,7 +100,9 @@ impl Ledger {
                     self.complete = self.complete.max(cursor.0);
                     return Ok(());
                 }
-                Command::Extension(_) | Command::Finish(_) | Command::Seal | Command::Switch => return Ok(()),
+                Command::Reserve(_) | Command::Other | Command::Finish(_) | Command::Seal | Command::Switch => {
+                    return Ok(());
+                }
             },
             What::Command(_) | What::EpochStart => return Ok(()),
         };

@@ -30,14 +30,18 @@ pub struct Config {
     pub name: &'static str,
     nodes: u64,
     partitions: u64,
-    /// The number of revisions in one window of the oracle.
+    /// The number of revisions in one window of the oracle, and in one reservation.
     window: u64,
     /// Whether a request by itself confirms its receiver's leadership, as it does with three voters that include the
     /// sender.
     requests_confirm: bool,
     confirmer: Confirmer,
-    /// How many nodes, from the first on, use grants. They begin with a completed read, so their replicas are settled.
-    nodes_with_grants: u64,
+    /// Whether the nodes begin with a completed read, so that their replicas are settled and can rely on grants.
+    is_settled: bool,
+    /// Whether the requests of the last node name no partition, like those that skip revisions.
+    has_unnamed_requests: bool,
+    /// Whether the search begins before the first reservation is decided. Its leader then issues from its windows.
+    is_unreserved: bool,
     /// Whether partition 1 is split into partition 2. Readers keep the old map, and writers use the new one.
     has_split: bool,
     /// The number of transactions over groups 1 and 2.

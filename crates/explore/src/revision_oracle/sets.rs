@@ -20,7 +20,6 @@ const NOTHING: Budget = Budget {
     reminders: 0,
     duplicates: 0,
     crashes: 0,
-    upgrades: 0,
     imports: 0,
 };
 
@@ -31,7 +30,9 @@ const BASE: Config = Config {
     window: 2,
     requests_confirm: false,
     confirmer: Confirmer::Leader,
-    nodes_with_grants: 0,
+    is_settled: false,
+    has_unnamed_requests: false,
+    is_unreserved: false,
     has_split: false,
     transactions: 0,
     is_faultless: false,
@@ -40,9 +41,9 @@ const BASE: Config = Config {
     states_max: usize::MAX,
 };
 
-/// A search in which all nodes use grants.
+/// A search in which all replicas are settled.
 const fn search(name: &'static str, budget: Budget, goals: &'static [Situation]) -> Config {
-    Config { name, budget, goals, window: 8, requests_confirm: true, nodes_with_grants: 2, ..BASE }
+    Config { name, budget, goals, window: 8, requests_confirm: true, is_settled: true, ..BASE }
 }
 
 /// The same with requesters that confirm the oracle's leader.
@@ -103,13 +104,15 @@ pub fn small() -> Vec<Config> {
             name: "reservations",
             window: 1,
             requests_confirm: true,
-            budget: Budget { clock_elections: 1, writes: 2, upgrades: 1, ..NOTHING },
+            is_unreserved: true,
+            budget: Budget { clock_elections: 1, writes: 2, ..NOTHING },
             goals: &[Written, NewOracle, OldOracle, Inherited],
             ..BASE
         },
         Config {
             name: "reservations-crash",
-            budget: Budget { clock_elections: 1, writes: 1, crashes: 1, upgrades: 1, ..NOTHING },
+            is_unreserved: true,
+            budget: Budget { clock_elections: 1, writes: 1, crashes: 1, ..NOTHING },
             goals: &[Written, NewOracle, Inherited],
             ..BASE
         },
@@ -151,7 +154,7 @@ pub fn with_grants() -> Vec<Config> {
         search("grants-reads", Budget { reads: 2, ..one_each }, &[ReadByGrants]),
         search("grants-import", Budget { imports: 1, ..one_each }, &[Written, ReadImported]),
         Config { partitions: 2, ..search("grants-writes", Budget { writes: 2, ..one_each }, &[ReadByGrants]) },
-        Config { nodes_with_grants: 1, ..search("grants-upgrade", one_each, &[ReadByGrants]) },
+        Config { has_unnamed_requests: true, ..search("grants-unnamed", one_each, &[ReadByGrants]) },
         // One read learns the epoch of the switch, and the next one the grant of the target.
         Config {
             partitions: 2,
@@ -226,7 +229,7 @@ pub fn for_defect(defect: Defect) -> Option<Config> {
     let budget = match defect {
         Defect::EarlierEpochTrusted | Defect::IdleSinceEarlierEpoch => return named("grants-clock"),
         Defect::SwitchKeepsEpoch | Defect::IdleDespiteSuccessor => return named("grants-split"),
-        Defect::UnnamedGrantIgnored => return named("grants-upgrade"),
+        Defect::UnnamedGrantIgnored => return named("grants-unnamed"),
         Defect::GrantAtFirstRevision => return named("grants-writes"),
         Defect::DescendingResponseUsed | Defect::SettleAfterOldestRequest => return named("overlap-reads"),
         Defect::HolderUsesOwnGrants => return named("calls-partition"),
@@ -261,12 +264,12 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
             &[
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Allocate",
+                "n1 receives from n2: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
                 "n2 receives from n1: Time",
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Allocate",
+                "n1 receives from n2: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
                 "n2 receives from n1: Time",
                 "n1 leads g1 and finds []",
@@ -274,16 +277,16 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n1 applies",
                 "a client reads at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Allocate",
+                "n1 receives from n1: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
-                "n1 receives from n1: Time",
+                "n1 receives from n1: Grants",
                 "n1 receives from n1: Settle",
                 "a quorum has confirmed that n1 leads g1",
                 "n1 receives from n1: Settled",
                 "a client writes to g1 at n1",
                 "a client writes to g1 at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Allocate",
+                "n1 receives from n1: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
                 "n1 receives from n1: Time",
                 "n2 leads g1 and finds [2.n1:EpochStart, 1.n2:Write(1, 2), 2.n1:Write(3, 0)]",
@@ -298,24 +301,24 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
             &[
                 "a client reads at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Allocate",
+                "n1 receives from n2: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
-                "n2 receives from n1: Time",
+                "n2 receives from n1: Grants",
                 "n2 receives from n2: Settle",
                 "n1 leads g1 and finds []",
                 "g1 decides",
                 "n1 applies",
                 "a client writes to g1 at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Allocate",
+                "n1 receives from n1: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
                 "n1 receives from n1: Time",
                 "g1 decides",
                 "a client reads at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Allocate",
+                "n1 receives from n2: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
-                "n2 receives from n1: Time",
+                "n2 receives from n1: Grants",
                 "n2 receives from n2: Settle",
                 "a quorum has confirmed that n2 leads g1",
                 "n2 receives from n2: Settled",
@@ -324,13 +327,12 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
         ),
         // The first leader reserves one revision and gives out two. Its successor starts after the reservation.
         Defect::WindowPastReservation => (
-            Budget { clock_elections: 1, writes: 2, repeats: 1, upgrades: 1, ..NOTHING },
+            Budget { clock_elections: 1, writes: 2, repeats: 1, ..NOTHING },
             &[
-                "n1 may reserve revisions",
                 "a client writes to g1 at n2",
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n1 receives from n2: Allocate",
+                "n1 receives from n2: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
                 "g0 decides",
                 "n2 leads g0",
@@ -339,7 +341,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n2 applies",
                 "n2 times out its requests",
                 "n2 requests revisions",
-                "n2 receives from n2: Allocate",
+                "n2 receives from n2: AllocateFor",
                 "a quorum has confirmed that n2 leads g0",
                 "g0 decides",
                 "n2 applies",
@@ -352,9 +354,11 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n2 leads g0",
                 "g0 decides",
                 "n2 applies",
+                "g0 decides",
+                "n2 applies",
                 "a client writes to g1 at n2",
                 "n2 requests revisions",
-                "n2 receives from n2: Allocate",
+                "n2 receives from n2: AllocateFor",
                 "a quorum has confirmed that n2 leads g0",
                 "n2 receives from n2: Time",
                 "g1 decides",
@@ -381,7 +385,7 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
                 "n1 applies",
                 "a client writes to g1 at n1",
                 "n1 requests revisions",
-                "n1 receives from n1: Allocate",
+                "n1 receives from n1: AllocateFor",
                 "a quorum has confirmed that n1 leads g0",
                 "n1 receives from n1: Time",
                 "g1 decides",
@@ -393,10 +397,11 @@ pub fn scenario(defect: Defect) -> Option<(Config, &'static [&'static str])> {
         ),
         _ => return None,
     };
-    let window = if defect == Defect::WindowPastReservation { 1 } else { 8 };
+    let is_unreserved = defect == Defect::WindowPastReservation;
+    let window = if is_unreserved { 1 } else { 8 };
     let transactions = u8::from(matches!(defect, Defect::OrderUnconfirmed | Defect::NamesKept));
     let confirmer = if defect == Defect::OrderUnconfirmed { Confirmer::Requester } else { Confirmer::Leader };
-    Some((Config { name: defect.id(), window, confirmer, transactions, budget, ..BASE }, steps))
+    Some((Config { name: defect.id(), window, confirmer, is_unreserved, transactions, budget, ..BASE }, steps))
 }
 
 impl FromStr for Config {
@@ -416,7 +421,9 @@ impl FromStr for Config {
                 "partitions" => config.partitions = number.clamp(1, 5).into(),
                 "window" => config.window = number.clamp(1, 9).into(),
                 "questions_confirm" => config.requests_confirm = number > 0,
-                "nodes_with_grants" => config.nodes_with_grants = number.into(),
+                "settled" => config.is_settled = number > 0,
+                "unnamed_requests" => config.has_unnamed_requests = number > 0,
+                "unreserved" => config.is_unreserved = number > 0,
                 "requesters_confirm" => {
                     config.confirmer = if number > 0 { Confirmer::Requester } else { Confirmer::Leader };
                 }
@@ -430,7 +437,6 @@ impl FromStr for Config {
                 "repeats" => budget.repeats = number,
                 "resends" => budget.resends = number,
                 "duplicates" => budget.duplicates = number,
-                "upgrades" => budget.upgrades = number,
                 "imports" => budget.imports = number.min(9),
                 "crashes" => budget.crashes = number,
                 _ => return Err(wrong()),

@@ -90,7 +90,6 @@ impl Model for State {
 
     fn initial(config: &Config) -> Self {
         let mut requester = oracle(0);
-        requester.enable_grants();
         requester.prefer_confirmer(Confirmer::Requester);
         Self {
             requester,

@@ -9,7 +9,7 @@ mod transactions;
 
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use node::revision_oracle::{Action, Allocator, Confirmer, Extension, Grants, Leadership, Message, RevisionOracle};
+use node::revision_oracle::{Action, Allocator, Confirmer, Grants, Leadership, Message, RevisionOracle};
 
 use super::Config;
 use super::importer::{self, BATCH_REVISIONS, Importer};
@@ -28,8 +28,10 @@ const VOTER: u64 = 9;
 /// What is in the logs.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Command {
-    /// Extends the range of revisions that the oracle may allocate.
-    Extension(Extension),
+    /// In group 0: reserves the revisions up to this one.
+    Reserve(Revision),
+    /// In group 0: any other entry. Before the first reservation, it adds a window of revisions.
+    Other,
     /// The write with this number, at this revision.
     Write(u8, Revision),
     /// In a partition: the imported changes up to this revision.
@@ -50,8 +52,6 @@ struct Node {
     clock: RevisionOracle<u8, u8>,
     /// Of each group: entries applied, and the highest origin among them.
     applied: Vec<(usize, Ballot)>,
-    /// Whether the node knows that the cluster version supports reservations.
-    may_reserve: bool,
     next_read: u64,
     /// Confirmations that a quorum has given, on their way back. Those of a replaced leader never come.
     confirmed: Vec<(GroupId, ReadId)>,
@@ -98,7 +98,6 @@ pub(super) struct Budget {
     pub(super) reminders: u8,
     pub(super) duplicates: u8,
     pub(super) crashes: u8,
-    pub(super) upgrades: u8,
     /// The batches to import. If there are any, the cluster begins as a standby.
     pub(super) imports: u8,
 }
@@ -153,8 +152,6 @@ pub(super) enum Step {
     Resend(usize, u64),
     /// A node loses what it has in memory.
     Crash(usize),
-    /// The oracle's leader learns that the cluster version supports reservations.
-    Upgrade(usize),
     /// The importer proposes its next step at a node.
     Import(usize, Command),
     /// A quorum has confirmed a leader.
@@ -248,15 +245,14 @@ impl State {
         let is_on_first = |group| group == 0 || group == 2 && config.transactions > 0;
         let led = |group: u64| Group::led_by(if is_on_first(group) { ids[0] } else { *ids.last().expect("a node") });
         let mut groups: Vec<Group<Command>> = (0..=config.partitions).map(led).collect();
-        if config.budget.upgrades > 0 {
+        if config.is_unreserved {
             // One more window, so that the first reservation can end below the windows of its leader.
-            groups[0].append(ids[0], Command::Extension(Extension::Window));
+            groups[0].append(ids[0], Command::Other);
             groups[0].decided = groups[0].leaders[0].log.clone();
         }
         let node = |id: &NodeId| Node {
-            clock: new_clock(config, *id, id.0 * NUMBERS),
+            clock: new_clock(config, id.0 * NUMBERS),
             applied: vec![(0, Ballot::ZERO); groups.len()],
-            may_reserve: false,
             next_read: 0,
             confirmed: Vec::new(),
         };
@@ -282,8 +278,25 @@ impl State {
                 (0..state.groups[group].decided.len()).for_each(|_| state.apply(node, group));
             }
         }
-        (0..ids.len()).filter(|at| id_of(*at).0 <= config.nodes_with_grants).for_each(|at| state.settle(config, at));
+        state.reserve(config);
+        if config.is_settled {
+            for at in 0..ids.len() {
+                state.settle(config, at);
+            }
+        }
         state
+    }
+
+    /// Lets the first leader propose its reservation, and completes that unless the search is to. A standby has none.
+    fn reserve(&mut self, config: &Config) {
+        self.carry_out(config, 0, Vec::new()).expect("nothing has been requested");
+        if config.is_unreserved || self.groups[0].next_to_decide().is_none() {
+            return;
+        }
+        self.decide(0).expect("nothing has been written");
+        for at in 0..self.nodes.len() {
+            self.apply(at, 0);
+        }
     }
 
     /// Completes a read on a node, outside the budget.
@@ -375,8 +388,6 @@ impl State {
             steps.extend(split.map(|(group, command)| Step::Split(at, group, command)));
             steps.extend(may(self.left.repeats, Step::Repeat(at)).filter(|_| !node.clock.is_idle()));
             steps.extend(may(self.left.crashes, Step::Crash(at)));
-            let may_upgrade = !node.may_reserve && self.groups[0].led_on_by(id).is_some();
-            steps.extend(may(self.left.upgrades, Step::Upgrade(at)).filter(|_| may_upgrade));
             let import = self.importer.and_then(|importer| importer.next(&self.groups, id));
             steps.extend(import.map(|command| Step::Import(at, command)));
             steps.extend((0..node.confirmed.len()).map(|nth| Step::Confirm(at, nth)));
@@ -483,17 +494,12 @@ impl State {
                 state.groups.iter_mut().for_each(|group| group.step_down(id_of(node)));
                 let first_number = id_of(node).0 * NUMBERS + NUMBERS / 2;
                 let Node { clock, confirmed, applied, .. } = &mut state.nodes[node];
-                *clock = new_clock(config, id_of(node), first_number);
+                *clock = new_clock(config, first_number);
                 confirmed.clear();
                 for (group, (index, origin)) in applied.iter().enumerate().skip(1) {
                     clock.applied(group_id(group), Index(*index as u64), *origin);
                 }
                 state.load(node);
-                node
-            }
-            Step::Upgrade(node) => {
-                state.left.upgrades -= 1;
-                state.nodes[node].may_reserve = true;
                 node
             }
             Step::Import(node, command) => {
@@ -614,12 +620,9 @@ impl State {
     }
 }
 
-fn new_clock(config: &Config, node: NodeId, first_number: u64) -> RevisionOracle<u8, u8> {
+fn new_clock(config: &Config, first_number: u64) -> RevisionOracle<u8, u8> {
     let partitions = (1..=config.partitions).map(GroupId);
     let mut oracle = RevisionOracle::new(Allocator::new(Revision(0), config.window), partitions, first_number);
-    if node.0 <= config.nodes_with_grants {
-        oracle.enable_grants();
-    }
     if config.confirmer == Confirmer::Requester {
         oracle.prefer_confirmer(Confirmer::Requester);
         oracle.follow_voters(&membership(&[VOTER], &[]));
@@ -628,7 +631,7 @@ fn new_clock(config: &Config, node: NodeId, first_number: u64) -> RevisionOracle
 }
 
 const fn reserved_by(entry: &Entry<Command>) -> Option<Revision> {
-    if let What::Command(Command::Extension(Extension::Reserve(until))) = entry.what { Some(until) } else { None }
+    if let What::Command(Command::Reserve(until)) = entry.what { Some(until) } else { None }
 }
 
 fn top(log: &[Entry<Command>]) -> Ballot {

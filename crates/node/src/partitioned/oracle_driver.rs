@@ -10,9 +10,9 @@ use std::time::Duration;
 use base::{Ballot, GroupId, Index, Instant, NodeId, Revision};
 use bytes::Bytes;
 use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
+use mvcc::Command;
 use mvcc::cross_partition::Part;
 use mvcc::cross_partition::batch::BatchPart;
-use mvcc::{Command, LeaseCheckpoint};
 use txn::TxnId;
 
 use super::oracle_timers::OracleTimers;
@@ -21,8 +21,7 @@ use super::transactions::Transactions;
 use crate::group::{Group, Groups, Pace, Queued, Reader};
 use crate::protocol::{Effect, Grants, KeyStatus, PeerMessage, ReplyTo, Response};
 use crate::revision_oracle::{
-    Action, Allocator, AuthIndex, Confirmer, End, Extension, Leadership, Message, Name, RevisionOracle, To,
-    split_authorized,
+    Action, Allocator, AuthIndex, Confirmer, End, Leadership, Message, Name, RevisionOracle, To, split_authorized,
 };
 use crate::turn::Turn;
 
@@ -111,7 +110,6 @@ impl OracleDriver {
             gate: ReadGate::default(),
             settled: VecDeque::new(),
         };
-        driver.oracle.enable_grants();
         groups.iter().for_each(|group| driver.on_started(group));
         driver
     }
@@ -606,13 +604,9 @@ impl OracleDriver {
     /// Proposes an entry in group 0 that lets the oracle issue more revisions, if it needs one.
     pub(super) fn extend_range(&mut self, turn: &mut Turn) {
         let Some(meta) = turn.groups.get_mut(GroupId::META) else { return };
-        let Some(extension) = self.oracle.wants_extension(true) else { return };
-        let command = match extension {
-            Extension::Window => no_op(),
-            Extension::Reserve(until) => Command::ReserveRevisions(until),
-        };
-        if let Some(index) = meta.propose(turn.now, command.encode()) {
-            self.oracle.extending(index, extension);
+        let Some(until) = self.oracle.wants_extension() else { return };
+        if let Some(index) = meta.propose(turn.now, Command::ReserveRevisions(until).encode()) {
+            self.oracle.extending(index, until);
             turn.groups.mark_dirty(GroupId::META);
         }
     }
@@ -663,11 +657,6 @@ fn is_due(pace: &mut Pace, now: Instant, is_wanted: bool) -> bool {
         (false, None) | (true, Some(_)) => {}
     }
     pace.due().is_some_and(|due| due <= now)
-}
-
-/// A command without effect that all releases can decode.
-fn no_op() -> Command {
-    Command::LeaseCheckpoint(LeaseCheckpoint::default())
 }
 
 const fn role_in_transactions(leads: Option<Leadership>) -> txn::Role {

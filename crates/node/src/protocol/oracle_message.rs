@@ -16,7 +16,7 @@ pub(crate) const NAMES_MAX: usize = 4096;
 pub enum Confirmer {
     /// The leader, before it responds.
     Leader,
-    /// The sender of the request. Requires [`base::ClusterVersion::REQUESTER_CONFIRMS`].
+    /// The sender of the request.
     Requester,
 }
 
@@ -69,7 +69,7 @@ pub struct Allocation {
 /// A message of the revision oracle. Any may be lost, duplicated or delayed.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Message {
-    /// Requests revisions from the leader of group 0.
+    /// Requests revisions from the leader of group 0. They count as granted to every partition.
     Allocate {
         /// Identifies the request. The sender never reuses a number.
         number: u64,
@@ -84,8 +84,7 @@ pub enum Message {
         /// below it.
         before: Revision,
     },
-    /// [`Message::Allocate`] with the partitions that will use the revisions. Requires
-    /// [`base::ClusterVersion::GRANTS`].
+    /// [`Message::Allocate`] with the partitions that will use the revisions.
     AllocateFor {
         /// Identifies the request. The sender never reuses a number.
         number: u64,
@@ -123,8 +122,7 @@ pub enum Message {
         /// The end of the log.
         end: End,
     },
-    /// [`Message::AllocateFor`] with a choice of the confirmer, and with transactions. This and the following messages
-    /// require [`base::ClusterVersion::REQUESTER_CONFIRMS`].
+    /// [`Message::AllocateFor`] with a choice of the confirmer, and with transactions.
     Request {
         /// As in [`Message::AllocateFor`].
         number: u64,

@@ -46,8 +46,7 @@ impl Authorization {
     }
 
     /// Like [`Self::at`], but only changes of this user and its roles outdate it. `auth` must not be older than `index`
-    /// nor newer than the state that allowed the write, or it could lack a role that was deleted in between. Requires
-    /// [`base::ClusterVersion::UNRELATED_AUTH_CHANGES`].
+    /// nor newer than the state that allowed the write, or it could lack a role that was deleted in between.
     #[must_use]
     pub fn of_user(index: Index, auth: &Auth, identity: Option<&Identity>) -> Self {
         let user = identity.map(|identity| &identity.user);
@@ -57,8 +56,7 @@ impl Authorization {
         Self { index, names: fits.then_some(names), unchecked_bytes: 0 }
     }
 
-    /// Allows a part of a transaction only if its leader has this much space to spare. Requires
-    /// [`base::ClusterVersion::ORDERED_TRANSACTIONS`].
+    /// Allows a part of a transaction only if its leader has this much space to spare.
     #[must_use]
     pub fn with_unchecked_bytes(self, unchecked_bytes: u64) -> Self {
         Self { unchecked_bytes, ..self }

@@ -82,7 +82,7 @@ mod tests {
         oracle.request_revisions(&mut actions);
         oracle.abandon_requests();
         oracle.request_revisions(&mut actions);
-        assert_matches!(actions[..], [_, Action::Send(_, Message::Allocate { number: 1, count: 8 })], "{actions:?}");
+        assert_matches!(actions[..], [_, Action::Send(_, Message::AllocateFor { number: 1, .. })], "{actions:?}");
         actions.clear();
         oracle.receive(NodeId(1), Message::Time { number: 1, before: Revision(10) }, false, &mut actions);
         let expected = [

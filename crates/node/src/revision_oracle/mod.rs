@@ -129,8 +129,6 @@ pub struct RevisionOracle<W, R> {
     /// Reads by the number of the request for their revision.
     rounds: BTreeMap<u64, Round<R>>,
     known: KnownGrants,
-    /// See [`RevisionOracle::enable_grants`].
-    uses_grants: bool,
     /// See [`RevisionOracle::follow_voters`].
     voters: Voters,
     /// See [`RevisionOracle::prefer_confirmer`].
@@ -152,16 +150,10 @@ impl<W, R> RevisionOracle<W, R> {
             waiting: Vec::new(),
             rounds: BTreeMap::new(),
             known: KnownGrants::default(),
-            uses_grants: false,
             voters: Voters::default(),
             confirmer: Confirmer::Leader,
             are_voters_silent: false,
         }
-    }
-
-    /// The cluster has reached [`base::ClusterVersion::GRANTS`].
-    pub const fn enable_grants(&mut self) {
-        self.uses_grants = true;
     }
 
     /// Chooses who confirms the oracle's leader for the next requests, unless the voters are silent.
@@ -425,16 +417,18 @@ impl<W, R> RevisionOracle<W, R> {
         }
     }
 
-    /// The entry that is to be appended to group 0, if any, for [`RevisionOracle::extending`]. `may_reserve`: the
-    /// cluster has reached [`base::ClusterVersion::RESERVED_REVISIONS`].
+    /// The revision up to which group 0 is to reserve revisions, if it needs more, for [`RevisionOracle::extending`].
     #[must_use]
-    pub fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
-        self.allocator.wants_extension(may_reserve)
+    pub fn wants_extension(&self) -> Option<Revision> {
+        match self.allocator.wants_extension(true)? {
+            Extension::Reserve(until) => Some(until),
+            Extension::Window => unreachable!("an allocator that may reserve revisions adds no window"),
+        }
     }
 
-    /// That entry is in the log of this leader.
-    pub fn extending(&mut self, index: Index, extension: Extension) {
-        self.allocator.extending(index, extension);
+    /// That reservation is in the log of this leader.
+    pub fn extending(&mut self, index: Index, until: Revision) {
+        self.allocator.extending(index, Extension::Reserve(until));
     }
 
     /// Emits the actions that the preceding calls made possible.

@@ -24,8 +24,7 @@ use crate::protocol::Name;
 
 impl<W, R> RevisionOracle<W, R> {
     /// Like [`RevisionOracle::write`], for a prepare that gets the same revision in all participants. If the
-    /// transaction already waits in this partition, it is named again, and the duplicate is returned. Requires
-    /// [`base::ClusterVersion::ORDERED_TRANSACTIONS`].
+    /// transaction already waits in this partition, it is named again, and the duplicate is returned.
     pub fn write_named(&mut self, name: Name, command: W) -> Option<W> {
         self.busy.insert(name.group);
         self.partitions.get_mut(&name.group).expect("a partition of this node").named.insert(name, command)
@@ -287,7 +286,6 @@ mod tests {
     fn with_transactions(count: u64) -> Oracle {
         let ballot = Ballot::new(1, NODE);
         let mut oracle = Oracle::new(Allocator::new(Revision(0), WINDOW), GROUPS, 0);
-        oracle.enable_grants();
         oracle.decided(Index(1), ballot, None);
         oracle.lead(GroupId::META, Some(Leadership { ballot, is_active: true }));
         for group in GROUPS {

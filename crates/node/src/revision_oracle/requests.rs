@@ -106,7 +106,7 @@ impl<W, R> RevisionOracle<W, R> {
         let names = names.clone();
         let since = self.rounds.contains_key(&number).then_some(self.known.grants.newest());
         // Skipped revisions must count for all partitions, so that the replicas of a lost group serve no later read.
-        let request = if !self.uses_grants || *skipped > 0 {
+        let request = if *skipped > 0 {
             let count = u64::from(*skipped) + shares.iter().map(|(_, count)| count).sum::<u64>();
             if names.is_empty() {
                 Message::Allocate { number, count }

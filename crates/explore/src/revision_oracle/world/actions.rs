@@ -27,6 +27,12 @@ impl State {
                 Action::Send(_, Message::Probe { number }) if config.transactions > 0 => {
                     self.promise(id_of(at), number)
                 }
+                Action::Send(to, Message::AllocateFor { number, shares, .. })
+                    if config.has_unnamed_requests && at + 1 == self.nodes.len() =>
+                {
+                    let count = shares.iter().map(|(_, count)| count).sum();
+                    self.send(at, to, Message::Allocate { number, count })?;
+                }
                 Action::Send(to, message) => self.send(at, to, message)?,
                 Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
                     self.on_outcome(config, write, Some(revision))?;
@@ -56,11 +62,12 @@ impl State {
             }
         }
         self.confirm(at);
-        let extension = self.nodes[at].clock.wants_extension(self.nodes[at].may_reserve);
-        if let Some(extension) = extension.filter(|_| self.groups[0].led_on_by(id_of(at)).is_some()) {
-            let index = self.groups[0].append(id_of(at), Command::Extension(extension));
-            self.nodes[at].clock.extending(index, extension);
-            // With a planted defect, the extension takes effect immediately.
+        if let Some(until) = self.nodes[at].clock.wants_extension()
+            && self.groups[0].led_on_by(id_of(at)).is_some()
+        {
+            let index = self.groups[0].append(id_of(at), Command::Reserve(until));
+            self.nodes[at].clock.extending(index, until);
+            // With a planted defect, the reservation takes effect immediately.
             return self.carry_out(config, at, Vec::new());
         }
         Ok(())

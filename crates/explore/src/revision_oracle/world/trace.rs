@@ -31,7 +31,6 @@ impl State {
             Step::Split(node, _, command) => format!("{} proposes {command:?}", id_of(*node)),
             Step::Repeat(node) => format!("{} times out its requests", id_of(*node)),
             Step::Crash(node) => format!("{} restarts", id_of(*node)),
-            Step::Upgrade(node) => format!("{} may reserve revisions", id_of(*node)),
             Step::Import(node, command) => format!("the importer proposes {command:?} at {}", id_of(*node)),
             Step::Confirm(node, nth) => {
                 format!("a quorum has confirmed that {} leads {}", id_of(*node), self.nodes[*node].confirmed[*nth].0)
