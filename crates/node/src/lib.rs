@@ -76,10 +76,9 @@ pub use lease::lease_ttl_min_s;
 pub use node::Node;
 pub use partitioned::TxnCounts;
 pub use protocol::{
-    BatchMessage, BatchResult, CommittedCommand, Condition, Effect, Event, ForwardResult, KeyStatus, LeaseReply,
-    LeaseRequestKind, LeaseTimes, PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact,
-    TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, TxnWait, Uncertainty,
-    Usage,
+    CommittedCommand, Condition, Effect, Event, ForwardResult, KeyStatus, LeaseReply, LeaseRequestKind, LeaseTimes,
+    PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart,
+    TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, TxnWait, Uncertainty, Usage,
 };
 pub use snapshot::SnapshotCounts;
 pub use snapshot::repair::{AppliedIndexes, ReplicaHealth, applied_index, is_approved, last_copy};

@@ -355,8 +355,10 @@ impl Node {
             (PeerMessage::Transaction(message), Some(partitioned)) => {
                 partitioned.transactions.on_message(turn, from, message);
             }
-            (PeerMessage::Batch(message), Some(partitioned)) => {
-                partitioned.transactions.on_batch_message(turn, from, message);
+            (PeerMessage::Batch(message), _) => {
+                if let Some(refusal) = message.refusal() {
+                    turn.send(from, PeerMessage::Batch(refusal));
+                }
             }
             (PeerMessage::Quiesce(offers), Some(Partitioned { quiescence, colocation, .. })) => {
                 quiescence.on_quiesce(turn, colocation, from, offers);
@@ -366,7 +368,7 @@ impl Node {
             }
             (PeerMessage::Holder(message), Some(partitioned)) => partitioned.on_holder_message(turn, from, message),
             // A cluster with one partition sends none of these.
-            (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_) | PeerMessage::Batch(_), None) => {}
+            (PeerMessage::Oracle { .. } | PeerMessage::Transaction(_), None) => {}
             (PeerMessage::Quiesce(_) | PeerMessage::Quiesced { .. } | PeerMessage::Holder(_), None) => {}
         }
     }
@@ -421,7 +423,6 @@ impl Node {
     fn on_peer_lost(&mut self, node: NodeId) {
         if let Some(partitioned) = &mut self.partitioned {
             partitioned.quiescence.lose_contact(&mut self.turn, &partitioned.colocation, node);
-            partitioned.transactions.on_peer_lost(&mut self.turn, node);
             partitioned.resend();
         }
         self.turn.peers.on_lost(node);

@@ -26,7 +26,6 @@
 //! are the host's, and when a queued record votes and writes, which depends on its operations.
 
 mod apply;
-mod block;
 mod codec;
 pub mod coordinator;
 mod entry;
@@ -42,7 +41,6 @@ mod transaction;
 mod visibility;
 
 pub use apply::apply;
-pub use block::Block;
 pub use coordinator::{BranchRule, Coordinator, Verdict};
 pub use entry::{Entry, Isolation, Message, Prepare, Response, To};
 pub use footprint::{Footprint, Span};

@@ -153,7 +153,8 @@ impl Txn {
         Ok(Self { id, begin, age: Age { begin, id }, participants, acceptors })
     }
 
-    /// The same transaction under two-phase commit, with its decision record in a group that need not participate.
+    /// The same transaction under two-phase commit, with its decision record in a group that need not participate. Old
+    /// logs have batches that are decided in group 0.
     #[must_use]
     pub fn decided_in(self, group: GroupId) -> Self {
         Self { acceptors: [group][..].into(), ..self }

@@ -160,6 +160,6 @@ impl Partitioned {
         let contact = self.quiescence.next_deadline(&turn.peers);
         let deadlines =
             [self.oracle.next_deadline(), contact, turn.hints.next_deadline(), self.lease_copies.next_deadline()];
-        deadlines.into_iter().flatten().chain(self.transactions.next_deadline()).min()
+        deadlines.into_iter().flatten().chain(self.transactions.finishes_deadline()).min()
     }
 }

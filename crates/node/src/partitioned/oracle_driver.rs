@@ -12,7 +12,6 @@ use bytes::Bytes;
 use kernel::{Committed, EntryKind, Mark, ReadId, Refusal, Role};
 use mvcc::Command;
 use mvcc::cross_partition::Part;
-use mvcc::cross_partition::batch::BatchPart;
 use txn::TxnId;
 
 use super::oracle_timers::OracleTimers;
@@ -40,12 +39,6 @@ pub(crate) enum Write {
 }
 
 impl Write {
-    /// The revisions that the prepare of a batch needs.
-    fn block(&self) -> Option<txn::Block> {
-        let Self::Prepare(part) = self else { return None };
-        BatchPart::size_of(&split_authorized(&part.operations).1).map(|size| txn::Block { id: part.txn.id, size })
-    }
-
     /// The name under which a prepare gets its revision, if it needs one.
     fn name(&self, group: GroupId) -> Option<Name> {
         let Self::Prepare(part) = self else { return None };
@@ -166,8 +159,6 @@ impl OracleDriver {
             if let Some(duplicate) = self.oracle.write_named(name, write) {
                 self.release(&duplicate);
             }
-        } else if let Some(block) = write.block() {
-            self.oracle.write_block(group, block, write);
         } else {
             self.oracle.write(group, write);
         }
@@ -471,11 +462,10 @@ impl OracleDriver {
                 break;
             }
             for action in std::mem::take(&mut self.actions) {
-                let is_padded = matches!(action, Action::AppendPadded(..));
                 match action {
                     Action::Send(to, message) => self.send(turn, to, message),
-                    Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
-                        let unproposed = self.append(turn, transactions, group, revision, write, is_padded);
+                    Action::Append(group, revision, write) => {
+                        let unproposed = self.append(turn, transactions, group, revision, write);
                         returned.extend(unproposed.map(|write| (group, write)));
                     }
                     Action::Veto(group, write) => {
@@ -555,7 +545,6 @@ impl OracleDriver {
         id: GroupId,
         revision: Revision,
         write: Write,
-        is_padded: bool,
     ) -> Option<Queued> {
         self.release(&write);
         let marked = match &write {
@@ -577,7 +566,6 @@ impl OracleDriver {
             Write::Prepare(part) => {
                 // The refusal becomes this partition's vote, so that any node that ends the transaction finds it.
                 let operations = if is_outdated { Part::unauthorized().encode() } else { unmarked };
-                let operations = if is_padded { BatchPart::padded(operations) } else { operations };
                 transactions.on_stamped(turn, id, revision, txn::Prepare { operations, ..*part });
             }
             Write::Internal(payload) => {

@@ -102,7 +102,7 @@ enum Attempt<E> {
 /// such as the housekeeping of jobs, run as root.
 ///
 /// A write that a change of users or roles has overtaken `is_retry`. It names its user and roles, so that changes of
-/// others cannot starve it. The first attempt does not, because that costs memory and rules out batches.
+/// others cannot starve it. The first attempt does not, because that costs memory.
 async fn attempt<H: Host>(
     host: &H,
     context: &impl WriteContext<H::Error>,

@@ -7,7 +7,6 @@
 //! - `holder_message`: the messages about partitions of which one side has no replica.
 //! - `transaction`: cross-partition transactions, as clients submit them and as operators see them.
 
-mod batch_message;
 mod call_grants;
 mod effect;
 mod event;
@@ -18,7 +17,6 @@ mod transaction;
 mod voters;
 mod wire;
 
-pub use batch_message::{BatchResult, Message as BatchMessage};
 pub use call_grants::CallGrants;
 pub(crate) use effect::ReplyTo;
 pub use effect::{CommittedCommand, Effect, LeaseTimes, Response, Uncertainty};
@@ -33,4 +31,4 @@ pub use transaction::{
 };
 pub use voters::Voters;
 pub(crate) use wire::NO_REPLY;
-pub use wire::{ForwardResult, Idle, LeaseReply, PeerMessage};
+pub use wire::{BatchMessage, ForwardResult, Idle, LeaseReply, PeerMessage};

@@ -10,9 +10,9 @@ use txn::{CommitProtocol, Footprint, Txn, TxnId};
 /// A cross-partition transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transact {
-    /// How its decision is recorded, if it runs alone.
+    /// How its decision is recorded.
     pub protocol: CommitProtocol,
-    /// Whether it may run in a batch instead; not if its client has named the protocol.
+    /// It has no effect.
     pub may_batch: bool,
     /// See [`mvcc::cross_partition::fails_early`].
     pub fails_early: bool,
@@ -130,8 +130,6 @@ pub struct TxnCourse {
     pub rounds: u32,
     /// The time from the request to the decision.
     pub took: Duration,
-    /// Whether its last attempt was ordered, and took no locks.
-    pub is_ordered: bool,
     /// Whether a false compare ended it at once. Its records then show an abort.
     pub has_failed_early: bool,
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kernel::{Mark, Message, Refusal};
 use placement::Report;
 
-use super::{BatchMessage, HolderMessage, LeaseRequestKind, LeaseTimes, OracleMessage, SnapshotId};
+use super::{HolderMessage, LeaseRequestKind, LeaseTimes, OracleMessage, SnapshotId};
 
 /// The id of a forwarded command whose sender wants no response. No request has this id.
 pub(crate) const NO_REPLY: u64 = u64::MAX;
@@ -94,7 +94,7 @@ pub enum PeerMessage {
     /// The sender supports cluster versions up to this one. It is the first message on every connection; see
     /// `VERSIONS`.
     Understands(ClusterVersion),
-    /// A 62-bit value for the other node's host. Nodes ignore it, and so do hosts of release 0.1.
+    /// A 62-bit value for the other node's host. Nodes ignore it.
     Host(u64),
     /// A message of the revision oracle. A cluster with one partition sends none.
     Oracle {
@@ -107,7 +107,7 @@ pub enum PeerMessage {
     },
     /// About a transaction over several partitions. A cluster with one partition sends none.
     Transaction(txn::Message),
-    /// About a transaction that runs in a batch.
+    /// From a member of release 0.6 that has yet to apply cluster version 6, or the refusal of its request.
     Batch(BatchMessage),
     /// The sender leads these groups, and the receiver has their whole logs: it may stop their election timers. A
     /// cluster with one partition sends none.
@@ -119,14 +119,14 @@ pub enum PeerMessage {
         /// The groups in which it needs heartbeats.
         awake: Vec<GroupId>,
     },
-    /// Requests a [`PeerMessage::Pong`]. It is sent from cluster version 3 on, and only with several partitions.
+    /// Requests a [`PeerMessage::Pong`]. It is sent only with several partitions.
     Ping,
     /// The response to [`PeerMessage::Ping`].
     Pong {
         /// The number of members that respond to the sender, itself included; 0 if it must not be given partitions.
         reach: u64,
     },
-    /// The sender's broken links. It is sent from cluster version 5 on, and only under a placement table.
+    /// The sender's broken links. It is sent only under a placement table.
     Links {
         /// The members that do not respond to the sender.
         unreached: Vec<NodeId>,
@@ -149,6 +149,26 @@ pub enum PeerMessage {
         /// The sender's applied index.
         applied: Index,
     },
+}
+
+/// A request to run a transaction in a batch, or a response to one. This release runs no batches.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BatchMessage {
+    id: u64,
+    kind: u8,
+    /// The remaining fields, which are not decoded.
+    rest: Bytes,
+}
+
+impl BatchMessage {
+    const REQUEST: u8 = 1;
+    const RETURNED: u8 = 3;
+
+    /// If this is a request, the response that it is not applied. Its sender then runs the transaction itself. Without
+    /// a response, it would report an unknown outcome.
+    pub(crate) fn refusal(&self) -> Option<Self> {
+        (self.kind == Self::REQUEST).then(|| Self { id: self.id, kind: Self::RETURNED, rest: Bytes::new() })
+    }
 }
 
 /// The state in which a group is to quiesce.
@@ -198,9 +218,7 @@ const FORWARD_REPLY: u8 = 3;
 const SNAPSHOT_CHUNK: u8 = 4;
 const SNAPSHOT_ACK: u8 = 5;
 const SNAPSHOT_REFUSED: u8 = 6;
-/// A snapshot refusal with an id from here on announces the sender's cluster version. Release 0.1 closes a
-/// connection that carries an unknown kind of message, but ignores the refusal of a snapshot that it never sent. No
-/// snapshot has such an id.
+/// A snapshot refusal with an id from here on announces the sender's cluster version. No snapshot has such an id.
 const VERSIONS: u64 = 1 << 63;
 /// A snapshot refusal with an id from here on carries a value for the other host.
 const HOSTS: u64 = VERSIONS | 1 << 62;
@@ -242,7 +260,6 @@ codec!(enum PeerMessage {
     ORACLE => Oracle { promised, auth_index, message },
     QUIESCE => Quiesce(idle),
     QUIESCED => Quiesced { accepted, awake },
-    BATCH => Batch(message),
     PING => Ping,
     PONG => Pong { reach },
     LINKS => Links { unreached, excluded },
@@ -271,6 +288,10 @@ codec!(enum PeerMessage {
         put_bytes(out, &encoded);
         put_bytes(out, chunk);
     },
+    Self::Batch(BatchMessage { id, kind, rest }) => {
+        put!(out, BATCH, id, kind);
+        out.extend_from_slice(rest);
+    },
     Self::SnapshotRefused { id } => put!(out, SNAPSHOT_REFUSED, id),
     Self::Understands(version) => put!(out, SNAPSHOT_REFUSED, VERSIONS | u64::from(version.0)),
     Self::Host(value) => put!(out, SNAPSHOT_REFUSED, HOSTS | value),
@@ -287,6 +308,11 @@ codec!(enum PeerMessage {
         mark: kernel::wire::decode_mark(reader.bytes("snapshot mark")?)?,
         chunk: reader.read("snapshot chunk")?,
     },
+    BATCH => Self::Batch(BatchMessage {
+        id: reader.read("id of a batched request")?,
+        kind: reader.u8("kind of a batch message")?,
+        rest: reader.take(reader.remaining(), "batch message")?,
+    }),
     SNAPSHOT_REFUSED => refused_snapshot(reader.read("snapshot id")?),
 });
 
@@ -430,14 +456,15 @@ mod tests {
     }
 
     #[test]
-    fn messages_about_batches_have_these_bytes() {
-        use crate::protocol::BatchResult::{Committed, Returned, Unknown};
-        let (protocol, parts) = (txn::CommitProtocol::TwoPhase, vec![(GroupId(5), Bytes::from_static(b"p"))]);
-        check(PeerMessage::Batch(BatchMessage::Request { id: 7, protocol, parts }), &[13, 7, 1, 2, 1, 5, 1, b'p']);
-        let response = |result| PeerMessage::Batch(BatchMessage::Response { id: 7, result });
-        check(response(Committed(Revision(3), vec![Bytes::from_static(b"e")])), &[13, 7, 2, 6, 1, 1, b'e']);
-        check(response(Returned), &[13, 7, 3]);
-        check(response(Unknown), &[13, 7, 4]);
+    fn every_message_about_a_batch_decodes_and_only_a_request_is_refused() {
+        let refusal = |golden: &'static [u8]| {
+            let Ok(PeerMessage::Batch(message)) = PeerMessage::decode(golden.into()) else { panic!("{golden:?}") };
+            message.refusal().map(|refusal| codec::encode(&PeerMessage::Batch(refusal)))
+        };
+        assert_eq!(refusal(&[13, 7, 1, 2, 1, 5, 1, b'p']).unwrap(), &[13, 7, 3][..]);
+        for response in [&[13, 7, 2, 6, 1, 1, b'e'][..], &[13, 7, 3], &[13, 7, 4]] {
+            assert_eq!(refusal(response), None);
+        }
     }
 
     #[test]

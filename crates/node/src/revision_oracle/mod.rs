@@ -8,7 +8,6 @@
 //! - `requests`: a node's requests to that leader, and how it confirms the responses.
 //! - `partition`: on a partition's leader, commands wait for their revisions and are then appended.
 //! - `named`: prepares that wait for the one revision of their transaction, which `allocator::meetings` arranges.
-//! - `blocks`: consecutive revisions for batches of transactions.
 //! - `reads`: reads over several partitions at one revision.
 //! - `protocol::grants`: the last revision of each partition, with which most reads need no partition's leader.
 //! - `frontier`: the revision at which they can be read without a leader.
@@ -30,7 +29,6 @@
 
 mod allocator;
 mod auth;
-mod blocks;
 mod confirmation;
 mod frontier;
 mod named;
@@ -90,8 +88,6 @@ pub enum Action<W, R> {
     Send(To, Message),
     /// Append the command to the log of the group that this node leads, with its revision.
     Append(GroupId, Revision, W),
-    /// The same for a prepare whose revision is followed by the padding of its [`txn::Block`].
-    AppendPadded(GroupId, Revision, W),
     /// Veto the transaction of this named prepare, because its revision is lost or cannot be used.
     Veto(GroupId, W),
     /// Respond with [`End::of_log`], after all earlier actions are appended.

@@ -14,7 +14,6 @@ use std::ops::RangeInclusive;
 use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, Index, NodeId, Revision};
 use kernel::ReadId;
-use txn::Block;
 
 use super::confirmation::Confirmations;
 use super::named::Named;
@@ -54,7 +53,6 @@ pub(super) struct Share {
 struct Requested<W> {
     number: u64,
     commands: Vec<W>,
-    blocks: Vec<(Placed, W)>,
     names: Vec<Name>,
     /// The start of the response, even if that is not confirmed yet.
     start: Option<Revision>,
@@ -62,35 +60,14 @@ struct Requested<W> {
     share: Option<Share>,
 }
 
-/// The position of a batch's prepare in a request.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Placed {
-    pub(super) block: Block,
-    /// The number of revisions before it in the whole request.
-    pub(super) offset: u64,
-    pub(super) is_padded: bool,
-}
-
 impl<W> Requested<W> {
-    const fn new(number: u64, commands: Vec<W>) -> Self {
-        Self { number, commands, blocks: Vec::new(), names: Vec::new(), start: None, share: None }
-    }
-
-    const fn has_commands(&self) -> bool {
-        !self.commands.is_empty() || !self.blocks.is_empty()
-    }
-
-    /// The appends in order.
-    fn appends<R>(self, group: GroupId, Share { start, before }: Share) -> impl Iterator<Item = Action<W, R>> {
-        let commands = self.commands.into_iter().zip(1..).map(move |(command, nth)| {
+    /// The appends in order. The revisions of the commands follow `before`.
+    fn appends<R>(self, group: GroupId, before: Revision) -> impl Iterator<Item = Action<W, R>> {
+        self.commands.into_iter().zip(1..).map(move |(command, nth)| {
             // With revision 0, the state machine counts on from the one before.
             let is_omitted = planted(Defect::OneRevisionPerRound) && nth > 1;
             Action::Append(group, Revision(if is_omitted { 0 } else { before.0.saturating_add(nth) }), command)
-        });
-        commands.chain(self.blocks.into_iter().map(move |(placed, command)| {
-            let append = if placed.is_padded { Action::AppendPadded } else { Action::Append };
-            append(group, Revision(start.0.saturating_add_unsigned(placed.offset + 1)), command)
-        }))
+        })
     }
 }
 
@@ -98,8 +75,6 @@ impl<W> Requested<W> {
 pub(super) struct Partition<W> {
     leads: Option<Leadership>,
     waiting: VecDeque<W>,
-    /// The waiting prepares of batches.
-    blocks: Vec<(Block, W)>,
     /// The requests in flight, oldest first.
     requested: VecDeque<Requested<W>>,
     pub(super) named: Named<W>,
@@ -122,7 +97,6 @@ impl<W> Partition<W> {
         Self {
             leads: None,
             waiting: VecDeque::new(),
-            blocks: Vec::new(),
             requested: VecDeque::new(),
             named: Named::new(),
             floor: None,
@@ -149,22 +123,17 @@ impl<W> Partition<W> {
         }
         self.abandon_requests();
         let named = if planted(Defect::NamesKept) { Vec::new() } else { self.named.take_where(&mut |_| true) };
-        self.waiting.drain(..).chain(self.blocks.drain(..).map(|(_, command)| command)).chain(named).collect()
+        self.waiting.drain(..).chain(named).collect()
     }
 
     pub(super) fn write(&mut self, command: W) {
         self.waiting.push_back(command);
     }
 
-    pub(super) fn write_block(&mut self, block: Block, command: W) {
-        self.blocks.push((block, command));
-    }
-
     /// Whether something waits for a request that can be made now.
     pub(super) fn wants_revisions(&self) -> bool {
         let is_active = |leads: Leadership| leads.is_active || planted(Defect::RequestBeforeEpochStart);
-        let has_commands = !self.waiting.is_empty() || !self.blocks.is_empty();
-        self.leads.is_some_and(is_active) && (has_commands || self.named.has_due() || self.wants_flush())
+        self.leads.is_some_and(is_active) && (!self.waiting.is_empty() || self.named.has_due() || self.wants_flush())
     }
 
     fn wants_flush(&self) -> bool {
@@ -183,23 +152,8 @@ impl<W> Partition<W> {
             return None;
         }
         let commands = self.waiting.drain(..count).collect();
-        self.requested.push_back(Requested { names, ..Requested::new(number, commands) });
+        self.requested.push_back(Requested { number, commands, names, start: None, share: None });
         self.requested.back().map(|requested| (count as u64, &requested.names[..]))
-    }
-
-    /// The blocks whose prepares may join the request that is being built. They must not overtake other commands.
-    pub(super) fn due_blocks(&self) -> impl Iterator<Item = Block> {
-        let due = if self.wants_revisions() && self.waiting.is_empty() { &self.blocks[..] } else { &[] };
-        due.iter().map(|(block, _)| *block)
-    }
-
-    /// Moves one of those prepares into the request.
-    pub(super) fn request_block(&mut self, number: u64, placed: Placed) {
-        let index = self.blocks.iter().position(|(block, _)| *block == placed.block).expect("listed by `due_blocks`");
-        let begun = self.requested.pop_back_if(|requested| requested.number == number);
-        let mut requested = begun.unwrap_or_else(|| Requested::new(number, Vec::new()));
-        requested.blocks.push((placed, self.blocks.remove(index).1));
-        self.requested.push_back(requested);
     }
 
     /// A response waits for its promises. Transactions with higher revisions must not overtake it.
@@ -252,7 +206,7 @@ impl<W> Partition<W> {
     }
 
     fn use_oldest_response<R>(&mut self, group: GroupId, share: Share, actions: &mut Vec<Action<W, R>>) {
-        if self.requested[0].has_commands() {
+        if !self.requested[0].commands.is_empty() {
             // The revisions of a request are consecutive, so the first stands for all.
             let first = Some(Revision(share.start.0.saturating_add(1)));
             if first <= self.floor && !planted(Defect::DescendingResponseUsed) {
@@ -266,7 +220,7 @@ impl<W> Partition<W> {
         if self.named.finish_flushes(group, oldest.number, actions) {
             self.floor = self.floor.max(Some(share.start));
         }
-        actions.extend(oldest.appends(group, share));
+        actions.extend(oldest.appends(group, share.before));
     }
 
     /// Abandons the requests in flight. Their commands and names go into the next one.
@@ -282,7 +236,6 @@ impl<W> Partition<W> {
             for command in requested.commands.drain(..).rev() {
                 self.waiting.push_front(command);
             }
-            self.blocks.extend(requested.blocks.drain(..).map(|(placed, command)| (placed.block, command)));
         }
     }
 
@@ -294,9 +247,7 @@ impl<W> Partition<W> {
         }
         for requested in &mut self.requested {
             taken.extend(requested.commands.extract_if(.., |command| matches(command)));
-            taken.extend(requested.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         }
-        taken.extend(self.blocks.extract_if(.., |(_, command)| matches(command)).map(|(_, command)| command));
         taken.extend(self.named.take_where(matches));
         taken
     }
@@ -308,7 +259,7 @@ impl<W> Partition<W> {
 
     /// Whether no command is in here.
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.blocks.is_empty() && self.requested.is_empty() && self.named.is_empty()
+        self.waiting.is_empty() && self.requested.is_empty() && self.named.is_empty()
     }
 
     /// Whether neither a command nor a request is pending.

@@ -64,11 +64,10 @@ impl<W, R> RevisionOracle<W, R> {
         let mut count = u64::from(skipped);
         let mut shares = Vec::new();
         let mut names = Vec::new();
-        let count_max = if has_commands { ALLOCATION_MAX } else { count };
         for group in &self.busy {
             let partition = self.partitions.get_mut(group).expect("a partition of this node");
             if has_commands
-                && let Some((share, named)) = partition.request(number, count_max - count, NAMES_MAX - names.len())
+                && let Some((share, named)) = partition.request(number, ALLOCATION_MAX - count, NAMES_MAX - names.len())
             {
                 shares.push((*group, share));
                 names.extend_from_slice(named);
@@ -77,7 +76,7 @@ impl<W, R> RevisionOracle<W, R> {
         }
         let reads = std::mem::take(&mut self.waiting);
         let commands = usize::try_from(count - u64::from(skipped)).unwrap_or(usize::MAX);
-        let carried = commands + names.len() + self.request_blocks(number, &mut shares, &mut count, count_max);
+        let carried = commands + names.len();
         if shares.is_empty() && reads.is_empty() {
             return 0;
         }

@@ -34,7 +34,7 @@ impl State {
                     self.send(at, to, Message::Allocate { number, count })?;
                 }
                 Action::Send(to, message) => self.send(at, to, message)?,
-                Action::Append(group, revision, write) | Action::AppendPadded(group, revision, write) => {
+                Action::Append(group, revision, write) => {
                     self.on_outcome(config, write, Some(revision))?;
                     let group = &mut self.groups[usize::try_from(group.0).expect("few groups")];
                     // Without a leader here the host gives the command back to its client.

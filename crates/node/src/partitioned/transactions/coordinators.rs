@@ -4,29 +4,25 @@
 //! aborted by a leader or a recovery restarts with its original age.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, Revision};
+use base::{GroupId, Instant, Revision};
 use bytes::Bytes;
 use mvcc::cross_partition::Evaluation;
-use mvcc::cross_partition::batch::{BatchPart, is_batch};
 use txn::coordinator::{Effect, commit_revision};
 use txn::{Coordinator, Footprint, Isolation, Outcome, Prepare, Txn, TxnId, Verdict, Vote, VoteKind};
 
 use super::counts::TxnCounts;
 use super::stalls;
 use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
-use crate::revision_oracle::split_authorized;
-use crate::turn::Turn;
 
 /// How long a message waits for its response before it is resent. It doubles each time.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
 const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
-/// The resend timeout after a leader change. A new leader ignores messages until it knows all locks.
+/// The resend timeout after a leader change. A new leader ignores messages until its epoch start is applied.
 const TAKEOVER_RESEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a client waits past its deadline for the outcome of the abort.
-pub(super) const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
+const ABORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After this time without a client, the transaction is left to the partition leaders.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of transactions whose timings are kept.
@@ -38,8 +34,6 @@ pub(super) enum Requester {
     /// Nobody: the node itself ends leases.
     Node,
     Client(Ticket),
-    /// The requests of the batch with this number.
-    Batch(u64),
 }
 
 /// The client that waits for the outcome.
@@ -51,10 +45,9 @@ pub(super) struct Client {
     /// When its outcome is reported as unknown.
     unknown_at: Instant,
     pub(super) transact: Transact,
-    pub(super) received: Instant,
+    received: Instant,
     tries: u32,
     rounds: u32,
-    is_ordered: bool,
     /// A leader may lack the space for it, so it does not restart.
     is_declined: bool,
 }
@@ -69,26 +62,12 @@ impl Client {
             received: now,
             tries: 0,
             rounds: 0,
-            is_ordered: false,
             is_declined: false,
         }
     }
 
-    /// The revisions at which it writes if it commits at `first`.
-    fn revisions(&self, first: Revision) -> Range<Revision> {
-        let part = self.transact.parts.values().next();
-        let size = part.and_then(|part| BatchPart::size_of(&split_authorized(&part.operations).1)).unwrap_or(1);
-        first..Revision(first.0.saturating_add(size.into()))
-    }
-
     fn course(&self, now: Instant) -> TxnCourse {
-        TxnCourse {
-            tries: self.tries,
-            rounds: self.rounds,
-            took: now.since(self.received),
-            is_ordered: self.is_ordered,
-            has_failed_early: false,
-        }
+        TxnCourse { tries: self.tries, rounds: self.rounds, took: now.since(self.received), has_failed_early: false }
     }
 }
 
@@ -121,7 +100,7 @@ pub(super) enum Action {
 pub(super) struct Coordinators {
     running: BTreeMap<TxnId, Box<Running>>,
     /// The most recent client transactions, with their timings and commit revisions.
-    courses: BTreeMap<TxnId, (Txn, TxnCourse, Range<Revision>)>,
+    courses: BTreeMap<TxnId, (Txn, TxnCourse, Option<Revision>)>,
     pub(super) counts: TxnCounts,
 }
 
@@ -133,10 +112,6 @@ impl Coordinators {
     /// The transactions for which a client waits.
     pub(super) fn undecided(&self) -> impl Iterator<Item = &Client> {
         self.running.values().rev().filter_map(|running| running.client.as_ref())
-    }
-
-    pub(super) fn undecided_mut(&mut self) -> impl Iterator<Item = &mut Client> {
-        self.running.values_mut().filter_map(|running| running.client.as_mut())
     }
 
     pub(super) fn has(&self, id: TxnId) -> bool {
@@ -157,28 +132,24 @@ impl Coordinators {
 
     /// The client's transaction that committed, or failed early, at a revision.
     pub(super) fn committed_at(&self, revision: Revision) -> Option<TxnId> {
-        self.courses.iter().find(|(_, (.., at))| at.contains(&revision)).map(|(id, _)| *id)
+        self.courses.iter().find(|(_, (.., at))| *at == Some(revision)).map(|(id, _)| *id)
     }
 
     /// Begins a client's transaction.
-    pub(super) fn begin(&mut self, turn: &Turn, txn: Txn, mut client: Client, actions: &mut Vec<Action>) {
+    pub(super) fn begin(&mut self, now: Instant, txn: Txn, mut client: Client, actions: &mut Vec<Action>) {
         client.tries += 1;
-        let is_ordered = turn.groups.supported() >= ClusterVersion::ORDERED_TRANSACTIONS
-            && !matches!(client.requester, Requester::Batch(_));
-        client.is_ordered = is_ordered;
-        let fails_early = client.transact.fails_early;
-        let isolation = if is_ordered { Isolation::Ordered { fails_early } } else { Isolation::Locking };
+        let isolation = Isolation::Ordered { fails_early: client.transact.fails_early };
         let parts = client.transact.parts.iter().map(|(group, part)| {
             let footprint = match client.requester {
                 // The state machine lists the keys of the leases that end.
-                Requester::Node if is_ordered => Footprint::default(),
-                Requester::Node | Requester::Client(_) | Requester::Batch(_) => part.footprint.clone(),
+                Requester::Node => Footprint::default(),
+                Requester::Client(_) => part.footprint.clone(),
             };
             (*group, Prepare { txn: txn.clone(), footprint, operations: part.operations.clone(), isolation })
         });
         let (parts, mut effects) = (parts.collect(), Vec::new());
         let coordinator = Coordinator::begin(txn, parts, &mut effects);
-        self.run(turn.now, coordinator, Some(client), effects, actions);
+        self.run(now, coordinator, Some(client), effects, actions);
     }
 
     /// Ends a transaction in place of its coordinator, or tells the local coordinator to end it.
@@ -235,13 +206,6 @@ impl Coordinators {
         actions: &mut Vec<Action>,
     ) {
         let Some(running) = self.running.get_mut(&id) else { return };
-        if let (Some(client), txn::Response::Prepared(vote)) = (&mut running.client, &response)
-            && matches!(client.requester, Requester::Batch(_))
-            && !is_batch(&vote.evaluation)
-        {
-            // The batch is refused, so it does not wait for the other votes.
-            client.deadline = now;
-        }
         let mut effects = Vec::new();
         running.coordinator.receive(group, response, choose_branches, &mut effects);
         self.collect(now, id, effects, actions);
@@ -292,7 +256,7 @@ impl Coordinators {
             }
             if let Some(client) = running.client.take_if(|client| client.unknown_at <= now) {
                 let reply = Action::Reply(client.requester, Response::Unknown(Uncertainty::Timeout));
-                self.counts.count_for(running.coordinator.txn(), &reply);
+                self.counts.count(running.coordinator.txn(), &reply);
                 actions.push(reply);
             }
             running.client.is_some() || now < running.since + FINISH_TIMEOUT
@@ -325,11 +289,11 @@ impl Coordinators {
                     if let Some(client) = running.client.take() {
                         let failed_at = early_failure(running.coordinator.votes());
                         let course = TxnCourse { has_failed_early: failed_at.is_some(), ..client.course(now) };
-                        let revisions = match &verdict {
-                            Verdict::Decided(Outcome::Committed { revision, .. }) => client.revisions(*revision),
-                            _ => failed_at.map_or_default(|revision| client.revisions(revision)),
+                        let revision = match &verdict {
+                            Verdict::Decided(Outcome::Committed { revision, .. }) => Some(*revision),
+                            _ => failed_at,
                         };
-                        self.courses.insert(id, (running.coordinator.txn().clone(), course, revisions));
+                        self.courses.insert(id, (running.coordinator.txn().clone(), course, revision));
                         if self.courses.len() > COURSES_MAX {
                             self.courses.pop_first();
                         }
@@ -337,7 +301,7 @@ impl Coordinators {
                             actions.push(Action::Stalled(stalls::refusing(running.coordinator.votes())));
                         }
                         let next = decided(now, &running.coordinator, client, verdict);
-                        self.counts.count_for(running.coordinator.txn(), &next);
+                        self.counts.count(running.coordinator.txn(), &next);
                         actions.push(next);
                     }
                 }

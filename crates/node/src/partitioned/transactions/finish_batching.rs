@@ -40,7 +40,7 @@ impl Transactions {
     }
 
     /// When the delayed outcomes are due.
-    pub(super) const fn finishes_deadline(&self) -> Option<Instant> {
+    pub(crate) const fn finishes_deadline(&self) -> Option<Instant> {
         if let Finishes::Delayed(until) = self.finishes { Some(until) } else { None }
     }
 

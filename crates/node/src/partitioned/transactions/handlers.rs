@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use kernel::Refusal;
 use mvcc::cross_partition::{Evaluation, Part, footprint};
 use mvcc::{Command, LeaseInstance, TxnRecords, TxnStep};
@@ -35,9 +35,7 @@ impl Transactions {
             return turn.reply(ticket, Response::Refused(Refusal::Overloaded));
         }
         let client = Client::new(Requester::Client(ticket), turn.now, turn.request_deadline(), transact);
-        if let Some(client) = self.maybe_delegate(turn, client) {
-            self.parked.push_back(client);
-        }
+        self.parked.push_back(client);
     }
 
     /// Ends leases in several partitions at one revision. There is no response: the state machines show the result.
@@ -61,26 +59,17 @@ impl Transactions {
             return self.unlocated.push(client);
         }
         let id = self.new_id();
-        // The vote of a single participant decides an ordered transaction.
-        let is_alone = participants.len() == 1 && turn.groups.supported() >= ClusterVersion::ORDERED_TRANSACTIONS;
-        let protocol = if is_alone { CommitProtocol::Parallel } else { client.transact.protocol };
+        // The vote of a single participant decides the transaction.
+        let protocol = if participants.len() == 1 { CommitProtocol::Parallel } else { client.transact.protocol };
         let mut actions = Vec::new();
-        let mut txn = Txn::new(id, self.newest, participants, protocol, &partitions);
-        if matches!(client.requester, Requester::Batch(_)) && self.batches.are_decided_in_group_0(turn) {
-            txn = txn.map(|txn| txn.decided_in(GroupId::META));
-        }
-        match txn {
+        match Txn::new(id, self.newest, participants, protocol, &partitions) {
             // A retired group would vote for this.
             Ok(txn) if txn.participants().iter().any(|group| turn.is_removed(*group)) => {
                 let evaluations = vec![Evaluation::moved().encode()];
                 actions.push(Action::Reply(client.requester, Response::Aborted { evaluations }));
             }
             Ok(txn) if !locate(turn, &txn) => self.unlocated.push(client),
-            Ok(txn) => {
-                if let Some(client) = self.maybe_defer(turn, client) {
-                    self.coordinators.begin(turn, txn, client, &mut actions);
-                }
-            }
+            Ok(txn) => self.coordinators.begin(turn.now, txn, client, &mut actions),
             Err(_) => actions.push(Action::Reply(client.requester, Response::Refused(Refusal::TooLarge))),
         }
         self.run_actions(turn, actions);
@@ -164,7 +153,6 @@ impl Transactions {
                     Action::Send(to, message) => self.outbox.push_back((to, message)),
                     Action::Reply(Requester::Node, _) => {}
                     Action::Reply(Requester::Client(ticket), response) => turn.reply(ticket, response),
-                    Action::Reply(Requester::Batch(number), response) => self.on_batch_decided(turn, number, &response),
                     Action::Stalled(partitions) => self.stalled.extend(partitions),
                     Action::Restart(txn, client)
                         if txn.participants().iter().chain(txn.acceptors()).any(|group| turn.is_removed(*group)) =>
@@ -173,7 +161,7 @@ impl Transactions {
                     }
                     Action::Restart(txn, client) => {
                         let restarted = txn.again(self.new_id(), self.newest);
-                        self.coordinators.begin(turn, restarted, client, &mut actions);
+                        self.coordinators.begin(turn.now, restarted, client, &mut actions);
                     }
                 }
             }
@@ -310,7 +298,6 @@ impl Transactions {
             self.coordinators.resend(turn.now, true, &mut actions);
             self.run_actions(turn, actions);
         }
-        self.maybe_start_batch(turn);
         if std::mem::take(&mut self.must_locate) && turn.can_reach_oracle() {
             std::mem::take(&mut self.unlocated).into_iter().for_each(|client| self.begin(turn, client));
         }
@@ -450,15 +437,14 @@ fn ending(now: Instant, deadline: Instant, ends: BTreeMap<GroupId, Vec<LeaseInst
 }
 
 /// A replica still follows a leader that receives nothing from this node, so only responses count.
-pub(super) fn has_responsive_leader(turn: &mut Turn, group: GroupId) -> bool {
+fn has_responsive_leader(turn: &mut Turn, group: GroupId) -> bool {
     let Some(leader) = turn.find_leader(group) else { return false };
     leader == turn.config.id || !turn.peers.is_unresponsive(turn.now, leader, turn.peers.silence_max)
 }
 
-/// Whether a transaction may start under a placement table. Each participant must have a responsive leader, or the
-/// locks in the others would block their reads and batches until it has one. The leaders of absent partitions must have
-/// reported recently, so that it begins above their floors: one that does not is refused as late, and its outcome is
-/// unknown.
+/// Whether a transaction may start under a placement table. Each participant must have a responsive leader, or it would
+/// wait in the others until that has one. The leaders of absent partitions must have reported recently, so that it
+/// begins above their floors: one that does not is refused as late, and its outcome is unknown.
 /// An acceptor that is no participant is awaited only briefly, because three-phase commit must survive its loss.
 fn locate(turn: &mut Turn, txn: &Txn) -> bool {
     let now = turn.now;

@@ -4,7 +4,6 @@
 //! - `site`: one partition on this node, with its locks; `records`: its transaction records.
 //! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
 //! - `handlers`: drives both.
-//! - `delegation`, `batches`: below cluster version 6, the leader of group 0 runs many small transactions as one.
 //! - `finish_batching`: appends outcomes together with the next prepares.
 //! - `recovery`: ends abandoned transactions.
 //! - `sealed_ends`: below that version, narrows the locks of a transaction that ends leases.
@@ -21,10 +20,8 @@
 //!
 //! Invariant: nothing here needs to be durable. If this node fails, the partition leaders recover its transactions.
 
-mod batches;
 mod coordinators;
 mod counts;
-mod delegation;
 mod finish_batching;
 mod forgetting;
 mod handlers;
@@ -46,10 +43,8 @@ use txn::{Age, To, TxnId};
 use super::oracle_driver::Write;
 use crate::config::NodeConfig;
 use crate::turn::Turn;
-use batches::Batches;
 use coordinators::{Client, Coordinators};
 pub use counts::TxnCounts;
-use delegation::Delegation;
 use finish_batching::Finishes;
 use forgetting::Expired;
 use site::Site;
@@ -63,13 +58,11 @@ pub(crate) struct Transactions {
     /// Whether there is a placement table, under which a coordinator may hold none of the participants.
     is_placed: bool,
     /// The groups of which this node has a replica, even one that counts as absent. Group 0 has only the decision
-    /// records of batches.
+    /// records of the batches in old logs.
     sites: BTreeMap<GroupId, Site>,
     /// The partitions in which a request waits for locks, or holds them while this node leads.
     active: BTreeSet<GroupId>,
     coordinators: Coordinators,
-    delegation: Delegation,
-    batches: Batches,
     /// Transactions that start when the oracle is reachable. Nothing was sent yet, so they are certainly not applied.
     parked: VecDeque<Client>,
     /// Transactions that start when the leaders of their partitions are known. They are not applied either.
@@ -113,8 +106,6 @@ impl Transactions {
             sites: groups.map(|group| (group, Site::new(group, now))).collect(),
             active: BTreeSet::new(),
             coordinators: Coordinators::default(),
-            delegation: Delegation::new(config.seed),
-            batches: Batches::new(),
             parked: VecDeque::new(),
             unlocated: Vec::new(),
             must_locate: false,
@@ -144,7 +135,6 @@ impl Transactions {
 
     /// The node follows a newer topology, which may have the partitions that a transaction waits for.
     pub(super) const fn on_topology(&mut self) {
-        self.batches.on_topology();
         self.must_locate = true;
     }
 
@@ -221,17 +211,7 @@ impl Transactions {
     /// Whether anything here has a deadline.
     pub(super) fn has_waiters(&self) -> bool {
         let is_starting = !self.parked.is_empty() || !self.unlocated.is_empty();
-        let is_batching = !self.delegation.is_empty() || !self.batches.is_empty();
-        is_starting
-            || is_batching
-            || !self.coordinators.is_empty()
-            || !self.active.is_empty()
-            || !self.orphans.is_empty()
-    }
-
-    /// When delayed outcomes or the next batch are due.
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.finishes_deadline().into_iter().chain(self.batches.next_deadline()).min()
+        is_starting || !self.coordinators.is_empty() || !self.active.is_empty() || !self.orphans.is_empty()
     }
 
     pub(super) fn waits_for_apply(&self) -> bool {

@@ -57,7 +57,6 @@ impl Transactions {
         let abandoned_after = ABANDON_TIMEOUT.min(response_timeout);
         self.recover(now, abandoned_after, is_connected, is_unresponsive, &mut actions);
         self.run_actions(turn, actions);
-        self.poll_delegated(turn);
         self.forget(turn);
     }
 
