@@ -125,8 +125,8 @@ impl Coordinator {
     /// Forces a decision if there is none yet, because the client has stopped waiting.
     pub fn end(&mut self, effects: &mut Vec<Effect>) {
         let above = match &self.phase {
-            // Only this coordinator can propose a commit, and it has not, so every recovery aborts too. The locks are
-            // released even if a quorum of the acceptors is lost.
+            // Only this coordinator can propose a commit, and it has not, so every recovery aborts too. The records are
+            // closed even if a quorum of the acceptors is lost.
             Phase::Preparing(_) if self.txn.protocol() == CommitProtocol::ThreePhase => {
                 return self.decided(Outcome::Aborted, false, effects);
             }

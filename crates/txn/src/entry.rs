@@ -12,10 +12,10 @@ use crate::transaction::{Txn, TxnId};
 /// How a transaction is isolated from those that conflict with it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Isolation {
-    /// Each leader locks its keys and then takes a revision. It commits at the highest of them.
+    /// It has locked its keys and then taken a revision in each partition, and commits at the highest of them. Only
+    /// earlier releases prepare such a transaction.
     Locking,
-    /// It gets its final revision first, and waits in the state machine for the conflicting ones below that. Requires
-    /// [`base::ClusterVersion::ORDERED_TRANSACTIONS`].
+    /// It gets its final revision first, and waits in the state machine for the conflicting ones below that.
     Ordered {
         /// Its failure branch is empty, so a single false compare ends it.
         fails_early: bool,

@@ -1,13 +1,12 @@
 //! One partition on one node: what its leader admits and appends to the log, and to whom it responds.
 //!
-//! Invariant: a partition never has transactions of both kinds of [`Isolation`](crate::Isolation) at once, because one
-//! with locks may commit above a revision that an ordered one has yet to append. `ordered` and `locking` have the rules
-//! of each kind. Under both, requests that cannot be admitted wait, oldest first.
+//! Invariant: a request that cannot be admitted waits, oldest first, and never overtakes an older one that conflicts
+//! with it. `ordered` has the rules of admission, and `legacy` those for the open records of earlier releases.
 //!
 //! Only the leader's volatile state is lost with its node. Every replica has the records of the prepared transactions,
-//! and reads wait for them; see [`crate::is_readable`]. A replica builds the lock table from them when it is elected.
+//! and reads wait for them; see [`crate::is_readable`]. A replica indexes their keys when it is elected.
 
-mod locking;
+mod legacy;
 mod ordered;
 mod planted;
 
@@ -16,15 +15,15 @@ use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use base::limits::REQUESTS_IN_FLIGHT_MAX;
-use base::planted::{Defect, DefectState, planted};
-use base::{Ballot, Fault, GroupId, NodeId, Revision};
+use base::planted::{Defect, planted};
+use base::{Ballot, GroupId, NodeId, Revision};
 use bytes::Bytes;
 
 use crate::apply::is_late;
 use crate::entry::{Entry, Message, Prepare, Response, To};
 use crate::footprint::Footprint;
 use crate::locks::Locks;
-use crate::record::{Attempt, Lookup, Progress, Record, Status, Store};
+use crate::record::{Attempt, Lookup, Progress, Record, Status};
 use crate::transaction::{Age, Txn, TxnId};
 pub use ordered::CONFLICTS_MAX;
 
@@ -38,7 +37,7 @@ const WAITING_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
 pub enum Role {
     /// Not the leader.
     Follower,
-    /// Leader of this ballot, but its epoch start is not applied, so it does not know all locks yet.
+    /// Leader of this ballot, but its epoch start is not applied, so it does not know all open records yet.
     Elected(Ballot),
     /// It leads.
     Leader(Ballot),
@@ -53,7 +52,7 @@ impl Role {
     }
 }
 
-/// What needs locks and a revision.
+/// What needs admission and a revision.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Work<W> {
     /// A single-partition request.
@@ -74,10 +73,8 @@ impl<W> Work<W> {
 /// An action for the host. Actions must be performed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect<W> {
-    /// Request a revision from the revision oracle, and pass it with the work to [`Participant::stamped`].
+    /// Request a revision from the revision oracle, and then append the work to the log with it.
     Stamp(Work<W>),
-    /// Append this to the log, at this revision.
-    Write(Revision, Work<W>),
     /// Append this to the log before requesting another revision.
     Append(Entry),
     /// Send this.
@@ -115,19 +112,17 @@ impl Holder {
     }
 }
 
-/// A request that waits for locks.
+/// A request that waits for its admission.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Waiting<W> {
     work: Work<W>,
-    /// The revision that `Defect::RevisionBeforeLocks` obtains too early. Zero-sized in production.
-    early_revision: DefectState<Revision>,
-    /// It could not be granted its locks on arrival.
+    /// It could not be admitted on arrival.
     has_waited: bool,
 }
 
 impl<W> Waiting<W> {
     const fn new(work: Work<W>) -> Self {
-        Self { work, early_revision: DefectState::new(None), has_waited: false }
+        Self { work, has_waited: false }
     }
 
     const fn txn(&self) -> Option<&Txn> {
@@ -146,24 +141,24 @@ type QueuePosition = (Age, TxnId);
 pub struct Participant<W> {
     group: GroupId,
     role: Role,
-    /// The kind of its transactions, or of the last one.
-    is_ordered: bool,
+    /// Whether the rules of `legacy` apply.
+    is_legacy: bool,
     /// The open records that [wait](Record::is_blocked) in the state machine.
     blocked: BTreeSet<TxnId>,
     /// The [stalled](Participant::mark_stalled) records, each with the requests that are set aside until it finishes.
     stalled: BTreeMap<TxnId, BTreeSet<QueuePosition>>,
     /// The keys of the holders. Empty on a follower.
-    locks: Locks<TxnId>,
+    keys: Locks<TxnId>,
     holders: BTreeMap<TxnId, Holder>,
     /// The holders that have prepared, by revision.
     prepared: BTreeSet<(Revision, TxnId)>,
     /// The oldest comes first.
     waiting: BTreeMap<QueuePosition, Waiting<W>>,
-    /// What they will lock, once they have had to wait. Most requests are admitted without entering this table.
+    /// Their keys, once they have had to wait. Most requests are admitted without entering this table.
     queue: Locks<QueuePosition>,
     /// Requests that have just arrived, or whose predecessor has just left. No others can be admitted.
     due: BTreeSet<QueuePosition>,
-    /// Ends of transactions, each with the last revision request that it waits for, once that is known.
+    /// Ends of transactions, each with the last revision request for which `legacy` delays it.
     ends: Vec<(Entry, Option<u64>)>,
     requesters: BTreeSet<(TxnId, Query, NodeId)>,
 }
@@ -175,10 +170,10 @@ impl<W> Participant<W> {
         let mut participant = Self {
             group,
             role: Role::Follower,
-            is_ordered: false,
+            is_legacy: true,
             blocked: BTreeSet::new(),
             stalled: BTreeMap::new(),
-            locks: Locks::new(),
+            keys: Locks::new(),
             holders: BTreeMap::new(),
             prepared: BTreeSet::new(),
             waiting: BTreeMap::new(),
@@ -202,9 +197,9 @@ impl<W> Participant<W> {
         for id in admitted.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.release(id);
         }
-        self.locks = Locks::new();
+        self.keys = Locks::new();
         if !planted(Defect::LocksNotRebuilt) {
-            self.prepared.clone().into_iter().for_each(|(_, id)| self.lock_prepared(id));
+            self.prepared.clone().into_iter().for_each(|(_, id)| self.index_keys(id));
         }
         self.ends.clear();
         self.requesters.clear();
@@ -216,12 +211,6 @@ impl<W> Participant<W> {
             Work::Prepare(_) => None,
         });
         writes.collect()
-    }
-
-    /// Whether this leader has admitted a transaction, and not released its keys.
-    #[must_use]
-    pub fn holds_locks(&self, id: TxnId) -> bool {
-        self.locks.held_by(id).is_some()
     }
 
     /// Queues a single-partition request. If this node is not the leader, the next [`Participant::lead`] returns it.
@@ -252,7 +241,7 @@ impl<W> Participant<W> {
         if let Some(response) = response {
             effects.push(Effect::Send(To::Node(from), Message::Response(self.group, id, response)));
         } else if query == Query::Vote && matches!(status, Status::Closed { .. }) {
-            // Only the state machine still has the vote. A veto returns it, changes nothing, and needs no locks.
+            // Only the state machine still has the vote. A veto returns it, and changes nothing.
             self.requesters.insert((id, query, from));
             effects.push(Effect::Append(Entry::Veto(txn.clone())));
         } else if let Message::Remind(_, txn, revision) = message {
@@ -285,15 +274,11 @@ impl<W> Participant<W> {
         if self.holders.contains_key(&id) || self.waiting.contains_key(&position) {
             return;
         }
-        if self.is_idle() || part.is_ordered() && planted(Defect::OrderedBesideLocks) {
-            self.is_ordered = part.is_ordered();
-        }
-        match (self.is_ordered, part.is_ordered()) {
-            // It restarts as an ordered transaction. If it waited, the two kinds could deadlock.
-            (true, false) => effects.push(Effect::Append(Entry::Veto(part.txn))),
-            // Its coordinator resends it.
-            (false, true) => {}
-            (true, true) | (false, false) => self.wait(position, Waiting::new(Work::Prepare(part))),
+        if !part.is_ordered() {
+            // Its coordinator is of an earlier release, and restarts it as an ordered transaction.
+            effects.push(Effect::Append(Entry::Veto(part.txn)));
+        } else if self.maybe_leave_legacy() {
+            self.wait(position, Waiting::new(Work::Prepare(part)));
         }
     }
 
@@ -305,29 +290,7 @@ impl<W> Participant<W> {
         }
     }
 
-    /// Handles the revision of an admitted request.
-    ///
-    /// # Errors
-    /// The state cannot be read.
-    pub fn stamped(
-        &mut self,
-        revision: Revision,
-        work: Work<W>,
-        store: &dyn Store,
-        effects: &mut Vec<Effect<W>>,
-    ) -> Result<(), Fault> {
-        if planted(Defect::RevisionBeforeLocks) {
-            self.lock_after_revision(revision, work, effects);
-            return Ok(());
-        }
-        if planted(Defect::VoteBeforeApplied) {
-            self.vote_before_applied(revision, &work, store, effects)?;
-        }
-        effects.push(Effect::Write(revision, work));
-        Ok(())
-    }
-
-    /// Releases the locks of an admitted transaction that cannot prepare because the log is full. Its coordinator
+    /// Releases the keys of an admitted transaction that cannot prepare because the log is full. Its coordinator
     /// retries.
     pub fn withdraw(&mut self, part: &Prepare) {
         if matches!(self.holders.get(&part.txn.id), Some(Holder::Admitted(_))) {
@@ -385,33 +348,32 @@ impl<W> Participant<W> {
     fn on_prepared(&mut self, record: &Arc<Record>) {
         let id = record.txn.id;
         let Some(revision) = record.open_at() else { return };
-        self.is_ordered = record.position().is_some();
+        self.is_legacy = record.position().is_none();
         self.holders.insert(id, Holder::Prepared(revision, Arc::clone(record)));
         if record.is_blocked() {
             self.blocked.insert(id);
         } else {
             self.blocked.remove(&id);
         }
-        // The state machine may change the keys of an ordered record.
-        if self.is_ordered && self.locks.held_by(id) != record.footprint() {
-            self.unlock(id);
+        // The state machine may change the keys of a record.
+        if self.keys.held_by(id) != record.footprint() {
+            self.release_keys(id);
         }
-        if self.prepared.insert((revision, id)) || self.is_ordered {
-            self.lock_prepared(id);
-        }
+        self.prepared.insert((revision, id));
+        self.index_keys(id);
     }
 
-    /// Enters a prepared transaction in the leader's lock table, unless its admission has done so.
-    fn lock_prepared(&mut self, id: TxnId) {
+    /// Enters the keys of a prepared transaction in the leader's index, unless its admission has done so.
+    fn index_keys(&mut self, id: TxnId) {
         if self.role != Role::Follower
-            && self.locks.held_by(id).is_none()
+            && self.keys.held_by(id).is_none()
             && let Some(Holder::Prepared(_, record)) = self.holders.get(&id)
             && let Progress::Open { footprint, .. } = &record.progress
         {
-            self.locks.hold(id, footprint.clone());
+            self.keys.hold(id, footprint.clone());
         }
         if planted(Defect::ReadLocksUntilVote) {
-            self.release_read_locks(id);
+            self.release_read_keys(id);
         }
     }
 
@@ -429,15 +391,10 @@ impl<W> Participant<W> {
         }
         self.blocked.remove(&id);
         self.end_stall(id);
-        self.unlock(id);
-        if self.open_count() + 1 == OPEN_MAX {
+        self.release_keys(id);
+        if self.prepared.len() + 1 == OPEN_MAX {
             self.due.extend(self.waiting.keys());
         }
-    }
-
-    /// What counts towards [`OPEN_MAX`]. Two partitions that were full of different names would wait for each other.
-    fn open_count(&self) -> usize {
-        if self.is_ordered { self.prepared.len() } else { self.holders.len() }
     }
 
     /// The requests that wait for their admission, their revision or the log.
@@ -445,8 +402,8 @@ impl<W> Participant<W> {
         self.waiting.len() + self.holders.len() - self.prepared.len()
     }
 
-    fn unlock(&mut self, id: TxnId) {
-        let footprint = self.locks.release(id);
+    fn release_keys(&mut self, id: TxnId) {
+        let footprint = self.keys.release(id);
         self.due.extend(self.queue.next(&footprint));
     }
 
@@ -463,35 +420,24 @@ impl<W> Participant<W> {
         self.waiting.remove(&position)
     }
 
-    /// Appends the ends of transactions that wait for no revision request. `requests` are the numbers of the oldest and
-    /// the newest one that this partition has in flight. Numbers must ascend.
+    /// Appends the ends of transactions. `requests` are the numbers of the oldest and the newest revision request that
+    /// this partition has in flight, for which the end of a locking record waits. Numbers must ascend.
     pub fn append_ends(&mut self, requests: Option<RangeInclusive<u64>>, effects: &mut Vec<Effect<W>>) {
-        let is_due = |(_, awaited): &mut (Entry, Option<u64>)| {
-            let Some(requests) = &requests else { return true };
-            // The revision of an ordered transaction is in this log already.
-            if self.is_ordered {
-                return true;
-            }
-            let newest = if planted(Defect::EndAfterOldestRequest) { requests.start() } else { requests.end() };
-            *awaited.get_or_insert(*newest) < *requests.start() || planted(Defect::EndOvertakesRevisions)
-        };
-        for (end, _) in self.ends.extract_if(.., is_due).collect::<Vec<_>>() {
-            if planted(Defect::UnlockedAtAppend) {
-                self.unlock_at_append(&end);
-            }
-            effects.push(Effect::Append(end));
-        }
+        let is_legacy = self.is_legacy;
+        let due =
+            self.ends.extract_if(.., |(_, awaited)| !(is_legacy && legacy::delays_end(requests.as_ref(), awaited)));
+        effects.extend(due.map(|(end, _)| Effect::Append(end)));
     }
 
-    /// Admits the requests whose locks are free. Returns the number of requests that started waiting.
+    /// Admits the requests that need not wait. Returns the number of requests that started waiting.
     pub fn advance(&mut self, effects: &mut Vec<Effect<W>>) -> usize {
         if !matches!(self.role, Role::Leader(_)) {
             return 0;
         }
-        assert!(self.locks.len() <= self.holders.len(), "{}: a lock has no holder", self.group);
+        assert!(self.keys.len() <= self.holders.len(), "{}: a key has no holder", self.group);
         let mut begun = 0;
         while let Some(position) = self.due.pop_first() {
-            self.maybe_admit(position, effects);
+            effects.extend(self.admit(position).map(Effect::Stamp));
             // Requests are examined oldest first, so this one is in the table before any that it could block.
             if let Some(waiting) = self.waiting.get_mut(&position).filter(|waiting| !waiting.has_waited) {
                 waiting.has_waited = true;
@@ -504,36 +450,23 @@ impl<W> Participant<W> {
         begun
     }
 
-    /// Grants a request its locks if possible.
-    fn maybe_admit(&mut self, position: QueuePosition, effects: &mut Vec<Effect<W>>) {
-        if planted(Defect::RevisionBeforeLocks) {
-            return self.admit_revision_first(position, effects);
-        }
-        if let Some(work) = self.admit(position) {
-            effects.push(Effect::Stamp(work));
-        }
-    }
-
-    /// Dequeues a request and grants it its locks, if they are free. It never overtakes an older conflicting request.
+    /// Dequeues a request, unless it must wait. It never overtakes an older conflicting request.
     fn admit(&mut self, position: QueuePosition) -> Option<Work<W>> {
         let work = &self.waiting.get(&position)?.work;
         let footprint = work.footprint();
-        let is_free = || if self.is_ordered { self.may_queue(work) } else { !self.is_locked(footprint) };
+        let is_free = || self.may_queue(work) && !self.is_locked(footprint);
         let is_next = self.queue.conflicts(footprint, Bound::Excluded(position)).next().is_none();
-        let has_capacity = matches!(work, Work::Write(..)) || self.open_count() < OPEN_MAX;
+        // Only records count. Two partitions that were full of different names would wait for each other.
+        let has_capacity = matches!(work, Work::Write(..)) || self.prepared.len() < OPEN_MAX;
         if !(is_next && has_capacity && is_free()) {
             return None;
         }
         let work = self.leave(position)?.work;
         if let Work::Prepare(part) = &work {
-            self.admit_transaction(part);
+            self.keys.hold(part.txn.id, part.footprint.clone());
+            self.holders.insert(part.txn.id, Holder::Admitted(Box::new(part.txn.clone())));
         }
         Some(work)
-    }
-
-    fn admit_transaction(&mut self, part: &Prepare) {
-        self.locks.hold(part.txn.id, part.footprint.clone());
-        self.holders.insert(part.txn.id, Holder::Admitted(Box::new(part.txn.clone())));
     }
 
     /// Requests that wait for their admission.
@@ -556,7 +489,7 @@ impl<W> Participant<W> {
 
     /// The requests that wait for a transaction. `None` represents a single-partition request.
     pub fn waiting_for(&self, id: TxnId) -> impl Iterator<Item = Option<&Txn>> {
-        let held = self.locks.held_by(id);
+        let held = self.keys.held_by(id);
         let needs = move |waiting: &&Waiting<W>| held.is_some_and(|held| waiting.work.footprint().conflicts(held));
         self.waiting.values().filter(needs).map(Waiting::txn).chain(self.blocked_by(id).map(Some))
     }
@@ -573,7 +506,7 @@ impl<W> Participant<W> {
         let waiting = self.waiting.values().find(is_meant);
         waiting.map_or_else(
             || self.blockers_of(id),
-            |waiting| self.locks.conflicts(waiting.work.footprint(), Bound::Unbounded).collect(),
+            |waiting| self.keys.conflicts(waiting.work.footprint(), Bound::Unbounded).collect(),
         )
     }
 
@@ -586,8 +519,8 @@ impl<W> Participant<W> {
     #[must_use]
     pub fn contended_key(&self, footprint: &Footprint) -> Option<Bytes> {
         let revision = |id: &TxnId| self.record(*id).and_then(Record::open_at).unwrap_or(Revision(i64::MAX));
-        let earliest = self.locks.conflicts(footprint, Bound::Unbounded).take(OPEN_MAX).min_by_key(revision)?;
-        footprint.conflicting_key(self.locks.held_by(earliest)?)
+        let earliest = self.keys.conflicts(footprint, Bound::Unbounded).take(OPEN_MAX).min_by_key(revision)?;
+        footprint.conflicting_key(self.keys.held_by(earliest)?)
     }
 
     /// Whether no request is admitted or waiting.
@@ -618,19 +551,6 @@ impl<W> Participant<W> {
             Work::Prepare(_) => None,
         });
         left.collect()
-    }
-
-    /// Removes and returns the waiting prepares that match. They are certainly not in the log.
-    pub fn take_prepares(&mut self, matches: impl Fn(&Prepare) -> bool) -> Vec<Prepare> {
-        let parts = self.waiting.values().filter_map(|waiting| match &waiting.work {
-            Work::Prepare(part) => Some(part),
-            Work::Write(..) => None,
-        });
-        let parts: Vec<Prepare> = parts.filter(|part| matches(part)).cloned().collect();
-        for part in &parts {
-            self.leave((part.txn.age, part.txn.id));
-        }
-        parts
     }
 
     /// The transactions that have prepared here and not finished.

@@ -14,7 +14,7 @@ use crate::transaction::{Txn, TxnId};
 /// What a vote means to the coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum VoteKind {
-    /// The participant holds locks. The transaction commits at the highest revision of all votes.
+    /// The transaction is [locking](crate::Isolation::Locking), and commits at the highest revision of all votes.
     Locking,
     /// The transaction is ordered, and commits only if all votes have this revision.
     Complete,

@@ -2,15 +2,14 @@
 //!
 //! - `oracle_driver`: gets revisions from the leader of group 0 for writes and cross-partition reads.
 //! - `oracle_timers`: resends and spaces its requests.
-//! - `transactions`: locks and cross-partition transactions.
+//! - `transactions`: cross-partition transactions, and the admission of writes beside them.
 //! - `read_gate`: reads wait for the open transactions that may write their keys.
 //! - `lease_copies`: leases with keys in several partitions.
 //! - `quiescence`: idle partitions stop their heartbeats.
 //! - `colocation`: partitions follow the membership and the leader of group 0.
 //! - `holders`: the messages about partitions that a node does not hold.
 //!
-//! A write to a partition takes its locks in `transactions`, then its revision in `oracle_driver`, and is then
-//! appended.
+//! A write to a partition is admitted in `transactions`, gets its revision in `oracle_driver`, and is then appended.
 //!
 //! Invariant: within a turn, the writes that have their revisions are appended first, then the outcomes of
 //! transactions, and only then are new revisions requested. So an outcome waits for no request that began after it
@@ -94,8 +93,8 @@ impl Partitioned {
     pub(crate) fn remove_partition(&mut self, turn: &mut Turn, group: &Group) {
         let id = group.id;
         self.quiescence.on_role(group, false, &turn.peers, &mut turn.effects);
-        let unlocked = self.transactions.remove_partition(id);
-        self.oracle.remove_partition(turn, id, unlocked);
+        let unadmitted = self.transactions.remove_partition(id);
+        self.oracle.remove_partition(turn, id, unadmitted);
         self.lease_copies.remove_partition(turn, id);
     }
 

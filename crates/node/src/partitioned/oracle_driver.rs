@@ -73,7 +73,7 @@ pub(crate) struct OracleDriver {
     /// When [`RevisionOracle::age_names`] was last called.
     names_aged_at: Instant,
     next_confirmation: ReadId,
-    /// Payload bytes of the commands that wait for locks or for revisions.
+    /// Payload bytes of the commands that wait for admission or for revisions.
     waiting_bytes: usize,
     /// For each partition, the batches that are committed and not yet applied: the last index of each, the highest
     /// origin up to there, and its last revision.
@@ -119,11 +119,11 @@ impl OracleDriver {
         }
     }
 
-    /// Refuses the reads and writes of a partition that is dropped. `unlocked` are those that waited for locks.
-    pub(super) fn remove_partition(&mut self, turn: &mut Turn, group: GroupId, unlocked: Vec<Write>) {
+    /// Refuses the reads and writes of a partition that is dropped. `unadmitted` waited for admission.
+    pub(super) fn remove_partition(&mut self, turn: &mut Turn, group: GroupId, unadmitted: Vec<Write>) {
         self.unapplied.remove(&group);
         let (writes, readers) = self.oracle.remove_partition(group);
-        for write in writes.into_iter().chain(unlocked) {
+        for write in writes.into_iter().chain(unadmitted) {
             self.release(&write);
             if let Write::Client(queued) = write {
                 turn.effects.push(queued.reply.refused(Refusal::NotLeader(None)));
@@ -140,7 +140,7 @@ impl OracleDriver {
         self.waiting_bytes
     }
 
-    /// Counts a command that starts to wait for its locks or its revision.
+    /// Counts a command that starts to wait for its admission or its revision.
     pub(super) fn hold(&mut self, write: &Write) {
         self.waiting_bytes += write.bytes();
     }
@@ -152,7 +152,7 @@ impl OracleDriver {
         self.waiting_bytes -= bytes;
     }
 
-    /// Queues a command that holds its locks, for a partition that this node leads.
+    /// Queues an admitted command, for a partition that this node leads.
     pub(super) fn write(&mut self, now: Instant, group: GroupId, write: Write) {
         self.pace.wait(now);
         if let Some(name) = write.name(group) {
@@ -390,10 +390,14 @@ impl OracleDriver {
         }
     }
 
-    /// Removes and returns the matching commands, whether they wait for locks or for revisions.
-    fn take_writes(&mut self, locks: &mut Transactions, matches: impl Fn(&Write) -> bool) -> Vec<(GroupId, Write)> {
+    /// Removes and returns the matching commands, whether they wait for admission or for revisions.
+    fn take_writes(
+        &mut self,
+        transactions: &mut Transactions,
+        matches: impl Fn(&Write) -> bool,
+    ) -> Vec<(GroupId, Write)> {
         let mut taken = self.oracle.take_writes(&matches);
-        taken.extend(locks.take_writes(&matches));
+        taken.extend(transactions.take_writes(&matches));
         taken
     }
 
@@ -618,7 +622,7 @@ pub(crate) fn decisions(committed: &[Committed]) -> impl Iterator<Item = (Index,
 
 /// Whether a prepare shares its revision with other partitions.
 fn is_named(part: &txn::Prepare) -> bool {
-    part.is_ordered() && part.txn.participants().len() > 1
+    part.txn.participants().len() > 1
 }
 
 /// Whether all these groups are partitions of this node.

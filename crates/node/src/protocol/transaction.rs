@@ -75,7 +75,7 @@ pub struct TxnPartView {
 pub enum TxnProgress {
     /// It has not prepared, or its record was deleted.
     Unknown,
-    /// It is ordered, and waits at the leader for its admission.
+    /// It waits at the leader for its admission.
     Waiting,
     /// The leader has named it to the revision oracle, and it has no record yet.
     Named,
@@ -85,7 +85,7 @@ pub enum TxnProgress {
     Voted(Revision),
     /// It committed at this revision, and writes when the earlier conflicting records have finished.
     Decided(Revision),
-    /// It has held its locks since this revision.
+    /// It is a locking transaction of an earlier release, and has prepared at this revision.
     Prepared(Revision),
     /// It committed at this revision.
     Committed(Revision),
@@ -96,13 +96,13 @@ pub enum TxnProgress {
 /// What only the leader of a partition knows about a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TxnAtLeader {
-    /// Transactions that it waits for; if it is ordered, only the earliest.
+    /// Transactions that it waits for; only the earliest are listed.
     pub waits_for: Vec<TxnId>,
     /// Transactions that wait for it.
     pub waiting: Vec<TxnId>,
     /// The number of further such transactions.
     pub waiting_omitted: usize,
-    /// Single-partition writes that wait for its locks.
+    /// Single-partition writes that wait for it, which they do only for a locking transaction.
     pub waiting_writes: usize,
     /// When it completed each step.
     pub steps: TxnSteps,
@@ -111,8 +111,8 @@ pub struct TxnAtLeader {
 /// When a transaction completed its steps in a partition, measured from when the leader received it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TxnSteps {
-    /// It was admitted: named to the oracle, or granted all its locks.
-    pub locked: Option<Duration>,
+    /// It was admitted, and so named to the oracle.
+    pub admitted: Option<Duration>,
     /// It received its revision.
     pub stamped: Option<Duration>,
     /// The partition voted.

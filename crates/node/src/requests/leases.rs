@@ -52,9 +52,6 @@ impl LeaseRequests {
         if let Some(partitioned) = partitioned {
             for change in &changes {
                 partitioned.lease_copies.change(group, change);
-                if let LeaseChange::Sealed(sealed) = change {
-                    partitioned.transactions.on_sealed(group, sealed);
-                }
             }
         }
         if group == GroupId::META {

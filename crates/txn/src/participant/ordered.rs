@@ -22,18 +22,18 @@ use crate::transaction::{Txn, TxnId};
 pub const CONFLICTS_MAX: usize = 256;
 
 impl<W> Participant<W> {
-    /// Whether ordered transactions are here. A single-partition request then needs no locks, because the state machine
-    /// rejects it if it conflicts.
+    /// Whether ordered transactions are here. A single-partition request then needs no admission, because the state
+    /// machine rejects it if it conflicts.
     #[must_use]
     pub fn has_ordered(&self) -> bool {
-        self.is_ordered && !self.is_idle()
+        !self.is_legacy && !self.is_idle()
     }
 
-    /// Whether this leader has admitted an ordered transaction that has no record yet. The prepare of any other must
-    /// not be appended, since a transaction with locks may have passed its revision.
+    /// Whether this leader has admitted a transaction that has no record yet. The prepare of any other must not be
+    /// appended, since a locking transaction may have passed its revision.
     #[must_use]
     pub fn is_named(&self, id: TxnId) -> bool {
-        self.is_ordered && matches!(self.holders.get(&id), Some(Holder::Admitted(_)))
+        matches!(self.holders.get(&id), Some(Holder::Admitted(_)))
     }
 
     /// The records that wait for earlier ones in the state machine.
@@ -49,7 +49,7 @@ impl<W> Participant<W> {
             return;
         }
         self.stalled.insert(id, BTreeSet::new());
-        if let Some(footprint) = self.locks.held_by(id) {
+        if let Some(footprint) = self.keys.held_by(id) {
             self.due.extend(self.queue.conflicts(footprint, Bound::Unbounded));
         }
     }
@@ -60,7 +60,7 @@ impl<W> Participant<W> {
             return;
         }
         let Some(footprint) = self.queue.held_by(position) else { return };
-        let stalled = self.locks.conflicts(footprint, Bound::Unbounded).filter(|id| self.stalled.contains_key(id));
+        let stalled = self.keys.conflicts(footprint, Bound::Unbounded).filter(|id| self.stalled.contains_key(id));
         let Some(last) = stalled.max_by_key(|id| self.record(*id).and_then(Record::open_at)) else { return };
         self.stalled.entry(last).or_default().insert(position);
         let footprint = self.queue.release(position);
@@ -112,7 +112,7 @@ impl<W> Participant<W> {
             return true;
         }
         let mut ahead = BTreeSet::new();
-        for id in self.locks.conflicts(&part.footprint, Bound::Unbounded) {
+        for id in self.keys.conflicts(&part.footprint, Bound::Unbounded) {
             if !matches!(&self.holders[&id], Holder::Admitted(txn) if txn.age > part.txn.age) {
                 ahead.insert(id);
             }
@@ -139,7 +139,7 @@ impl<W> Participant<W> {
     }
 
     fn conflicting(&self, id: TxnId) -> impl Iterator<Item = TxnId> {
-        self.locks.held_by(id).into_iter().flat_map(|footprint| self.locks.conflicts(footprint, Bound::Unbounded))
+        self.keys.held_by(id).into_iter().flat_map(|footprint| self.keys.conflicts(footprint, Bound::Unbounded))
     }
 
     fn waits_behind(&self, later: TxnId, earlier: TxnId) -> bool {

@@ -11,7 +11,7 @@ use base::planted::{Defect, planted};
 use base::{GroupId, Instant, Threshold};
 use mvcc::{Lease, LeaseInstance};
 
-/// The timeout of the first attempt, which may lock whole partitions. It doubles with each further attempt, up to the
+/// The timeout of the first attempt, which may block whole partitions. It doubles with each further attempt, up to the
 /// maximum.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(16);

@@ -23,12 +23,12 @@ pub(super) enum Finishes {
     None,
     /// They wait for the next prepares, until this time at most.
     Delayed(Instant),
-    /// Each is appended after the revisions that its partition has already requested.
+    /// They are appended without waiting for prepares.
     Due,
 }
 
 impl Transactions {
-    /// Decides whether outcomes wait, in the partitions where no request waits for locks.
+    /// Decides whether outcomes wait, in the partitions where no request waits for another.
     pub(super) fn maybe_delay_finishes(&mut self, now: Instant) -> bool {
         self.finishes = match self.finishes {
             Finishes::Delayed(until) if now < until => return true,

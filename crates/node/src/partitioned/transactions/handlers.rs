@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::planted::{Defect, planted};
 use base::{GroupId, Instant, NodeId, Revision};
 use kernel::Refusal;
 use mvcc::cross_partition::{Evaluation, Part, footprint};
@@ -28,7 +27,7 @@ const QUEUED_END_TIMEOUT: Duration = Duration::from_secs(5);
 impl Transactions {
     /// Accepts a client's transaction. It starts at the end of a turn in which the oracle is reachable.
     pub(crate) fn on_request(&mut self, turn: &mut Turn, ticket: Ticket, transact: Transact) {
-        // Without a placement table, a coordinator depends on its own replicas. It would hold locks until their repair.
+        // Without a placement table, a coordinator depends on its own replicas. It would block keys until their repair.
         let lacks_state = |group: GroupId| turn.groups.get(group).is_some_and(|group| group.replica.lacks_state());
         let must_wait = |group: GroupId| turn.load.refuses_writes(group) || lacks_state(group);
         if transact.parts.keys().any(|group| must_wait(*group) && !turn.is_absent(*group)) {
@@ -87,7 +86,7 @@ impl Transactions {
     }
 
     /// Delivers a message, which may come from this node, to its coordinator or participant.
-    pub(super) fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: Message) {
+    fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: Message) {
         let group = match message {
             Message::Response(group, id, txn::Response::Prepared(ref vote))
                 if id.node == self.me && !self.coordinators.has(id) && vote.kind != VoteKind::Abort =>
@@ -111,7 +110,9 @@ impl Transactions {
             Message::Propose(group, _) | Message::Inquire(group, _) | Message::Remind(group, ..) => group,
         };
         let Some(site) = self.sites.get_mut(&group) else { return };
+        // A locking prepare does not count as requested, so recovery ends its record even if its coordinator is alive.
         if let Message::Propose(_, Entry::Prepare(part)) = &mut message
+            && part.is_ordered()
             && site.leads()
             && !site.is_finished(part.txn.id, part.txn.begin)
         {
@@ -120,11 +121,8 @@ impl Transactions {
                 return self.decline(turn, from, part.txn.id);
             }
             site.begin(turn.now, part.txn.id);
-            if site.stall().is_some() {
+            if site.is_stalled() {
                 stalls::refuse_joint_end(part);
-            }
-            if !part.is_ordered() && site.maybe_seal(turn, group, from, part) {
-                return;
             }
         }
         if let Message::Remind(_, txn, _) = &message
@@ -133,12 +131,6 @@ impl Transactions {
         {
             site.requested.insert(txn.id, turn.now);
         }
-        self.deliver(group, from, message);
-    }
-
-    /// Passes a message to the participant of a partition.
-    pub(super) fn deliver(&mut self, group: GroupId, from: NodeId, message: Message) {
-        let Some(site) = self.sites.get_mut(&group) else { return };
         let mut effects = Vec::new();
         site.participant.receive(from, message, &site.known, &mut effects);
         self.participant_effects.extend(effects.into_iter().map(|effect| (group, effect)));
@@ -176,17 +168,17 @@ impl Transactions {
         site.role = role;
         site.must_resume = true;
         site.requested.clear();
-        (site.last_stall, site.held_end) = (None, None);
+        site.last_stall = None;
         site.unapplied = Unapplied::default();
         self.active.insert(group);
         site.participant.lead(role)
     }
 
-    /// Admits a single-partition write on the partition's leader: it waits for conflicting locks, then for a revision.
+    /// Admits a single-partition write on the partition's leader, where it then waits for its revision.
     pub(crate) fn admit_write(&mut self, now: Instant, oracle: &mut OracleDriver, group: GroupId, write: Write) {
-        assert!(group != GroupId::META, "a write to group 0 takes no locks and no revision from the oracle");
+        assert!(group != GroupId::META, "a write to group 0 takes no revision from the oracle");
         // The state machine would skip the leases whose keys are in use, so constant writes could keep one alive.
-        if self.sites.get(&group).is_some_and(|site| site.participant.has_ordered() && site.stall().is_none())
+        if self.sites.get(&group).is_some_and(|site| site.participant.has_ordered() && !site.is_stalled())
             && let Some(ends) = stalls::ends(&write)
         {
             let end = ending(now, now + QUEUED_END_TIMEOUT, BTreeMap::from([(group, ends)]));
@@ -196,30 +188,24 @@ impl Transactions {
             return;
         }
         oracle.hold(&write);
-        // A newly elected leader does not know all locks yet.
+        // It must wait for a conflicting locking record, which a newly elected leader may not know yet.
         let is_free = |site: &Site| site.leads() && (site.participant.is_idle() || site.participant.has_ordered());
         let command = match &write {
             _ if self.sites.get(&group).is_none_or(is_free) => None,
-            // A command that does not decode needs no locks: the state machine rejects it.
+            // A command that does not decode need not wait: the state machine rejects it.
             Write::Client(queued) => Command::decode(split_authorized(&queued.payload).1).ok(),
             Write::Internal(payload) => Command::decode(split_authorized(payload).1).ok(),
             Write::Prepare(_) => None,
         };
         let Some(command) = command.filter(Command::needs_revision) else { return oracle.write(now, group, write) };
         let age = self.new_age();
-        let site = self.sites.get_mut(&group).expect("only a partition with a site has locks");
-        let locks = match site.stall().filter(|_| stalls::is_end(&write)) {
-            None if site.is_ending_leases() && stalls::is_end(&write) => Footprint::default(),
-            None => footprint(&command),
-            Some(stall) if stall.allows_ends => Footprint::default(),
-            // The leader of group 0 resubmits it.
-            Some(_) => return oracle.release(&write),
-        };
-        site.participant.write(age, locks, write);
+        let site = self.sites.get_mut(&group).expect("only a partition with a site is not free");
+        let keys = if site.is_stalled() && stalls::is_end(&write) { Footprint::default() } else { footprint(&command) };
+        site.participant.write(age, keys, write);
         self.active.insert(group);
     }
 
-    /// Removes and returns the matching writes among those that wait for locks.
+    /// Removes and returns the matching writes among those that wait for admission.
     pub(crate) fn take_writes(&mut self, matches: impl Fn(&Write) -> bool) -> Vec<(GroupId, Write)> {
         let mut taken = Vec::new();
         for group in &self.active {
@@ -376,15 +362,13 @@ impl Transactions {
         match effect {
             ParticipantEffect::Stamp(Work::Prepare(part)) => {
                 if let Some(site) = self.sites.get_mut(&id) {
-                    site.step(now, part.txn.id, |steps| &mut steps.locked);
+                    site.step(now, part.txn.id, |steps| &mut steps.admitted);
                 }
                 let write = Write::Prepare(Box::new(part));
                 oracle.hold(&write);
                 oracle.write(now, id, write);
             }
             ParticipantEffect::Stamp(Work::Write(_, write)) => oracle.write(now, id, write),
-            ParticipantEffect::Write(revision, Work::Prepare(part)) => self.append_prepare(turn, id, revision, &part),
-            ParticipantEffect::Write(_, Work::Write(..)) => {}
             ParticipantEffect::Append(entry) => self.append(turn, id, entry),
             ParticipantEffect::Send(to, message) => self.outbox.push_back((to, message)),
             ParticipantEffect::NameAgain(txn) => oracle.name_again(now, id, txn),
@@ -395,36 +379,21 @@ impl Transactions {
     /// Appends a step that needs no revision.
     pub(super) fn append(&mut self, turn: &mut Turn, id: GroupId, entry: Entry) {
         let (Some(site), Some(group)) = (self.sites.get_mut(&id), turn.groups.touch(id)) else { return };
-        let ended = if let Entry::Finish(txn, _) = &entry { Some(txn.id) } else { None };
-        let is_appended = site.unapplied.propose_once(turn.now, group, Command::Transaction(Box::new(entry)).encode());
-        if let Some(ended) = ended
-            && (is_appended || planted(Defect::UnlockedWithoutAppend))
-            && group.replica.has_log_matching()
-        {
-            site.participant.end_appended(ended);
-        }
+        site.unapplied.propose_once(turn.now, group, Command::Transaction(Box::new(entry)).encode());
     }
 
-    /// A prepare has received its revision.
-    pub(crate) fn on_stamped(&mut self, turn: &mut Turn, group: GroupId, revision: Revision, part: Prepare) {
-        if let Some(site) = self.sites.get_mut(&group) {
-            if part.is_ordered() && !site.participant.is_named(part.txn.id) {
+    /// Appends a prepare that has received its revision, or withdraws it if the kernel refuses it.
+    pub(crate) fn on_stamped(&mut self, turn: &mut Turn, id: GroupId, revision: Revision, part: Prepare) {
+        if let Some(site) = self.sites.get_mut(&id) {
+            if !site.participant.is_named(part.txn.id) {
                 return;
             }
             site.step(turn.now, part.txn.id, |steps| &mut steps.stamped);
         }
         self.finishes = Finishes::Due;
-        if planted(Defect::RevisionBeforeLocks) {
-            return self.lock_after_stamping(group, revision, part);
-        }
-        self.append_prepare(turn, group, revision, &part);
-    }
-
-    /// Appends a prepare, or releases its locks if the kernel refuses it.
-    fn append_prepare(&mut self, turn: &mut Turn, id: GroupId, revision: Revision, part: &Prepare) {
         let payload = Command::Transaction(Box::new(Entry::Prepare(part.clone()))).encode();
         if turn.groups.touch(id).and_then(|group| group.propose(turn.now, mvcc::stamp(&payload, revision))).is_none() {
-            self.withdraw(id, part);
+            self.withdraw(id, &part);
         }
     }
 }

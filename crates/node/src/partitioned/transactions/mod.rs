@@ -1,12 +1,11 @@
 //! Cross-partition transactions on a node. The crate `txn` has the protocol; this module supplies its messages, its
 //! revisions and its timers.
 //!
-//! - `site`: one partition on this node, with its locks; `records`: its transaction records.
+//! - `site`: one partition on this node, with its participant; `records`: its transaction records.
 //! - `coordinators`: the transactions that this node coordinates, for its clients or in place of another node.
 //! - `handlers`: drives both.
 //! - `finish_batching`: appends outcomes together with the next prepares.
 //! - `recovery`: ends abandoned transactions.
-//! - `sealed_ends`: below that version, narrows the locks of a transaction that ends leases.
 //! - `space`: declines the parts for which this node may lack space.
 //! - `stalls`: keeps the ends of leases from waiting for those that cannot be ended.
 //! - `forgetting`: deletes the records of finished ones.
@@ -25,10 +24,8 @@ mod counts;
 mod finish_batching;
 mod forgetting;
 mod handlers;
-mod planted;
 mod records;
 mod recovery;
-mod sealed_ends;
 mod site;
 mod space;
 mod stalls;
@@ -60,7 +57,7 @@ pub(crate) struct Transactions {
     /// The groups of which this node has a replica, even one that counts as absent. Group 0 has only the decision
     /// records of the batches in old logs.
     sites: BTreeMap<GroupId, Site>,
-    /// The partitions in which a request waits for locks, or holds them while this node leads.
+    /// The partitions in which a request waits for admission, or a transaction is open while this node leads.
     active: BTreeSet<GroupId>,
     coordinators: Coordinators,
     /// Transactions that start when the oracle is reachable. Nothing was sent yet, so they are certainly not applied.
@@ -69,7 +66,7 @@ pub(crate) struct Transactions {
     unlocated: Vec<Client>,
     /// A leader has appeared or time has passed, so some of those may be able to start.
     must_locate: bool,
-    /// Transactions that acquired locks after their node had stopped coordinating them.
+    /// Transactions that voted after their node had stopped coordinating them.
     orphans: BTreeMap<TxnId, Instant>,
     /// The partitions that have refused a joint end of leases because of a stalled transaction.
     stalled: Vec<GroupId>,
@@ -78,7 +75,7 @@ pub(crate) struct Transactions {
     participant_effects: Vec<(GroupId, txn::participant::Effect<Write>)>,
     finishes: Finishes,
     pub(crate) space: SpareSpace,
-    /// The number of requests that had to wait for locks.
+    /// The number of requests that had to wait for conflicting transactions.
     waits: u64,
     next_number: u64,
     /// The revision at which new transactions begin. It is at least the highest at which one is known to have prepared,
@@ -142,7 +139,7 @@ impl Transactions {
         self.sites.insert(group, Site::new(group, now));
     }
 
-    /// Drops the site of a partition, and returns the writes that waited for its locks. Coordinators resend their
+    /// Drops the site of a partition, and returns the writes that waited for admission. Coordinators resend their
     /// prepares to the next leader.
     pub(super) fn remove_partition(&mut self, group: GroupId) -> Vec<Write> {
         self.active.remove(&group);
@@ -188,7 +185,7 @@ impl Transactions {
         TxnId { node: self.me, number: self.next_number }
     }
 
-    /// The priority of a new request in lock conflicts.
+    /// The priority of a new request in conflicts.
     fn new_age(&mut self) -> Age {
         Age { begin: self.newest, id: self.new_id() }
     }

@@ -1,4 +1,4 @@
-//! Recovery on partition leaders: they end transactions that are abandoned or block older requests.
+//! Recovery on partition leaders: they end transactions that are abandoned.
 //!
 //! Invariant: timers decide only when recovery starts, never the outcome of a transaction.
 
@@ -18,8 +18,6 @@ const TRUST_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a transaction may stay open if its coordinator's node is gone or silent, or has sent no prepare on the
 /// current connection and so may have restarted. It is capped at half an election timeout.
 const ABANDON_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long older requests wait before the transaction that blocks them is aborted. Most finish by then.
-const WOUND_DELAY: Duration = Duration::from_millis(40);
 
 impl Transactions {
     /// Times out clients, resends what got no response, and runs recovery in the partitions that this node leads.
@@ -78,21 +76,12 @@ impl Transactions {
         for group in &self.active {
             let site = self.sites.get_mut(group).filter(|site| site.leads());
             let Some(site) = site else { continue };
-            let wounded = if site.participant.waiting() > 0 { site.participant.wounded() } else { Vec::new() };
-            site.blocking.retain(|id, _| wounded.iter().any(|txn| txn.id == *id));
-            for txn in wounded {
-                if now >= *site.blocking.entry(txn.id).or_insert(now) + WOUND_DELAY {
-                    to_end.push(txn);
-                }
-            }
             for (id, _) in site.requested.extract_if(.., |_, requested_at| now >= *requested_at + TRUST_TIMEOUT) {
-                // One that still waits for locks will vote, and the response then shows that it is abandoned.
-                if !site.known.open.contains_key(&id) && (site.participant.has_ordered() || site.participant.is_idle())
-                {
+                if !site.known.open.contains_key(&id) {
                     site.participant.drop_requesters(id);
                 }
             }
-            // Those in the queue too, or they would hold the locks one after another.
+            // Those without a record too, or they would block their keys one after another.
             let queued = site.participant.queued();
             to_end.extend(
                 queued.filter(|txn| is_unresponsive(*group, txn.id) && !self.coordinators.has(txn.id)).cloned(),
@@ -113,7 +102,7 @@ impl Transactions {
         }
     }
 
-    /// Returns the open transactions that got their locks after their client and coordinator had timed out. Their
+    /// Returns the open transactions that voted after their client and coordinator had timed out. Their
     /// leaders would keep waiting for the coordinator, because its node is alive.
     fn take_orphans(&mut self, now: Instant) -> Vec<Txn> {
         let (sites, mut found) = (&self.sites, Vec::new());

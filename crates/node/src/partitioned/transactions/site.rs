@@ -1,4 +1,4 @@
-//! One partition on this node: its locks, and its transaction records as applied here.
+//! One partition on this node: its participant, and its transaction records as applied here.
 //!
 //! Invariant: the records equal those of the partition's state machine, as far as the host has reported them.
 
@@ -12,8 +12,6 @@ use txn::{Lookup, Participant, Record, Role, Status, TxnId};
 
 use super::coordinators::COURSES_MAX;
 use super::records::Records;
-use super::sealed_ends::HeldEnd;
-use super::stalls::Stall;
 use super::unapplied::Unapplied;
 use crate::partitioned::oracle_driver::Write;
 use crate::protocol::TxnSteps;
@@ -32,13 +30,8 @@ pub(super) struct Site {
     pub(super) must_resume: bool,
     /// When the coordinator of each unfinished transaction last sent this leader a prepare.
     pub(super) requested: BTreeMap<TxnId, Instant>,
-    /// Since when older requests wait for them.
-    pub(super) blocking: BTreeMap<TxnId, Instant>,
-    /// As of this leader's last check; see [`Site::stall`].
-    pub(super) last_stall: Option<Stall>,
-    /// The joint end of leases that waits for its seal, and the last one that has had it.
-    pub(super) held_end: Option<HeldEnd>,
-    pub(super) last_end: Option<TxnId>,
+    /// The stalled transaction as of this leader's last check; see [`Site::is_stalled`].
+    pub(super) last_stall: Option<TxnId>,
     /// When a transaction took its steps here, while this node led the partition.
     pub(super) steps: BTreeMap<TxnId, (Instant, TxnSteps)>,
     /// The finished transactions in `steps`, oldest first.
@@ -58,17 +51,14 @@ impl Site {
             unapplied: Unapplied::default(),
             must_resume: false,
             requested: BTreeMap::new(),
-            blocking: BTreeMap::new(),
             last_stall: None,
-            held_end: None,
-            last_end: None,
             steps: BTreeMap::new(),
             timed: VecDeque::new(),
             known,
         }
     }
 
-    /// Whether this node leads the partition, and knows all its locks.
+    /// Whether this node leads the partition, and knows all its open records.
     pub(super) fn leads(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }
@@ -117,7 +107,6 @@ impl Site {
             return;
         }
         self.requested.remove(&id);
-        self.blocking.remove(&id);
         if let Some((requested, steps)) = self.steps.get_mut(&id).filter(|(_, steps)| steps.finished.is_none()) {
             steps.finished = Some(now.since(*requested));
             self.timed.push_back(id);

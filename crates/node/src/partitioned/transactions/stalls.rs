@@ -1,25 +1,22 @@
 //! Keeps the ends of leases from waiting for a *stalled* transaction: one that stays open, usually because another of
 //! its partitions is lost.
 //!
-//! The end of a lease may lock its whole partition, because the leader does not know the lease's keys. While it waits,
-//! so does every later write, and a joint end also holds the locks of its other partitions. So a partition with a
-//! stalled transaction refuses joint ends. The leader of group 0 then ends the lease in each partition separately, and
-//! here that takes no locks: the state machine skips the leases that open transactions use.
+//! The end of leases blocks only their keys, but all of them wait if one does, and a joint end also keeps its records
+//! open in its other partitions. So a partition with a stalled transaction refuses joint ends. The leader of group 0
+//! then ends the leases in each partition separately, and here with a plain write: the state machine skips the leases
+//! that open transactions use.
 //!
-//! An ordered end blocks only the keys of its leases, but all of them wait if one does, so it is refused too.
-//!
-//! Invariant: an end without locks is still ordered by revision with every transaction that uses its keys. One that
-//! prepares later has a higher revision and sees the end. One that has finished earlier committed below it, because no
-//! outcome overtakes the revisions that were requested before it arrived.
+//! Invariant: a plain end is still ordered by revision with every transaction that uses its keys. One that prepares
+//! later has a higher revision and sees the end. One that has finished earlier committed below it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, GroupId, Instant};
+use base::{GroupId, Instant};
 use mvcc::cross_partition::{Evaluation, Part, choose_branches};
 use mvcc::{Command, LeaseInstance, LeaseStep, Reject};
-use txn::{Entry, Footprint, Message, Prepare, Progress, Record, Txn, TxnId, Vote};
+use txn::{Entry, Footprint, Prepare, Progress, Record, Txn, Vote};
 
 use super::Transactions;
 use super::site::Site;
@@ -30,23 +27,16 @@ use crate::turn::Turn;
 /// For how many election timeouts the end of a lease waits for a partition without a leader, or for a transaction.
 pub(crate) const ELECTIONS_AWAITED: u32 = 4;
 
-/// The stalled transaction of a partition.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Stall {
-    txn: TxnId,
-    /// Whether all replicas can apply an end without locks. If not, ends are dropped until the transaction finishes.
-    pub(super) allows_ends: bool,
-}
-
 impl Site {
-    pub(super) fn stall(&self) -> Option<Stall> {
-        self.last_stall.filter(|stall| self.known.open.contains_key(&stall.txn))
+    /// Whether the partition has a stalled transaction.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.last_stall.is_some_and(|id| self.known.open.contains_key(&id))
     }
 
-    /// Keeps ordered transactions out of the queue behind the records that have been open for `age_max`. Returns the
+    /// Keeps transactions out of the queue behind the records that have been open for `age_max`. Returns the
     /// ends of leases to veto, because they may be waiting there for a stalled one.
     fn contain_stalls(&mut self, now: Instant, age_max: Duration) -> Vec<Txn> {
-        let is_stalled = self.stall().is_some();
+        let is_stalled = self.is_stalled();
         let mut ends = Vec::new();
         for (id, (since, record)) in &self.known.open {
             if now >= *since + age_max {
@@ -70,12 +60,10 @@ impl Transactions {
         let (now, timeout) = (turn.now, ELECTIONS_AWAITED * turn.peers.silence_max);
         for group in self.active.clone() {
             let Some(site) = self.sites.get_mut(&group).filter(|site| site.leads()) else { continue };
-            let was_stalled = site.stall().is_some();
-            let version = turn.groups.get(group).map(|group| group.version);
-            let allows_ends = version >= Some(ClusterVersion::UNLOCKED_LEASE_ENDS);
+            let was_stalled = site.is_stalled();
             let old = site.known.open.iter().find(|(_, (since, _))| now >= *since + timeout);
             let old = old.filter(|_| !planted(Defect::EndWaitsForStalled));
-            site.last_stall = old.map(|(txn, _)| Stall { txn: *txn, allows_ends });
+            site.last_stall = old.map(|(txn, _)| *txn);
             if site.participant.has_ordered() {
                 for txn in site.contain_stalls(now, turn.peers.silence_max) {
                     self.append(turn, group, Entry::Veto(txn));
@@ -85,13 +73,10 @@ impl Transactions {
             if was_stalled || site.last_stall.is_none() {
                 continue;
             }
-            let (writes, parts) = (site.participant.take_writes(is_end), site.participant.take_prepares(is_joint_end));
-            for write in writes {
+            // An end waits for a locking record with the whole partition, and so does every later write.
+            for write in site.participant.take_writes(is_end) {
                 oracle.release(&write);
                 self.admit_write(now, oracle, group, write);
-            }
-            for part in parts {
-                self.receive(turn, part.txn.id.node, Message::Propose(group, Entry::Prepare(part)));
             }
         }
     }
@@ -118,15 +103,12 @@ pub(super) fn ends(write: &Write) -> Option<Vec<LeaseInstance>> {
     if let Ok(Command::LeaseStep(LeaseStep::End(ends))) = Command::decode(payload.clone()) { Some(ends) } else { None }
 }
 
+/// Replaces the part of a joint end by one that uses no keys and votes against its transaction.
 pub(super) fn refuse_joint_end(part: &mut Prepare) {
     if is_joint_end(part) {
-        refuse(part);
+        part.footprint = Footprint::default();
+        part.operations = Part::unauthorized().encode();
     }
-}
-
-/// Replaces a part by one that locks nothing and votes against its transaction.
-pub(super) fn refuse(part: &mut Prepare) {
-    (part.footprint, part.operations) = (Footprint::default(), Part::unauthorized().encode());
 }
 
 /// The partitions whose votes come from [`refuse_joint_end`]. A joint end has no client that could lose a permission.
@@ -138,12 +120,7 @@ pub(super) fn refusing(votes: &BTreeMap<GroupId, Vote>) -> Vec<GroupId> {
     votes.iter().filter(|(_, vote)| is_refusal(vote)).map(|(group, _)| *group).collect()
 }
 
-/// The copies of leases that a prepare ends, if it is a joint end.
-pub(super) fn joint_ends(part: &Prepare) -> Option<Vec<LeaseInstance>> {
-    let decoded = split_authorized(&part.operations).0.is_none().then(|| Part::decode(part.operations.clone()));
-    Some(decoded?.ok()?.ends().to_vec()).filter(|ends| !ends.is_empty())
-}
-
 fn is_joint_end(part: &Prepare) -> bool {
-    joint_ends(part).is_some()
+    let is_from_client = split_authorized(&part.operations).0.is_some();
+    !is_from_client && Part::decode(part.operations.clone()).is_ok_and(|part| !part.ends().is_empty())
 }

@@ -18,9 +18,8 @@ pub(super) struct Unapplied {
 }
 
 impl Unapplied {
-    /// Proposes `payload` unless it is in the log already. Returns whether this call has appended it. If the kernel
-    /// refuses it, the coordinator repeats it.
-    pub(super) fn propose_once(&mut self, now: Instant, group: &mut Group, payload: Bytes) -> bool {
+    /// Proposes `payload` unless it is in the log already. If the kernel refuses it, the coordinator repeats it.
+    pub(super) fn propose_once(&mut self, now: Instant, group: &mut Group, payload: Bytes) {
         while let Some((_, applied)) = self.in_log_order.pop_front_if(|(index, _)| *index <= group.applied) {
             self.payloads.remove(&applied);
         }
@@ -29,8 +28,6 @@ impl Unapplied {
         {
             self.in_log_order.push_back((index, payload.clone()));
             self.payloads.insert(payload);
-            return true;
         }
-        false
     }
 }

@@ -16,7 +16,7 @@ use crate::turn::Turn;
 
 /// The most transactions in one response.
 const REPORTED_MAX: usize = 1000;
-/// The most transactions that are listed as ahead of an ordered one, and as behind it. On a hot key each conflicts with
+/// The most transactions that are listed as ahead of one, and as behind it. On a hot key each conflicts with
 /// all others, so complete lists would grow quadratically.
 const NEIGHBOURS_MAX: usize = 8;
 /// A wait is reported once it has lasted this long.
@@ -36,9 +36,7 @@ impl Site {
             Some(Outcome::Committed { revision, .. }) => TxnProgress::Committed(revision),
             Some(Outcome::Aborted) => TxnProgress::Aborted,
             None if self.participant.is_named(id) => TxnProgress::Named,
-            None if self.participant.has_ordered() && self.participant.queued().any(|txn| txn.id == id) => {
-                TxnProgress::Waiting
-            }
+            None if self.participant.queued().any(|txn| txn.id == id) => TxnProgress::Waiting,
             None => TxnProgress::Unknown,
         }
     }
@@ -54,13 +52,11 @@ impl Site {
                     None => view.waiting_writes += 1,
                 }
             }
-            if self.participant.has_ordered() {
-                let revision = |id: &TxnId| self.known.open.get(id)?.1.open_at();
-                view.waits_for.sort_by_cached_key(|id| revision(id).unwrap_or(Revision(i64::MAX)));
-                view.waits_for.truncate(NEIGHBOURS_MAX);
-                view.waiting_omitted = view.waiting.len().saturating_sub(NEIGHBOURS_MAX);
-                view.waiting.truncate(NEIGHBOURS_MAX);
-            }
+            let revision = |id: &TxnId| self.known.open.get(id)?.1.open_at();
+            view.waits_for.sort_by_cached_key(|id| revision(id).unwrap_or(Revision(i64::MAX)));
+            view.waits_for.truncate(NEIGHBOURS_MAX);
+            view.waiting_omitted = view.waiting.len().saturating_sub(NEIGHBOURS_MAX);
+            view.waiting.truncate(NEIGHBOURS_MAX);
             view
         });
         TxnPartView { group, progress: self.progress(id), at_leader }
