@@ -53,9 +53,6 @@ pub(crate) struct Cluster {
 fn step(message: &PeerMessage) -> Option<LeaseStep> {
     if let PeerMessage::Transaction(txn::Message::Propose(_, txn::Entry::Prepare(part))) = message {
         let operations = node::revision_oracle::split_authorized(&part.operations).1;
-        if mvcc::cross_partition::batch::is_batch(&operations) {
-            return None;
-        }
         let part = mvcc::cross_partition::Part::decode(operations).unwrap();
         return Some(LeaseStep::End(part.ends().to_vec()));
     }

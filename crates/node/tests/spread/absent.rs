@@ -26,8 +26,8 @@ pub(crate) const EMPTY: NodeId = NodeId(6);
 const NO_KEYS: [&str; 0] = [];
 
 pub(crate) fn settled(partitions: u64) -> Cluster {
-    let (leaders, version, placed) = (LeaderPolicy::Colocated, ClusterVersion::LATEST, Some((6, 3)));
-    let mut cluster = Cluster::start(Setup { leaders, version, placed, ..Setup::new(Protocol::Raft, partitions) }, 6);
+    let (leaders, placed) = (LeaderPolicy::Colocated, Some((6, 3)));
+    let mut cluster = Cluster::start(Setup { leaders, placed, ..Setup::new(Protocol::Raft, partitions) }, 6);
     cluster.leads_at(GroupId::META, EMPTY);
     cluster.run_for(seconds(7));
     cluster
@@ -58,7 +58,7 @@ impl Cluster {
         }
     }
 
-    /// The transactions that hold locks, counted on the leaders of their partitions.
+    /// The open records, counted on the leaders of their partitions.
     pub(crate) fn open_transactions(&self) -> usize {
         self.hosts.values().map(|host| host.node.transaction_counts().unwrap().open).sum()
     }
@@ -179,7 +179,7 @@ fn three_phase_commit_needs_no_acceptor_that_is_lost() {
 }
 
 #[test]
-fn the_locks_of_a_coordinator_that_receives_nothing_are_released() {
+fn the_records_of_a_coordinator_that_receives_nothing_are_closed() {
     for protocol in CommitProtocol::ALL {
         // Node 5 follows the leaders of partitions 1 and 2 in no group.
         let (mut cluster, coordinator) = (settled(3), NodeId(5));

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use base::planted::{Defect, plant};
-use base::{ClusterVersion, GroupId, LeaseId, NodeId, Prng};
+use base::{GroupId, LeaseId, NodeId, Prng};
 use kernel::Protocol;
 use mvcc::{Command, LeaseGrant, LeaseRevoke, OutcomeResult, Reject};
 use node::{LeaseRequestKind, Request, Response, Ticket};
@@ -138,8 +138,7 @@ fn revoke(cluster: &mut Cluster, on: NodeId, id: LeaseId) -> Ticket {
 
 /// Runs the clients through faults. How many leases they saw end.
 fn chaos(protocol: Protocol, seed: u64) -> u64 {
-    let version = if seed.is_multiple_of(2) { ClusterVersion::LATEST } else { ClusterVersion::FIRST };
-    let mut cluster = Cluster::at_version(version, protocol, 3);
+    let mut cluster = Cluster::settled(protocol, 3);
     let mut random = Prng::new(seed);
     let mut clients: Vec<Client> = (1..=2).map(|id| Client::new(&mut cluster, LeaseId(id))).collect();
     for _ in 0..1500 {

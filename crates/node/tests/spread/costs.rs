@@ -1,9 +1,9 @@
 //! The number of appends that requests cause with spread leaders. Each costs a message and a flush at a follower.
 
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use node::Request;
 
-use crate::replicas::{with_learners, with_learners_at};
+use crate::replicas::with_learners;
 use crate::world::Cluster;
 use crate::{LEASE, partition, seconds};
 
@@ -23,11 +23,4 @@ fn a_learner_of_group_0_gets_a_lease_with_the_next_heartbeat_unless_it_waits_for
     assert_eq!(cluster.now, began, "a request has waited for a timer");
     cluster.run_for(seconds(1) / 10);
     assert_eq!(lags(&cluster), [0, 0]);
-}
-
-#[test]
-fn a_learner_of_release_0_4_gets_a_lease_at_once() {
-    let mut cluster = with_learners_at(ClusterVersion::FOURTH);
-    cluster.grant(NodeId(4), LEASE, 600);
-    assert_eq!(cluster.home_applied(NodeId(5)), cluster.home_applied(NodeId(1)));
 }

@@ -1,17 +1,14 @@
-//! When a leader appends the outcomes of transactions, and when it releases their locks.
+//! When a leader appends the outcomes of transactions.
 
-use std::assert_matches;
-
-use base::planted::{Defect, plant};
-use base::{LeaseId, NodeId};
+use base::NodeId;
 use kernel::{Body, Protocol};
-use node::{Event, PeerMessage, Request, TxnCounts};
-use txn::{Entry, Message};
+use node::{Event, PeerMessage, TxnCounts};
+use txn::{CommitProtocol, Entry, Message};
 
 use crate::harness::STEP;
 use crate::partition;
 use crate::transactions::{ALWAYS, both};
-use crate::world::{Cluster, Completion, put};
+use crate::world::Cluster;
 
 const LEADER: NodeId = NodeId(1);
 const COORDINATOR: NodeId = NodeId(2);
@@ -21,8 +18,8 @@ pub(crate) fn is_finish(message: &PeerMessage) -> bool {
 }
 
 /// A cluster with committed transactions on the keys `0..count`, whose outcomes have not reached the leader.
-fn decided(protocol: Protocol, count: usize) -> Cluster {
-    let mut cluster = Cluster::new(protocol, 3, 2);
+fn decided(count: usize) -> Cluster {
+    let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
     cluster.groups().for_each(|group| cluster.leads_at(group, LEADER));
     cluster.loses = Box::new(is_finish);
     for key in 0..count {
@@ -42,33 +39,6 @@ fn counts(cluster: &Cluster) -> TxnCounts {
     cluster.node(LEADER).transaction_counts().unwrap()
 }
 
-#[test]
-fn a_waiter_is_admitted_before_the_outcome_is_committed_only_with_log_matching() {
-    for protocol in Protocol::ALL {
-        let mut cluster = decided(*protocol, 1);
-        let write = cluster.propose(LEADER, partition(1), &put("0", LeaseId(0)));
-        assert_eq!(counts(&cluster).waiting, 1);
-        deliver_outcomes(&mut cluster);
-        let waiting = usize::from(matches!(protocol, Protocol::MultiPaxos | Protocol::PaxosRaft));
-        assert_eq!((counts(&cluster).open, counts(&cluster).waiting), (2, waiting), "{protocol}");
-        assert_matches!(cluster.wait_for(write), Completion::Applied(_));
-    }
-}
-
-#[test]
-fn an_outcome_that_the_log_refuses_releases_no_lock() {
-    for (defect, waiting) in [(None, 1), (Some(Defect::UnlockedWithoutAppend), 0)] {
-        let mut cluster = decided(Protocol::Raft, 1);
-        cluster.propose(LEADER, partition(1), &put("0", LeaseId(0)));
-        // A leader accepts no proposals during a transfer, and continues to lead if that fails.
-        cluster.request(LEADER, Request::TransferLeadership { group: partition(1), to: Some(NodeId(3)) });
-        plant(defect);
-        deliver_outcomes(&mut cluster);
-        plant(None);
-        assert_eq!(counts(&cluster).waiting, waiting);
-    }
-}
-
 /// The number of entries in each append of partition 1 since the outcomes were delivered. No time passes.
 fn appends(cluster: &mut Cluster) -> Vec<usize> {
     while cluster.deliver_one() {}
@@ -83,7 +53,7 @@ fn appends(cluster: &mut Cluster) -> Vec<usize> {
 
 /// A leader that delays the outcomes of ten transactions.
 fn busy() -> Cluster {
-    let mut cluster = decided(Protocol::Raft, 10);
+    let mut cluster = decided(10);
     deliver_outcomes(&mut cluster);
     assert_eq!(appends(&mut cluster), [0; 0]);
     cluster
@@ -106,11 +76,15 @@ fn outcomes_are_replicated_alone_if_no_prepare_follows() {
 
 #[test]
 fn outcomes_are_not_delayed_for_a_waiter_or_for_few_clients() {
-    let mut cluster = busy();
-    cluster.propose(LEADER, partition(1), &put("0", LeaseId(0)));
-    assert_eq!(appends(&mut cluster), [10, 10, 1, 1]);
+    let mut cluster = decided(10);
+    let waiter = cluster.transact(COORDINATOR, CommitProtocol::Parallel, "0", &[1]);
+    cluster.wait_for(waiter);
+    assert_eq!(counts(&cluster).waiting, 1);
+    deliver_outcomes(&mut cluster);
+    assert!(!appends(&mut cluster).is_empty());
+    assert_eq!(counts(&cluster).waiting, 0);
 
-    let mut cluster = decided(Protocol::Raft, 8);
+    let mut cluster = decided(8);
     deliver_outcomes(&mut cluster);
     assert_eq!(appends(&mut cluster).iter().sum::<usize>(), 2 * 8);
 }

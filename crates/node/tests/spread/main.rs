@@ -3,13 +3,13 @@
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
 mod absent;
-mod batches;
 mod chaos;
 mod costs;
 mod finishes;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod lease_steps;
+mod legacy;
 mod links;
 mod moves;
 mod oracle;
@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::planted::{Defect, plant};
-use base::{ClusterVersion, GroupId, LeaseId, NodeId};
+use base::{GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::{LeaseStep, OutcomeResult, Reject};
 use node::{LeaseRequestKind, LeaseTimes, Response};
@@ -34,9 +34,6 @@ use world::{Cluster, Completion};
 
 const LEASE: LeaseId = LeaseId(7);
 const NOT_FOUND: OutcomeResult = OutcomeResult::Rejected(Reject::LeaseNotFound);
-/// The last cluster version whose transactions take locks.
-const LOCKING: ClusterVersion = ClusterVersion(5);
-const VERSIONS: [ClusterVersion; 2] = [LOCKING, ClusterVersion::LATEST];
 
 fn partition(number: u64) -> GroupId {
     GroupId(number)
@@ -48,14 +45,7 @@ fn seconds(count: u64) -> Duration {
 
 /// A cluster in which the leases and the partitions are led by different nodes, with a granted lease.
 fn granted(partitions: u64) -> Cluster {
-    granted_at(ClusterVersion::LATEST, partitions)
-}
-
-fn granted_at(version: ClusterVersion, partitions: u64) -> Cluster {
-    with_lease(Cluster::at_version(version, Protocol::Raft, partitions), partitions)
-}
-
-fn with_lease(mut cluster: Cluster, partitions: u64) -> Cluster {
+    let mut cluster = Cluster::settled(Protocol::Raft, partitions);
     cluster.leads_at(GroupId::META, NodeId(1));
     for number in 1..=partitions {
         cluster.leads_at(partition(number), NodeId(2 + number % 2));
@@ -66,10 +56,8 @@ fn with_lease(mut cluster: Cluster, partitions: u64) -> Cluster {
 
 #[test]
 fn a_revocation_completes_when_the_keys_are_deleted_in_all_partitions() {
-    for (protocol, version) in
-        Protocol::ALL.iter().flat_map(|it| [ClusterVersion::FIRST, ClusterVersion::LATEST].map(|version| (it, version)))
-    {
-        let mut cluster = Cluster::at_version(version, *protocol, 4);
+    for protocol in Protocol::ALL {
+        let mut cluster = Cluster::settled(*protocol, 4);
         for round in 0..3 {
             cluster.grant(NodeId(1), LEASE, 60);
             for number in 1..=4 {
@@ -91,48 +79,44 @@ fn a_revocation_completes_when_the_keys_are_deleted_in_all_partitions() {
 
 #[test]
 fn a_lease_that_nobody_renews_ends_in_all_partitions_and_its_id_is_free() {
-    for version in VERSIONS {
-        let mut cluster = granted_at(version, 3);
-        let short = LeaseId(8);
-        cluster.grant(NodeId(3), short, 5);
-        for number in 1..=3 {
-            cluster.put(NodeId(number), partition(number), "k", short).unwrap();
-            cluster.put(NodeId(number), partition(number), "stays", LEASE).unwrap();
-        }
-        for _ in 0..4 {
-            cluster.run_for(seconds(3));
-            let renewed = cluster.request_lease(NodeId(2), short, LeaseRequestKind::KeepAlive);
-            let times = LeaseTimes { ttl_s: 5, remaining_s: 5 };
-            assert_eq!(cluster.wait_for(renewed), Completion::Node(Response::Lease(Some(times))));
-        }
-        assert_eq!(cluster.all_keys().len(), 6);
-        let before = cluster.now;
-        cluster.run_until("the end of the lease", |c| c.all_keys().len() == 3);
-        let took = cluster.now.since(before);
-        assert!((seconds(4)..seconds(6)).contains(&took), "{took:?}");
-        let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
-        assert_eq!(revisions.len(), 1, "its keys go at one revision, wherever they are");
-        cluster.run_until("its id to be free", |c| c.leases(GroupId::META).len() == 1);
-        assert_matches!(cluster.grant(NodeId(1), short, 5), OutcomeResult::LeaseGrant(_));
-        cluster.agree();
+    let mut cluster = granted(3);
+    let short = LeaseId(8);
+    cluster.grant(NodeId(3), short, 5);
+    for number in 1..=3 {
+        cluster.put(NodeId(number), partition(number), "k", short).unwrap();
+        cluster.put(NodeId(number), partition(number), "stays", LEASE).unwrap();
     }
+    for _ in 0..4 {
+        cluster.run_for(seconds(3));
+        let renewed = cluster.request_lease(NodeId(2), short, LeaseRequestKind::KeepAlive);
+        let times = LeaseTimes { ttl_s: 5, remaining_s: 5 };
+        assert_eq!(cluster.wait_for(renewed), Completion::Node(Response::Lease(Some(times))));
+    }
+    assert_eq!(cluster.all_keys().len(), 6);
+    let before = cluster.now;
+    cluster.run_until("the end of the lease", |c| c.all_keys().len() == 3);
+    let took = cluster.now.since(before);
+    assert!((seconds(4)..seconds(6)).contains(&took), "{took:?}");
+    let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
+    assert_eq!(revisions.len(), 1, "its keys go at one revision, wherever they are");
+    cluster.run_until("its id to be free", |c| c.leases(GroupId::META).len() == 1);
+    assert_matches!(cluster.grant(NodeId(1), short, 5), OutcomeResult::LeaseGrant(_));
+    cluster.agree();
 }
 
 #[test]
 fn the_keys_of_a_lease_are_deleted_at_one_revision_however_slow_the_partitions_are() {
-    for version in VERSIONS {
-        let mut cluster = granted_at(version, 3);
-        for number in 1..=3 {
-            cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
-        }
-        cluster.holds = |step| matches!(step, LeaseStep::End(_));
-        cluster.propose(NodeId(1), GroupId::META, &mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE }));
-        cluster.run_for(seconds(10));
-        cluster.release();
-        cluster.run_until("the end of the lease", |c| c.leases(GroupId::META).is_empty());
-        let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
-        assert_eq!((cluster.all_keys().len(), revisions.len()), (0, 1));
+    let mut cluster = granted(3);
+    for number in 1..=3 {
+        cluster.put(NodeId(1), partition(number), "k", LEASE).unwrap();
     }
+    cluster.holds = |step| matches!(step, LeaseStep::End(_));
+    cluster.propose(NodeId(1), GroupId::META, &mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE }));
+    cluster.run_for(seconds(10));
+    cluster.release();
+    cluster.run_until("the end of the lease", |c| c.leases(GroupId::META).is_empty());
+    let revisions: BTreeSet<_> = (1..=3).flat_map(|number| cluster.deleted_at(partition(number))).collect();
+    assert_eq!((cluster.all_keys().len(), revisions.len()), (0, 1));
 }
 
 #[test]
@@ -254,27 +238,25 @@ fn a_partition_is_noted_before_it_knows_a_lease() {
 
 #[test]
 fn a_new_leader_completes_the_lease_ends_of_its_predecessor() {
-    for version in VERSIONS {
-        let mut cluster = granted_at(version, 3);
-        for number in 1..=3 {
-            cluster.put(NodeId(2), partition(number), "k", LEASE).unwrap();
-        }
-        cluster.holds = |step| matches!(step, LeaseStep::End(_));
-        let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
-        let revoked = cluster.propose(NodeId(2), GroupId::META, &revoke);
-        cluster.wait_for(revoked);
-        let ended = cluster.request_lease(NodeId(2), LEASE, LeaseRequestKind::WaitUntilEnded);
-        cluster.run_for(seconds(1));
-        assert_eq!(cluster.all_keys().len(), 3);
-        // What the old leader has sent is lost with it.
-        cluster.holds = |_| false;
-        cluster.isolate(NodeId(1));
-        cluster.run_until("the end by the new leader", |c| c.completion(ended).is_some());
-        assert_eq!(cluster.wait_for(ended), Completion::Node(Response::Lease(None)));
-        assert_eq!(cluster.all_keys(), [] as [&str; 0]);
-        cluster.heal();
-        cluster.agree();
+    let mut cluster = granted(3);
+    for number in 1..=3 {
+        cluster.put(NodeId(2), partition(number), "k", LEASE).unwrap();
     }
+    cluster.holds = |step| matches!(step, LeaseStep::End(_));
+    let revoke = mvcc::Command::LeaseRevoke(mvcc::LeaseRevoke { id: LEASE });
+    let revoked = cluster.propose(NodeId(2), GroupId::META, &revoke);
+    cluster.wait_for(revoked);
+    let ended = cluster.request_lease(NodeId(2), LEASE, LeaseRequestKind::WaitUntilEnded);
+    cluster.run_for(seconds(1));
+    assert_eq!(cluster.all_keys().len(), 3);
+    // What the old leader has sent is lost with it.
+    cluster.holds = |_| false;
+    cluster.isolate(NodeId(1));
+    cluster.run_until("the end by the new leader", |c| c.completion(ended).is_some());
+    assert_eq!(cluster.wait_for(ended), Completion::Node(Response::Lease(None)));
+    assert_eq!(cluster.all_keys(), [] as [&str; 0]);
+    cluster.heal();
+    cluster.agree();
 }
 
 #[test]

@@ -2,21 +2,20 @@
 //! leads only group 0.
 
 use base::planted::{Defect, plant};
-use base::{ClusterVersion, GroupId, LeaseId, NodeId, Revision, Threshold};
+use base::{GroupId, LeaseId, NodeId, Revision, Threshold};
 use kernel::Body;
 use mvcc::cross_partition::{Evaluation, split};
 use mvcc::{Command, DeleteRange, LeaseRevoke, Put, Reject};
 use node::protocol::OracleMessage;
 use node::revision_oracle::Authorization;
-use node::{Event, PeerMessage, Request, Response, Ticket, Transact, TxnCounts, TxnPart};
-use txn::{CommitProtocol, Entry, Message};
+use node::{PeerMessage, Request, Response, Ticket, Transact, TxnCounts, TxnPart};
+use txn::{CommitProtocol, Entry};
 
 use crate::absent::{EMPTY, settled};
 use crate::finishes::is_finish;
-use crate::harness::Setup;
 use crate::transactions::ALWAYS;
 use crate::world::{Cluster, Completion, put};
-use crate::{LEASE, LOCKING, granted, partition, seconds, with_lease};
+use crate::{LEASE, granted, partition, seconds};
 
 const ON: NodeId = NodeId(1);
 
@@ -149,40 +148,15 @@ fn a_lost_revision_leads_to_one_restart() {
 }
 
 #[test]
-fn after_an_upgrade_an_ordered_transaction_waits_for_the_open_one_with_locks() {
-    let setup = Setup { version: ClusterVersion::LATEST, ..Setup::new(kernel::Protocol::Raft, 2) };
-    let mut cluster = Cluster::start(setup, 3);
-    cluster.loses = Box::new(|message| matches!(message, PeerMessage::Understands(_)) || is_finish(message));
-    let cluster = &mut with_lease(cluster, 2);
-    announce(cluster, LOCKING);
-    let locking = start(cluster, "k", &[1, 2]);
-    announce(cluster, ClusterVersion::ORDERED_TRANSACTIONS);
-    let ordered = start(cluster, "k", &[1, 2]);
-    assert_eq!((cluster.open_transactions(), cluster.completion(ordered)), (2, None));
-    cluster.loses = Box::new(|_| false);
-    let revisions = [locking, ordered].map(|ticket| committed(cluster, ticket));
-    assert_eq!([1, 2].map(|number| written(cluster, number)), [revisions; 2]);
-    let kinds = cluster.sent.iter().filter_map(|message| match message {
-        PeerMessage::Transaction(Message::Propose(_, Entry::Prepare(part))) => Some(part.is_ordered()),
-        _ => None,
-    });
-    assert_eq!(kinds.take(4).collect::<Vec<_>>(), [false, false, true, true]);
-}
-
-/// Lets the other nodes reconnect to the leader of group 0 with this version, and waits until it is raised.
-fn announce(cluster: &mut Cluster, version: ClusterVersion) {
-    let others = [2, 3].map(NodeId);
-    for other in others {
-        cluster.event(ON, Event::PeerLost(other));
-        cluster.event(ON, Event::PeerConnected(other));
+fn hundreds_of_transactions_on_one_key_commit_once_each_without_a_restart() {
+    for protocol in CommitProtocol::ALL {
+        let cluster = &mut granted(2);
+        let tickets: Vec<_> = (0..300).map(|_| cluster.transact(ON, protocol, "hot", &[1, 2])).collect();
+        let mut revisions: Vec<_> = tickets.into_iter().map(|ticket| committed(cluster, ticket)).collect();
+        revisions.sort_unstable();
+        assert_eq!([1, 2].map(|number| written(cluster, number)), [revisions.clone(), revisions], "{protocol}");
+        assert_eq!((counts(cluster).committed, counts(cluster).restarted), (300, 0), "{protocol}");
     }
-    for _ in 0..2 {
-        for other in others {
-            cluster.event(ON, Event::Peer(other, PeerMessage::Understands(version)));
-        }
-        cluster.run_for(seconds(1) / 2);
-    }
-    assert_eq!(cluster.hosts[&ON].stores[&GroupId::META].machine.cluster_version(), version);
 }
 
 /// Runs a command in partitions 1 and 2 of [`settled`], whose leaders are to check its size. Returns whether they have

@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use base::planted::{Defect, plant};
-use base::{Ballot, ClusterVersion, GroupId, Index, LeaseId, NodeId, ReplicaId};
+use base::{Ballot, GroupId, Index, LeaseId, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::{Mark, Position, Protocol, Refusal};
 use mvcc::{Command, LeaseRevoke, OutcomeResult};
@@ -126,8 +126,8 @@ fn changes_of_one_partition_run_one_at_a_time_and_late_events_are_ignored() {
 
 #[test]
 fn dropping_a_group_ends_its_snapshot_transfers_in_both_directions() {
-    let (version, placed) = (ClusterVersion::LATEST, Some((3, 3)));
-    let setup = Setup { version, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 1) };
+    let placed = Some((3, 3));
+    let setup = Setup { placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 1) };
     let (mut cluster, leader, behind) = (Cluster::start(setup, 3), NodeId(1), NodeId(3));
     cluster.leads_at(GroupId::META, leader);
     cluster.leads_at(FIRST, leader);
@@ -256,14 +256,10 @@ fn transactions_find_a_partition_that_was_founded_again() {
 
 /// Nodes 1 to 3 vote in group 0, and node 1 leads it. Nodes 4 and 5 are its learners, and lead partitions 4 and 5.
 pub(crate) fn with_learners() -> Cluster {
-    with_learners_at(ClusterVersion::LATEST)
-}
-
-pub(crate) fn with_learners_at(version: ClusterVersion) -> Cluster {
     let mut members = membership(1..=5);
     members.learners = members.voters.split_off(&ReplicaId(4));
     let (leaders, placed) = (LeaderPolicy::Colocated, Some((5, 3)));
-    let setup = Setup { leaders, version, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 5) };
+    let setup = Setup { leaders, placed, log_retained_bytes: 0, ..Setup::new(Protocol::Raft, 5) };
     let mut cluster =
         Cluster::of((1..=5).map(|id| (NodeId(id), Host::start(setup, id, |_| members.clone(), START))).collect());
     cluster.leads_at(GroupId::META, NodeId(1));

@@ -4,22 +4,21 @@ use std::assert_matches;
 
 use base::limits::LEASE_BATCH_MAX;
 use base::planted::{Defect, plant};
-use base::{ClusterVersion, GroupId, LeaseId, NodeId};
+use base::{GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::cross_partition::split;
 use mvcc::{Command, DeleteRange, LeaseRevoke, OutcomeResult, Reject};
 use node::{Event, PeerMessage, Request, Transact, TxnPart};
 use txn::CommitProtocol;
 
-use crate::harness::Setup;
 use crate::world::{Cluster, Completion, put};
-use crate::{LEASE, LOCKING, VERSIONS, partition, seconds};
+use crate::{LEASE, partition, seconds};
 
 const ON: NodeId = NodeId(1);
 const OTHER: LeaseId = LeaseId(8);
 
-fn cluster(version: ClusterVersion) -> Cluster {
-    let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, 5) }, 3);
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::new(Protocol::Raft, 3, 5);
     cluster.leads_at(GroupId::META, ON);
     (1..=5).for_each(|number| cluster.leads_at(partition(number), NodeId(1 + number % 3)));
     cluster.run_for(seconds(7));
@@ -71,53 +70,45 @@ fn recover(cluster: &mut Cluster) {
 
 #[test]
 fn a_stalled_transaction_holds_up_neither_other_keys_nor_other_partitions() {
-    // Release 0.3 cannot apply an end without locks.
-    for (version, left) in
-        [(ClusterVersion::LATEST, &["free"][..]), (LOCKING, &["free"]), (ClusterVersion::THIRD, &["free", "leased"])]
-    {
-        let cluster = &mut cluster(version);
-        attach(cluster, LEASE, "leased", &[2, 3]);
-        attach(cluster, OTHER, "other", &[3, 4]);
-        stall(cluster, "locked", LeaseId(0));
-        start_revocation(cluster, LEASE);
-        cluster.run_for(seconds(1));
-        start_revocation(cluster, OTHER);
-        cluster.run_for(seconds(7) / 2);
-        [2, 3].into_iter().for_each(|number| check_writable(cluster, number));
-        assert_eq!(cluster.keys(partition(2)), left, "{version}");
-        assert_eq!(cluster.keys(partition(3)), ["free"], "{version}");
-        let deleted = cluster.deleted_at(partition(4));
-        assert!(deleted.len() == 1 && deleted.is_subset(&cluster.deleted_at(partition(3))), "{version}: {deleted:?}");
-        recover(cluster);
-        assert!(!cluster.all_keys().contains(&"leased".to_owned()), "{version}");
-    }
+    let cluster = &mut cluster();
+    attach(cluster, LEASE, "leased", &[2, 3]);
+    attach(cluster, OTHER, "other", &[3, 4]);
+    stall(cluster, "locked", LeaseId(0));
+    start_revocation(cluster, LEASE);
+    cluster.run_for(seconds(1));
+    start_revocation(cluster, OTHER);
+    cluster.run_for(seconds(7) / 2);
+    [2, 3].into_iter().for_each(|number| check_writable(cluster, number));
+    assert_eq!(cluster.keys(partition(2)), ["free"]);
+    assert_eq!(cluster.keys(partition(3)), ["free"]);
+    let deleted = cluster.deleted_at(partition(4));
+    assert!(deleted.len() == 1 && deleted.is_subset(&cluster.deleted_at(partition(3))), "{deleted:?}");
+    recover(cluster);
+    assert!(!cluster.all_keys().contains(&"leased".to_owned()));
 }
 
 #[test]
 fn an_open_joint_end_delays_only_writes_to_the_keys_of_its_leases() {
-    // Release 0.3 cannot apply the seal.
-    for (version, is_narrow) in [(ClusterVersion::LATEST, true), (LOCKING, true), (ClusterVersion::THIRD, false)] {
-        let cluster = &mut cluster(version);
-        attach(cluster, LEASE, "leased", &[1, 2]);
-        attach(cluster, OTHER, "other", &[2]);
-        cluster.deaf = Some(partition(1));
-        [LEASE, OTHER].into_iter().for_each(|lease| start_revocation(cluster, lease));
-        cluster.run_for(seconds(1) / 10);
-        let puts = ["free", "leased"].map(|key| cluster.propose(ON, partition(2), &put(key, LeaseId(0))));
-        cluster.run_for(seconds(1) / 10);
-        // An ordered end rejects the put, which its member then repeats in the queue.
-        let is_written = |ticket| match cluster.completion(ticket) {
-            Some(Completion::Applied(outcome)) => outcome.result != OutcomeResult::Rejected(Reject::Conflict),
-            _ => false,
-        };
-        assert_eq!(puts.map(is_written), [is_narrow, false], "{version}");
-        recover(cluster);
-    }
+    let cluster = &mut cluster();
+    attach(cluster, LEASE, "leased", &[1, 2]);
+    attach(cluster, OTHER, "other", &[2]);
+    cluster.deaf = Some(partition(1));
+    [LEASE, OTHER].into_iter().for_each(|lease| start_revocation(cluster, lease));
+    cluster.run_for(seconds(1) / 10);
+    let puts = ["free", "leased"].map(|key| cluster.propose(ON, partition(2), &put(key, LeaseId(0))));
+    cluster.run_for(seconds(1) / 10);
+    // The end rejects the put, which its member then repeats in the queue.
+    let is_written = |ticket| match cluster.completion(ticket) {
+        Some(Completion::Applied(outcome)) => outcome.result != OutcomeResult::Rejected(Reject::Conflict),
+        _ => false,
+    };
+    assert_eq!(puts.map(is_written), [true, false]);
+    recover(cluster);
 }
 
 #[test]
 fn many_leases_expire_in_few_transactions_and_no_unrelated_put_waits() {
-    let cluster = &mut cluster(ClusterVersion::LATEST);
+    let cluster = &mut cluster();
     for number in 0..600 {
         // Every tenth has its keys in one partition, and ends without a transaction.
         let (lease, partitions) = (LeaseId(100 + number), if number % 10 == 0 { &[2][..] } else { &[2, 3] });
@@ -148,8 +139,8 @@ fn many_leases_expire_in_few_transactions_and_no_unrelated_put_waits() {
 }
 
 /// Whether partition 2 keeps a lease that is revoked while this put is stalled there.
-fn keeps_lease(version: ClusterVersion, key: &str, lease: LeaseId) -> bool {
-    let cluster = &mut cluster(version);
+fn keeps_lease(key: &str, lease: LeaseId) -> bool {
+    let cluster = &mut cluster();
     attach(cluster, LEASE, "leased", &[1, 2]);
     attach(cluster, OTHER, "other", &[2]);
     stall(cluster, key, lease);
@@ -165,23 +156,21 @@ fn keeps_lease(version: ClusterVersion, key: &str, lease: LeaseId) -> bool {
 }
 
 #[test]
-fn a_lease_outlasts_a_stalled_transaction_that_locks_one_of_its_keys_or_attaches_one() {
-    for version in VERSIONS {
-        assert!(!keeps_lease(version, "locked", LeaseId(0)));
-        for (key, lease) in [("leased", LeaseId(0)), ("locked", LEASE)] {
-            assert!(keeps_lease(version, key, lease), "{key}");
-            plant(Some(Defect::EndIgnoresLocks));
-            let is_kept = keeps_lease(version, key, lease);
-            plant(None);
-            assert!(!is_kept, "{} was not noticed", Defect::EndIgnoresLocks.id());
-        }
+fn a_lease_outlasts_a_stalled_transaction_that_uses_one_of_its_keys_or_attaches_one() {
+    assert!(!keeps_lease("locked", LeaseId(0)));
+    for (key, lease) in [("leased", LeaseId(0)), ("locked", LEASE)] {
+        assert!(keeps_lease(key, lease), "{key}");
+        plant(Some(Defect::EndIgnoresLocks));
+        let is_kept = keeps_lease(key, lease);
+        plant(None);
+        assert!(!is_kept, "{} was not noticed", Defect::EndIgnoresLocks.id());
     }
 }
 
 #[test]
 fn skipped_leases_delay_no_other_even_if_they_fill_an_entry() {
     for count in [1, LEASE_BATCH_MAX] {
-        let cluster = &mut cluster(ClusterVersion::LATEST);
+        let cluster = &mut cluster();
         let skipped = || (100..).map(LeaseId).take(count);
         skipped().for_each(|lease| attach(cluster, lease, &format!("locked/{}", lease.0), &[2]));
         attach(cluster, OTHER, "other", &[2]);
@@ -198,23 +187,21 @@ fn skipped_leases_delay_no_other_even_if_they_fill_an_entry() {
 }
 
 #[test]
-fn a_joint_end_that_loses_two_of_its_acceptors_releases_its_locks_and_delays_no_other() {
-    for version in VERSIONS {
-        let cluster = &mut cluster(version);
-        attach(cluster, LEASE, "leased", &[2, 3]);
-        attach(cluster, OTHER, "other", &[4, 5, 3]);
-        let lost = [1, 2].map(partition);
-        cluster.loses = Box::new(move |message| matches!(message, PeerMessage::Group(it) if lost.contains(&it.group)));
-        start_revocation(cluster, LEASE);
-        cluster.run_for(seconds(1) / 10);
-        assert_eq!(cluster.open_transactions(), 1);
-        start_revocation(cluster, OTHER);
-        cluster.run_for(seconds(7) / 2);
-        check_writable(cluster, 3);
-        assert_eq!(cluster.keys(partition(3)), ["free", "leased"]);
-        cluster.run_for(seconds(4));
-        assert_eq!(cluster.keys(partition(3)), ["free"]);
-        cluster.loses = Box::new(|_| false);
-        recover(cluster);
-    }
+fn a_joint_end_that_loses_two_of_its_acceptors_releases_its_keys_and_delays_no_other() {
+    let cluster = &mut cluster();
+    attach(cluster, LEASE, "leased", &[2, 3]);
+    attach(cluster, OTHER, "other", &[4, 5, 3]);
+    let lost = [1, 2].map(partition);
+    cluster.loses = Box::new(move |message| matches!(message, PeerMessage::Group(it) if lost.contains(&it.group)));
+    start_revocation(cluster, LEASE);
+    cluster.run_for(seconds(1) / 10);
+    assert_eq!(cluster.open_transactions(), 1);
+    start_revocation(cluster, OTHER);
+    cluster.run_for(seconds(7) / 2);
+    check_writable(cluster, 3);
+    assert_eq!(cluster.keys(partition(3)), ["free", "leased"]);
+    cluster.run_for(seconds(4));
+    assert_eq!(cluster.keys(partition(3)), ["free"]);
+    cluster.loses = Box::new(|_| false);
+    recover(cluster);
 }

@@ -2,7 +2,7 @@
 
 use std::assert_matches;
 
-use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Revision};
+use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use kernel::Role;
 use mvcc::cross_partition::{Evaluation, choose_branches, split};
 use mvcc::{AuthChange, Command, Reject, ReplicationChange, TxnRecords};
@@ -11,7 +11,7 @@ use node::{Event, PeerMessage, Request, Response, Transact, TxnPart};
 use txn::{CommitProtocol, Entry, Isolation, Message, Prepare, Txn, TxnId};
 
 use crate::world::{Cluster, Completion, put};
-use crate::{LOCKING, VERSIONS, granted, granted_at, partition, seconds};
+use crate::{granted, partition, seconds};
 
 /// Puts the key into partitions 1 and 2 at once.
 pub(crate) fn both(key: &str, authorized: Index) -> Request {
@@ -29,24 +29,20 @@ pub(crate) fn both(key: &str, authorized: Index) -> Request {
 
 #[test]
 fn no_partition_takes_a_write_that_was_authorized_before_users_changed() {
-    for version in [ClusterVersion::FIRST, ClusterVersion::LATEST] {
-        check_outdates_writes(&Command::Auth(AuthChange::Disable), version);
-    }
+    check_outdates_writes(&Command::Auth(AuthChange::Disable));
 }
 
 #[test]
 fn no_partition_takes_a_write_that_was_authorized_before_the_fence() {
-    for version in VERSIONS {
-        // Group 0 itself is not involved: a member that has applied the fence authorizes no write.
-        check_outdates_writes(&Command::Replication(Box::new(ReplicationChange::Fence(None))), version);
-    }
+    // Group 0 itself is not involved: a member that has applied the fence authorizes no write.
+    check_outdates_writes(&Command::Replication(Box::new(ReplicationChange::Fence(None))));
 }
 
-fn check_outdates_writes(change: &Command, version: ClusterVersion) {
+fn check_outdates_writes(change: &Command) {
     let write =
         |at| Request::Propose { group: partition(1), payload: authorized_at(at, &put("k", LeaseId(0)).encode()) };
     for clock_moves_to in [NodeId(1), NodeId(3)] {
-        let mut cluster = granted_at(version, 2);
+        let mut cluster = granted(2);
         let before = cluster.home_applied(NodeId(1));
         let changed = cluster.propose(NodeId(2), GroupId::META, change);
         cluster.wait_for(changed);
@@ -122,36 +118,34 @@ pub(crate) const ALWAYS: Index = Index(u64::MAX);
 
 #[test]
 fn transactions_continue_after_one_that_never_prepared_is_forgotten() {
-    for version in VERSIONS {
-        let mut cluster = granted_at(version, 2);
-        cluster.holds = |_| true;
-        let lost = cluster.request(NodeId(1), both("k", ALWAYS));
-        assert_eq!(cluster.wait_for(lost), Completion::Node(Response::TimedOut));
-        cluster.run_for(seconds(35));
-        assert_eq!(cluster.remembered(partition(1)), 0);
-        cluster.release();
-        let next = cluster.request(NodeId(1), both("k", ALWAYS));
-        assert_matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. }));
-    }
+    let mut cluster = granted(2);
+    cluster.holds = |_| true;
+    let lost = cluster.request(NodeId(1), both("k", ALWAYS));
+    assert_eq!(cluster.wait_for(lost), Completion::Node(Response::TimedOut));
+    cluster.run_for(seconds(35));
+    assert_eq!(cluster.remembered(partition(1)), 0);
+    cluster.release();
+    let next = cluster.request(NodeId(1), both("k", ALWAYS));
+    assert_matches!(cluster.wait_for(next), Completion::Node(Response::Committed { .. }));
 }
 
 #[test]
 fn a_coordinator_that_restarts_before_its_prepare_is_applied_holds_up_no_read() {
-    check_restarted_coordinator(LOCKING, Isolation::Locking, &[1]);
     // It gets no revision unless both participants name it.
-    check_restarted_coordinator(ClusterVersion::LATEST, Isolation::Ordered { fails_early: false }, &[1]);
-    check_restarted_coordinator(ClusterVersion::LATEST, Isolation::Ordered { fails_early: false }, &[1, 2]);
+    check_restarted_coordinator(&[1]);
+    check_restarted_coordinator(&[1, 2]);
 }
 
 /// Only the partitions in `reached` receive their prepares.
-fn check_restarted_coordinator(version: ClusterVersion, isolation: Isolation, reached: &[u64]) {
-    let mut cluster = granted_at(version, 2);
+fn check_restarted_coordinator(reached: &[u64]) {
+    let mut cluster = granted(2);
     let (coordinator, leader) = (NodeId(1), cluster.elected(partition(1)));
     let Request::Transact(transact) = both("k", ALWAYS) else { unreachable!() };
     let groups: Vec<_> = transact.parts.keys().copied().collect();
     // An id that the coordinator's present life does not know.
     let id = TxnId { node: coordinator, number: 0 };
     let txn = Txn::new(id, Revision(1), groups.clone(), transact.protocol, &groups).unwrap();
+    let isolation = Isolation::Ordered { fails_early: false };
     cluster.deaf = Some(partition(1));
     for group in reached.iter().copied().map(partition) {
         let TxnPart { footprint, operations } = transact.parts[&group].clone();
@@ -176,34 +170,32 @@ fn check_restarted_coordinator(version: ClusterVersion, isolation: Isolation, re
 
 #[test]
 fn a_stuck_transaction_delays_only_reads_of_the_keys_that_it_may_write() {
-    for version in VERSIONS {
-        let mut cluster = granted_at(version, 2);
-        cluster.deaf = Some(partition(2));
-        cluster.request(NodeId(1), both("locked", ALWAYS));
-        cluster.run_for(seconds(1) / 4);
-        let write = cluster.propose(NodeId(1), partition(1), &put("free", LeaseId(0)));
-        let Completion::Applied(written) = cluster.wait_for(write) else { panic!("the put has failed") };
+    let mut cluster = granted(2);
+    cluster.deaf = Some(partition(2));
+    cluster.request(NodeId(1), both("stuck", ALWAYS));
+    cluster.run_for(seconds(1) / 4);
+    let write = cluster.propose(NodeId(1), partition(1), &put("free", LeaseId(0)));
+    let Completion::Applied(written) = cluster.wait_for(write) else { panic!("the put has failed") };
 
-        let read = |span| Request::ReadKeys { groups: vec![partition(1)], keys: vec![span] };
-        let (locked, mut delayed) = (txn::Span::Key("locked".into()), Vec::new());
-        for on in cluster.ids() {
-            let whole = Request::ReadPartitions { groups: vec![partition(1)] };
-            let requests = [whole, read(locked.clone()), read(txn::Span::Range("a".into(), None))];
-            delayed.extend(requests.map(|request| cluster.request(on, request)));
-            let free = cluster.request(on, read(txn::Span::Range("a".into(), Some("locked".into()))));
-            let Completion::Node(Response::KeysReadyAt(revision, open)) = cluster.wait_for(free) else {
-                panic!("the read on {on} has not passed the transaction")
-            };
-            assert!(revision >= written.revision, "{revision} misses {}", written.revision);
-            assert!(open[0].1.overlaps(std::slice::from_ref(&locked)), "{open:?}");
-        }
-        cluster.run_for(seconds(1));
-        assert!(delayed.iter().all(|ticket| cluster.completion(*ticket).is_none()));
+    let read = |span| Request::ReadKeys { groups: vec![partition(1)], keys: vec![span] };
+    let (stuck, mut delayed) = (txn::Span::Key("stuck".into()), Vec::new());
+    for on in cluster.ids() {
+        let whole = Request::ReadPartitions { groups: vec![partition(1)] };
+        let requests = [whole, read(stuck.clone()), read(txn::Span::Range("a".into(), None))];
+        delayed.extend(requests.map(|request| cluster.request(on, request)));
+        let free = cluster.request(on, read(txn::Span::Range("a".into(), Some("stuck".into()))));
+        let Completion::Node(Response::KeysReadyAt(revision, open)) = cluster.wait_for(free) else {
+            panic!("the read on {on} has not passed the transaction")
+        };
+        assert!(revision >= written.revision, "{revision} misses {}", written.revision);
+        assert!(open[0].1.overlaps(std::slice::from_ref(&stuck)), "{open:?}");
+    }
+    cluster.run_for(seconds(1));
+    assert!(delayed.iter().all(|ticket| cluster.completion(*ticket).is_none()));
 
-        cluster.deaf = None;
-        for ticket in delayed {
-            assert_matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_)));
-        }
+    cluster.deaf = None;
+    for ticket in delayed {
+        assert_matches!(cluster.wait_for(ticket), Completion::Node(Response::ReadReadyAt(_)));
     }
 }
 
@@ -224,23 +216,21 @@ fn transactions_are_forgotten_as_fast_as_they_come() {
 /// A node can be elected while it installs a snapshot, at the end of which it reloads its transactions.
 #[test]
 fn a_write_that_waits_on_a_new_leader_survives_a_reload() {
-    for version in VERSIONS {
-        let (mut cluster, group, elected) = (granted_at(version, 2), partition(1), NodeId(2));
-        cluster.catch_up();
-        let leader = cluster.elected(group);
-        cluster.hosts.get_mut(&elected).unwrap().keeps_word = true;
-        cluster.request(leader, Request::TransferLeadership { group, to: Some(elected) });
-        let is_elected = |cluster: &Cluster| cluster.node(elected).status(group).unwrap().role == Role::LeaderElect;
-        cluster.run_until("the transfer", is_elected);
+    let (mut cluster, group, elected) = (granted(2), partition(1), NodeId(2));
+    cluster.catch_up();
+    let leader = cluster.elected(group);
+    cluster.hosts.get_mut(&elected).unwrap().keeps_word = true;
+    cluster.request(leader, Request::TransferLeadership { group, to: Some(elected) });
+    let is_elected = |cluster: &Cluster| cluster.node(elected).status(group).unwrap().role == Role::LeaderElect;
+    cluster.run_until("the transfer", is_elected);
 
-        let write = cluster.propose(elected, group, &put("k", LeaseId(0)));
-        cluster.event(elected, Event::TransactionsLoaded { group, kept: TxnRecords::default() });
-        let host = cluster.hosts.get_mut(&elected).unwrap();
-        host.keeps_word = false;
-        for event in std::mem::take(&mut host.word) {
-            cluster.event(elected, event);
-        }
-        assert_matches!(cluster.wait_for(write), Completion::Applied(_));
-        assert_eq!(cluster.all_keys(), ["k"]);
+    let write = cluster.propose(elected, group, &put("k", LeaseId(0)));
+    cluster.event(elected, Event::TransactionsLoaded { group, kept: TxnRecords::default() });
+    let host = cluster.hosts.get_mut(&elected).unwrap();
+    host.keeps_word = false;
+    for event in std::mem::take(&mut host.word) {
+        cluster.event(elected, event);
     }
+    assert_matches!(cluster.wait_for(write), Completion::Applied(_));
+    assert_eq!(cluster.all_keys(), ["k"]);
 }

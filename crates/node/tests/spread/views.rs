@@ -2,22 +2,21 @@
 
 use std::assert_matches;
 
-use base::{ClusterVersion, GroupId, LeaseId, NodeId};
+use base::{GroupId, LeaseId, NodeId};
 use kernel::Protocol;
 use mvcc::cross_partition::split;
 use mvcc::{Command, Put};
 use node::{Request, Response, Transact, TxnPart, TxnPartView, TxnProgress, TxnQuery};
 use txn::CommitProtocol;
 
-use crate::harness::Setup;
 use crate::world::{Cluster, Completion, put};
-use crate::{LOCKING, VERSIONS, partition, seconds};
+use crate::{partition, seconds};
 
 const ON: NodeId = NodeId(1);
 
 /// Loses partition 1, and leaves a put of the key `hot` open in partition 2.
-fn stalled(version: ClusterVersion) -> Cluster {
-    let mut cluster = Cluster::start(Setup { version, ..Setup::new(Protocol::Raft, 3) }, 3);
+fn stalled() -> Cluster {
+    let mut cluster = Cluster::new(Protocol::Raft, 3, 3);
     for group in 0..=3 {
         cluster.leads_at(GroupId(group), ON);
     }
@@ -57,7 +56,7 @@ fn check_long_wait(cluster: &mut Cluster) {
 #[test]
 fn every_step_of_an_ordered_transaction_is_reported() {
     use TxnProgress::{Decided, Named, Queued, Voted, Waiting};
-    let cluster = &mut stalled(ClusterVersion::LATEST);
+    let cluster = &mut stalled();
     cluster.put(ON, partition(3), "hot", LeaseId(0)).unwrap();
     start(cluster, &put("hot", LeaseId(0)), 3);
     start(cluster, &Command::Put(Put { key: "hot".into(), ignore_value: true, ..Put::default() }), 3);
@@ -71,7 +70,7 @@ fn every_step_of_an_ordered_transaction_is_reported() {
 
 #[test]
 fn a_long_queue_lists_only_a_few_neighbours_of_each_transaction() {
-    let cluster = &mut stalled(ClusterVersion::LATEST);
+    let cluster = &mut stalled();
     for _ in 0..12 {
         start(cluster, &put("hot", LeaseId(0)), 3);
     }
@@ -82,20 +81,10 @@ fn a_long_queue_lists_only_a_few_neighbours_of_each_transaction() {
 
 #[test]
 fn a_long_wait_in_the_queue_or_at_the_leader_is_reported_with_its_key() {
-    for version in VERSIONS {
-        for stalled_for in [0, 2] {
-            let cluster = &mut stalled(version);
-            cluster.run_for(seconds(stalled_for));
-            start(cluster, &put("hot", LeaseId(0)), 3);
-            check_long_wait(cluster);
-        }
+    for stalled_for in [0, 2] {
+        let cluster = &mut stalled();
+        cluster.run_for(seconds(stalled_for));
+        start(cluster, &put("hot", LeaseId(0)), 3);
+        check_long_wait(cluster);
     }
-}
-
-#[test]
-fn the_long_wait_of_a_put_for_a_lock_is_reported() {
-    let cluster = &mut stalled(LOCKING);
-    assert_matches!(parts(cluster, 2)[0].progress, TxnProgress::Prepared(_));
-    cluster.propose(ON, partition(2), &put("hot", LeaseId(0)));
-    check_long_wait(cluster);
 }

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::collections::BTreeSet;
 
-use base::{ClusterVersion, GroupId, Index, LeaseId, NodeId, Revision};
+use base::{GroupId, Index, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use kernel::Protocol;
 use mvcc::{Command, Engine as _, LeaseGrant, LeaseRevoke, OutcomeResult, Put, RangeRequest, Reject};
@@ -25,9 +25,9 @@ impl Cluster {
         Self::start(Setup::new(protocol, partitions), size)
     }
 
-    /// Three nodes that have had the time to reach a cluster version.
-    pub(crate) fn at_version(version: ClusterVersion, protocol: Protocol, partitions: u64) -> Self {
-        let mut cluster = Self::start(Setup { version, ..Setup::new(protocol, partitions) }, 3);
+    /// Three nodes that have had the time to elect their leaders.
+    pub(crate) fn settled(protocol: Protocol, partitions: u64) -> Self {
+        let mut cluster = Self::new(protocol, 3, partitions);
         cluster.run_for(crate::seconds(7));
         cluster
     }

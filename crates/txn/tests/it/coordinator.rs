@@ -40,7 +40,7 @@ impl Conversation {
             Response::Prepared(Vote {
                 revision: Revision(revision),
                 evaluation: evaluation.into(),
-                kind: txn::VoteKind::Locking,
+                kind: txn::VoteKind::Complete,
             }),
         );
     }
@@ -65,11 +65,11 @@ fn committed(revision: i64) -> Outcome {
 }
 
 #[test]
-fn all_votes_commit_at_the_highest_revision() {
+fn all_votes_commit_at_their_revision() {
     let mut talk = Conversation::begin(CommitProtocol::Parallel);
     talk.votes(2, 9, "");
     assert_eq!(talk.said().1, []);
-    talk.votes(1, 7, "");
+    talk.votes(1, 9, "");
     let (sent, verdicts) = talk.said();
     assert_eq!(verdicts, [Verdict::Decided(committed(9))]);
     let finish = || Entry::Finish(txn(5, CommitProtocol::Parallel), committed(9));
@@ -87,7 +87,7 @@ fn one_refusal_aborts_and_so_do_evaluations_that_rule_out_both_branches() {
     refused.receive(2, Response::Refused { is_late: false });
     assert_eq!(refused.said().1, [Verdict::Decided(Outcome::Aborted)]);
     let mut found = Conversation::begin(CommitProtocol::Parallel);
-    found.votes(1, 7, "no");
+    found.votes(1, 9, "no");
     found.votes(2, 9, "");
     assert_eq!(found.said().1, [Verdict::Decided(Outcome::Aborted)]);
     let mut late = Conversation::begin(CommitProtocol::Parallel);
@@ -99,7 +99,7 @@ fn one_refusal_aborts_and_so_do_evaluations_that_rule_out_both_branches() {
 fn a_decision_counts_when_a_quorum_has_accepted_it() {
     for (protocol, acceptors) in [(CommitProtocol::TwoPhase, 1), (CommitProtocol::ThreePhase, 2)] {
         let mut talk = Conversation::begin(protocol);
-        talk.votes(1, 7, "");
+        talk.votes(1, 9, "");
         talk.votes(2, 9, "");
         assert_eq!(talk.said().1, []);
         for group in 1..=acceptors {
@@ -113,7 +113,7 @@ fn a_decision_counts_when_a_quorum_has_accepted_it() {
 #[test]
 fn a_coordinator_that_was_outbid_learns_the_outcome() {
     let mut talk = Conversation::begin(CommitProtocol::TwoPhase);
-    talk.votes(1, 7, "");
+    talk.votes(1, 9, "");
     talk.votes(2, 9, "");
     let other = Attempt { round: 2, by: TxnId { node: NodeId(2), number: 1 } };
     talk.receive(1, Response::Outbid { attempt: Attempt::FIRST, promised: other });

@@ -1,6 +1,7 @@
 //! Tests of individual transaction rules. `explore::txn` checks them in combination.
 
 mod coordinator;
+mod legacy;
 mod ordered;
 mod participant;
 mod records;
@@ -22,5 +23,6 @@ fn writes(key: &'static str) -> Footprint {
 
 /// Its part in one group: writes one key.
 fn part(txn: &Txn, key: &'static str) -> Prepare {
-    Prepare { txn: txn.clone(), footprint: writes(key), operations: key.into(), isolation: txn::Isolation::Locking }
+    let isolation = txn::Isolation::Ordered { fails_early: false };
+    Prepare { txn: txn.clone(), footprint: writes(key), operations: key.into(), isolation }
 }

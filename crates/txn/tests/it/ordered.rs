@@ -1,4 +1,4 @@
-//! What leaders admit of ordered transactions, and how a coordinator ends one that has two revisions.
+//! What leaders admit to a long queue, and how a coordinator ends a transaction that has two revisions.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use base::{Ballot, GroupId, NodeId, Prng, Revision};
 use bytes::Bytes;
 use txn::participant::Effect;
 use txn::{
-    CONFLICTS_MAX, CommitProtocol, Coordinator, Entry, Isolation, Message, Outcome, Participant, Prepare, Response,
-    Role, Txn, TxnId, Verdict, Vote, VoteKind, Work, apply, coordinator,
+    CONFLICTS_MAX, CommitProtocol, Coordinator, Entry, Message, Outcome, Participant, Response, Role, Txn, TxnId,
+    Verdict, Vote, VoteKind, Work, apply, coordinator,
 };
 
 use crate::store::Memory;
@@ -57,12 +57,8 @@ impl Leader {
     }
 }
 
-fn ordered(txn: &Txn, key: &'static str) -> Prepare {
-    Prepare { isolation: Isolation::Ordered { fails_early: false }, ..part(txn, key) }
-}
-
 fn prepare(number: u64, key: &'static str) -> Entry {
-    Entry::Prepare(ordered(&txn(number, CommitProtocol::Parallel), key))
+    Entry::Prepare(part(&txn(number, CommitProtocol::Parallel), key))
 }
 
 /// A leader with a full queue for `a`, that has then received 1 and 2 for that key, and 3 for another.
@@ -135,7 +131,7 @@ fn a_stalled_record_keeps_conflicting_transactions_out_of_the_queue() {
 fn two_revisions_abort_without_the_remaining_votes() {
     let groups = [1, 2, 3].map(GroupId);
     let txn = Txn::new(TxnId::default(), Revision(1), groups, CommitProtocol::Parallel, &groups).unwrap();
-    let parts = groups.map(|group| (group, ordered(&txn, "a"))).into();
+    let parts = groups.map(|group| (group, part(&txn, "a"))).into();
     let mut effects = Vec::new();
     let mut running = Coordinator::begin(txn, parts, &mut effects);
     for (group, revision) in groups.into_iter().zip([9, 5]) {
@@ -150,7 +146,7 @@ fn a_transaction_that_waits_for_a_stalled_record_does_not_block_its_other_keys()
     let mut leader = Leader::new();
     leader.apply(&prepare(5, "a"), 5);
     leader.participant.mark_stalled(txn(5, CommitProtocol::Parallel).id);
-    let mut both = ordered(&txn(6, CommitProtocol::Parallel), "a");
+    let mut both = part(&txn(6, CommitProtocol::Parallel), "a");
     both.footprint.exclusive.push(txn::Span::Key("b".into()));
     let message = Message::Propose(GroupId(1), Entry::Prepare(both));
     leader.participant.receive(NodeId(1), message, &leader.store, &mut Vec::new());

@@ -6,7 +6,7 @@ use base::{NodeId, Revision};
 use bytes::Bytes;
 use txn::{Attempt, CommitProtocol, Entry, Outcome, Response, Store, Txn, TxnId, apply};
 
-use crate::store::Memory;
+use crate::store::{Memory, vote};
 use crate::{part, txn};
 
 fn at(store: &mut Memory, entry: &Entry, revision: i64) -> Option<Response> {
@@ -19,17 +19,19 @@ fn commit(txn: &Txn, revision: i64) -> Entry {
 
 #[test]
 fn a_vote_never_changes() {
-    let (mut store, txn) = (Memory::default(), txn(5, CommitProtocol::Parallel));
-    let first = at(&mut store, &Entry::Prepare(part(&txn, "a")), 7);
+    let mut store = Memory::default();
+    let txn = txn(5, CommitProtocol::Parallel);
+    let prepare = Entry::Prepare(part(&txn, "a"));
+    assert_eq!(at(&mut store, &prepare, 7), None, "the queue lets it vote");
+    assert_eq!(at(&mut store, &prepare, 8), None);
+    let first = vote(&mut store, txn.id).vote.clone().map(Response::Prepared);
     assert_matches!(&first, Some(Response::Prepared(vote)) if vote.revision == Revision(7));
-    store.data.written.push(("a".into(), Revision(8)));
-    assert_eq!(at(&mut store, &Entry::Prepare(part(&txn, "a")), 9), first);
+    assert_eq!(at(&mut store, &prepare, 9), first);
     assert_eq!(at(&mut store, &Entry::Veto(txn.clone()), 0), first);
-    at(&mut store, &commit(&txn, 10), 0);
-    assert_eq!(at(&mut store, &Entry::Prepare(part(&txn, "a")), 11), first, "it is over");
-    at(&mut store, &commit(&txn, 10), 0);
-    assert_eq!(store.data.written.last(), Some(&("a".into(), Revision(10))));
-    assert_eq!(store.data.written.len(), 2, "the end came twice");
+    at(&mut store, &commit(&txn, 7), 0);
+    at(&mut store, &Entry::Finish(txn.clone(), Outcome::Aborted), 0);
+    assert_matches!(store.records[&txn.id].decided(), Some(Outcome::Committed { revision: Revision(7), .. }));
+    assert_eq!(at(&mut store, &prepare, 11), first, "it is decided");
 }
 
 #[test]
