@@ -1,6 +1,7 @@
 //! The log entries and messages of the commit protocols.
 //!
 //! Invariant: a response states a fact of a committed log. It may be lost, duplicated or delayed, but is never wrong.
+//! The exception is a vote to abort a transaction that has decision records, which is safe without an entry.
 
 use base::{GroupId, NodeId, Revision};
 use bytes::Bytes;

@@ -116,6 +116,9 @@ impl Transactions {
             && site.leads()
             && !site.is_finished(part.txn.id, part.txn.begin)
         {
+            if let Some(refusal) = site.unlogged_refusal(part) {
+                return self.outbox.push_back((To::Node(from), Message::Response(group, part.txn.id, refusal)));
+            }
             let is_new = !site.requested.contains_key(&part.txn.id) && !site.known.open.contains_key(&part.txn.id);
             if is_new && !self.space.admit(part) {
                 return self.decline(turn, from, part.txn.id);

@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Instant};
+use bytes::Bytes;
 use mvcc::cross_partition::{Evaluation, Part, choose_branches};
 use mvcc::{Command, LeaseInstance, LeaseStep, Reject};
-use txn::{Entry, Footprint, Prepare, Progress, Record, Txn, Vote};
+use txn::{Entry, Footprint, Prepare, Progress, Record, Response, Txn, Vote, VoteKind};
 
 use super::Transactions;
 use super::site::Site;
@@ -31,6 +32,18 @@ impl Site {
     /// Whether the partition has a stalled transaction.
     pub(super) fn is_stalled(&self) -> bool {
         self.last_stall.is_some_and(|id| self.known.open.contains_key(&id))
+    }
+
+    /// The refusal of a joint end beside a stalled locking record, where no prepare can enter the log. Without it, the
+    /// leader of group 0 would repeat that end for as long as the stall lasts, and begin no other.
+    ///
+    /// This vote is in no log. The abort is still safe with decision records, because only the coordinator can propose
+    /// a commit to them, and it ignores the vote once it has.
+    pub(super) fn unlogged_refusal(&self, part: &Prepare) -> Option<Response> {
+        let has_locking = self.is_stalled() && !self.participant.has_ordered();
+        let is_refused = has_locking && !part.txn.acceptors().is_empty() && is_joint_end(part);
+        let vote = Vote { revision: part.txn.begin, evaluation: Bytes::new(), kind: VoteKind::Abort };
+        is_refused.then_some(Response::Prepared(vote))
     }
 
     /// Keeps transactions out of the queue behind the records that have been open for `age_max`. Returns the
@@ -111,9 +124,13 @@ pub(super) fn refuse_joint_end(part: &mut Prepare) {
     }
 }
 
-/// The partitions whose votes come from [`refuse_joint_end`]. A joint end has no client that could lose a permission.
+/// The partitions whose votes come from [`refuse_joint_end`] or [`Site::unlogged_refusal`]. A joint end has no
+/// client that could lose a permission.
 pub(super) fn refusing(votes: &BTreeMap<GroupId, Vote>) -> Vec<GroupId> {
     let is_refusal = |vote: &Vote| {
+        if vote.kind == VoteKind::Abort && vote.evaluation.is_empty() {
+            return true;
+        }
         let evaluation = Evaluation::decode(vote.evaluation.clone());
         evaluation.is_ok_and(|evaluation| choose_branches([&evaluation]) == Err(Reject::OldAuthRevision))
     };
