@@ -24,8 +24,8 @@ pub use event::{Condition, Event, KeyStatus, LeaseRequestKind, Reconfiguration, 
 pub(crate) use grants::UNNAMED;
 pub use grants::{Grants, KnownGrants};
 pub use holder_message::Message as HolderMessage;
+pub(crate) use oracle_message::NAMES_MAX;
 pub use oracle_message::{Allocation, Confirmer, End, Message as OracleMessage, Name, NewGrants, Order};
-pub(crate) use oracle_message::{LISTED_MAX, NAMES_MAX};
 pub use transaction::{
     Transact, TxnAtLeader, TxnCourse, TxnPart, TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, TxnWait,
 };

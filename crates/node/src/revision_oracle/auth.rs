@@ -103,16 +103,8 @@ impl Authorization {
         (Some(Self { index: Index(index), names, unchecked_bytes }), payload.slice(reader.position()..))
     }
 
-    pub(crate) const fn index(&self) -> Index {
-        self.index
-    }
-
     pub(crate) const fn unchecked_bytes(&self) -> u64 {
         self.unchecked_bytes
-    }
-
-    pub(crate) const fn has_names(&self) -> bool {
-        self.names.is_some()
     }
 }
 
