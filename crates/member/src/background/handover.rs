@@ -3,7 +3,8 @@
 //! Such a member still follows the others' decisions, but applies nothing new. As the leader it could not respond to
 //! any write, even one that a majority has persisted. Colocated partitions follow group 0; spread ones are transferred
 //! by the node, which is told its condition. That happens earlier, as soon as the member refuses all writes, because
-//! other members send their writes to a partition's leader.
+//! other members send their writes to a partition's leader. A member that [waits for an old leader](old_leader) to
+//! raise the cluster version refuses all writes too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use node::{Condition, Event};
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::old_leader;
 use crate::duties::Duty;
 use crate::request::{NodeClient, RequestPath};
 use crate::shared::disk_space::SpaceLevel;
@@ -44,7 +46,8 @@ impl LeaderTransfer {
                 _ = stop.changed() => return,
             }
             let is_full = !self.state.disk.log_has_space();
-            let refuses_writes = is_full || self.state.disk.space_level() == SpaceLevel::Short;
+            let refuses_writes =
+                is_full || self.state.disk.space_level() == SpaceLevel::Short || old_leader::is_followed(&self.state);
             let condition = if refuses_writes { Condition::DiskFull } else { Condition::Healthy };
             if condition != reported {
                 reported = condition;

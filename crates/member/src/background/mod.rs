@@ -7,6 +7,7 @@
 //! - `handover`: gives up leadership while this member's disk is full.
 //! - `events`, `history_id`, `lease_end_limit`: record events, the history ID and the limit for deletes in the log.
 //! - `certificates`: reloads them, and warns before they expire.
+//! - `old_leader`: refuses a rolling upgrade of a cluster that is below the baseline version.
 //! - `readiness`: detects the end of the startup. `copiers`: runs the copies of splits and merges.
 //!
 //! A task that retries after a failure reports to [`crate::duties`]. One with a long period uses [`crate::timers`].
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::request::RequestPath;
 use crate::shared::mailbox::Mailbox;
+use crate::state::MemberState;
 
 pub mod auto_compaction;
 pub mod certificates;
@@ -27,6 +29,7 @@ mod history_id;
 mod lease_end_limit;
 mod member_comparison;
 mod name_lookups;
+mod old_leader;
 mod peer_address;
 mod quota_advice;
 mod quota_alarm;
@@ -39,16 +42,12 @@ mod saved_timers;
 /// Spawns the background tasks of a member on the current runtime. They run until `stop` changes.
 pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Receiver<bool>) {
     let (state, config) = (&path.state, &path.state.config);
+    // These concern the member itself, which may need them to reach the baseline.
     tokio::spawn(readiness::Startup::new(state, mailbox).follow(stop.clone()));
+    tokio::spawn(old_leader::run(Arc::clone(state), Arc::clone(mailbox), stop.clone()));
     tokio::spawn(revision_gaps::run(Arc::clone(&state.stores), Arc::clone(mailbox), stop.clone()));
-    tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
-    tokio::spawn(quota_usage::QuotaUsage::new(path).run(stop.clone()));
-    tokio::spawn(history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
-    tokio::spawn(lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
     tokio::spawn(saved_timers::run(Arc::clone(state), stop.clone()));
     tokio::spawn(repair::Repair::new(path).run(stop.clone()));
-    tokio::spawn(events::EventRecorder::new(path).run(stop.clone()));
-    tokio::spawn(quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
     tokio::spawn(handover::LeaderTransfer::new(path, mailbox).run(stop.clone()));
     tokio::spawn(certificates::keep_current(Arc::clone(&state.certificates), Arc::clone(&state.duties), stop.clone()));
     tokio::spawn(name_lookups::run(Arc::clone(state), stop.clone()));
@@ -56,12 +55,30 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(Arc::clone(&state.duties), stop.clone()));
     }
-    tokio::spawn(copiers::run(Arc::clone(&path.member), Arc::clone(&state.stores), stop.clone()));
-    tokio::spawn(Arc::clone(&path.members).promote_new_members(stop.clone()));
+    // It also reclaims disk space, without which the raise may not be applied.
+    tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
+
+    spawn_at_baseline(state, quota_usage::QuotaUsage::new(path).run(stop.clone()));
+    spawn_at_baseline(state, history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
+    spawn_at_baseline(state, lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
+    spawn_at_baseline(state, events::EventRecorder::new(path).run(stop.clone()));
+    spawn_at_baseline(state, quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
+    spawn_at_baseline(state, copiers::run(Arc::clone(&path.member), Arc::clone(&state.stores), stop.clone()));
+    spawn_at_baseline(state, Arc::clone(&path.members).promote_new_members(stop.clone()));
     if let Some(policy) = config.auto_compaction {
-        tokio::spawn(auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
+        spawn_at_baseline(state, auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
     }
     if let Some(interval) = config.corrupt_check_interval {
-        tokio::spawn(member_comparison::Comparer::new(path).run(interval, stop.clone()));
+        spawn_at_baseline(state, member_comparison::Comparer::new(path).run(interval, stop.clone()));
     }
+}
+
+/// Spawns a task that begins once the member has reached the baseline version. Until then it ends with the runtime.
+pub fn spawn_at_baseline(state: &MemberState, task: impl Future<Output = ()> + Send + 'static) {
+    let member_list = Arc::clone(&state.member_list);
+    let task = Box::pin(task);
+    tokio::spawn(async move {
+        member_list.wait_for_baseline().await;
+        task.await;
+    });
 }

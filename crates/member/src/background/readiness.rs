@@ -1,8 +1,8 @@
 //! Detects when a starting member is ready, that is, when clients' requests will succeed at once.
 //!
-//! Invariant: a member is reported ready once, and only after the leader has confirmed its reads and it has become a
-//! voter, unless it is to stay a learner. What happens to the member later is reported by `/readyz`, which checks each
-//! time.
+//! Invariant: a member is reported ready once, and only after it has reached the baseline version, the leader has
+//! confirmed its reads, and it has become a voter, unless it is to stay a learner. What happens to the member later is
+//! reported by `/readyz`, which checks each time.
 //!
 //! Under a numeric replication factor, a partition that has lost its majority does not keep a member from starting.
 
@@ -61,6 +61,7 @@ impl Startup {
 
     /// Returns when the member is ready.
     async fn wait_until_ready(&self) -> Readiness {
+        self.state.member_list.wait_for_baseline().await;
         let mut reads = 0;
         loop {
             reads = if self.has_caught_up().await { reads + 1 } else { 0 };

@@ -1,6 +1,10 @@
 //! Typed calls to the local node, one for each [`Request`], with admission control and the metrics of their failures.
+//!
+//! Invariant: no request for the cluster reaches the node before [the baseline](MemberList::is_at_baseline). Until
+//! then, it waits as for a leader. Status, the member list and serializable reads need no such request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
@@ -19,6 +23,7 @@ use crate::metrics::Metrics;
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::mailbox::{Completion, Mailbox};
+use crate::shared::member_list::MemberList;
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 use crate::store::Stores;
@@ -46,6 +51,8 @@ pub struct NodeClient {
     node_status: Arc<NodeStatus>,
     stores: Arc<Stores>,
     metrics: Arc<Metrics>,
+    member_list: Arc<MemberList>,
+    request_timeout: Duration,
 }
 
 impl NodeClient {
@@ -56,6 +63,8 @@ impl NodeClient {
             node_status: Arc::clone(&state.node_status),
             stores: Arc::clone(&state.stores),
             metrics: Arc::clone(&state.metrics),
+            member_list: Arc::clone(&state.member_list),
+            request_timeout: state.config.request_timeout(),
         }
     }
 
@@ -235,11 +244,19 @@ impl NodeClient {
             return Err(Denial::Learner.into());
         }
         let _admitted = self.admission.admit(&request).ok_or_else(errors::overloaded)?;
+        if !self.member_list.is_at_baseline() && needs_baseline(&request) && !Box::pin(self.reaches_baseline()).await {
+            return Ok(Some(Completion::Node(Response::TimedOut)));
+        }
         let completion = call_timing::waits(Stage::Deciding, self.mailbox.submit(request).completion()).await;
         if let Some(Completion::Applied(_, took)) = &completion {
             call_timing::applied(*took);
         }
         Ok(completion)
+    }
+
+    async fn reaches_baseline(&self) -> bool {
+        let waiting = tokio::time::timeout(self.request_timeout, self.member_list.wait_for_baseline());
+        call_timing::waits(Stage::Deciding, waiting).await.is_ok()
     }
 
     /// Sends a write, and counts it if it is not admitted.
@@ -264,11 +281,16 @@ impl NodeClient {
     }
 }
 
+/// A leader that cannot apply the raise must be able to hand over, and a list of transactions is only a status.
+const fn needs_baseline(request: &Request) -> bool {
+    !matches!(request, Request::TransferLeadership { .. } | Request::Transactions(_))
+}
+
 #[cfg(test)]
 mod tests {
     use std::assert_matches;
 
-    use base::{Ballot, Index};
+    use base::{Ballot, ClusterId, ClusterVersion, Index};
     use kernel::{Membership, Role, Status};
     use placement::Partitioning;
     use storage::{EngineOptions, LsmEngine};
@@ -291,17 +313,40 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_membership_change_is_unknown_if_the_node_stops_after_receiving_it() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let engine = LsmEngine::open(directory.path(), EngineOptions::default()).expect("an engine");
-        let client = NodeClient {
+    fn client_at(version: ClusterVersion, directory: &std::path::Path) -> NodeClient {
+        let engine = LsmEngine::open(directory, EngineOptions::default()).expect("an engine");
+        let member_list = MemberList::empty(ClusterId(1), NodeId(1));
+        member_list.reached(version);
+        NodeClient {
             mailbox: Mailbox::new(0),
             admission: Arc::default(),
             node_status: Arc::new(NodeStatus::new(NodeId(1), leader_status(NodeId(1)))),
             stores: Arc::new(Stores::new(Arc::new(engine), Partitioning::default()).expect("stores")),
             metrics: Arc::default(),
+            member_list: Arc::new(member_list),
+            request_timeout: Duration::from_millis(1),
+        }
+    }
+
+    #[tokio::test]
+    async fn below_the_baseline_a_write_times_out_without_reaching_the_node() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let client = client_at(ClusterVersion(5), directory.path());
+        let (sender, mut node) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(Arc::clone(&client.mailbox).hand_over(sender));
+        let error = tokio::select! {
+            biased;
+            events = node.recv() => panic!("the node has received {events:?}"),
+            result = client.propose(GroupId::META, Bytes::new()) => result.expect_err("a timeout"),
         };
+        assert_eq!(error.to_string(), "etcdserver: request timed out");
+        assert!(!matches!(error, Error::Unknown(_)), "{error:?}");
+    }
+
+    #[tokio::test]
+    async fn a_membership_change_is_unknown_if_the_node_stops_after_receiving_it() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let client = client_at(ClusterVersion::BASELINE, directory.path());
         let (sender, mut node) = tokio::sync::mpsc::unbounded_channel();
         tokio::spawn(Arc::clone(&client.mailbox).hand_over(sender));
         let stop_node = async {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use base::{ClusterVersion, GroupId, Revision};
+use base::{GroupId, Revision};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Joined, ListCounts, ReadError, ScanLimit, View};
 use node::consistency::{Recency, Refresh};
@@ -108,7 +108,7 @@ impl remote::Host for ServerHost<'_> {
 
     fn may_read_directly(&self) -> bool {
         let state = &self.member.state;
-        state.member_list.cluster_version() >= ClusterVersion::DIRECT_READS
+        state.member_list.is_at_baseline()
             && !state.stores.is_importing()
             && !state.access.state.is_fenced()
             && !state.node_status.is_learner()

@@ -18,7 +18,9 @@ use node::routing::Layout;
 use super::context::Sender;
 use super::throttle::Throttle;
 use super::write_limits::WriteLimits;
-use super::{Acks, Authorizer, Context, NodeClient, Partitioned, Reader, accesses, delete_check, quota_check};
+use super::{
+    Acks, Authorizer, Context, NodeClient, OnLearner, Partitioned, Reader, accesses, delete_check, quota_check,
+};
 use crate::errors::{self, Denial, Error};
 use crate::memory;
 use crate::metrics::refusals::Reason;
@@ -67,6 +69,10 @@ impl Writer {
 
     /// Executes a command, and waits for the acknowledgements that the client chose.
     async fn execute(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
+        // A write that a holder proposes would bypass the node client, which waits for the baseline.
+        if !self.state.member_list.is_at_baseline() && self.state.locator.is_enabled() {
+            Box::pin(self.node.read_point(OnLearner::Reject)).await?;
+        }
         let (host, write) = (self.partitioned.host_for(context), ServerWrite { writer: self, context });
         let Outcome { revision, result } = authorize_and_write(&host, &write, command).await?;
         match result {

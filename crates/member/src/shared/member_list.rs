@@ -3,6 +3,8 @@
 //! As in etcd, the IDs of the founding members are derived from the initial cluster: every node computes the same IDs
 //! from the same flags, so bootstrapping needs no coordinator. The cluster assigns the ID of a member that is added
 //! later. Membership recorded in the log takes precedence over the flags.
+//!
+//! The list also has the cluster version, and with it the condition for serving: [`MemberList::is_at_baseline`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use base::{ClusterId, ClusterVersion, NodeId};
 use mvcc::MemberRecord;
 use parking_lot::Mutex;
 use placement::Factor;
+use tokio::sync::Notify;
 
 use crate::config::{Config, InitialMember};
 
@@ -72,6 +75,7 @@ pub struct MemberList {
     version: AtomicU64,
     /// The current cluster version.
     cluster_version: AtomicU32,
+    raised: Notify,
 }
 
 impl MemberList {
@@ -88,15 +92,15 @@ impl MemberList {
     #[cfg(test)]
     pub(crate) fn empty(cluster: ClusterId, id: NodeId) -> Self {
         let me = Arc::new(Member { id, name: String::new(), peer_urls: Vec::new(), promotes: false });
-        let (version, cluster_version) = (AtomicU64::new(0), AtomicU32::new(ClusterVersion::FIRST.0));
         Self {
             cluster,
             me,
             is_founder: false,
             join_urls: Vec::new(),
             known: Mutex::default(),
-            version,
-            cluster_version,
+            version: AtomicU64::new(0),
+            cluster_version: AtomicU32::new(ClusterVersion::default().0),
+            raised: Notify::new(),
         }
     }
 
@@ -134,7 +138,8 @@ impl MemberList {
             join_urls: config.join.clone(),
             known: Mutex::new(known),
             version: AtomicU64::new(0),
-            cluster_version: AtomicU32::new(ClusterVersion::FIRST.0),
+            cluster_version: AtomicU32::new(ClusterVersion::default().0),
+            raised: Notify::new(),
         }
     }
 
@@ -182,11 +187,29 @@ impl MemberList {
     /// Records that the log has raised the cluster version.
     pub(crate) fn reached(&self, cluster_version: ClusterVersion) {
         self.cluster_version.fetch_max(cluster_version.0, Ordering::AcqRel);
+        self.raised.notify_waiters();
     }
 
     /// The current cluster version.
     pub fn cluster_version(&self) -> ClusterVersion {
         ClusterVersion(self.cluster_version.load(Ordering::Acquire))
+    }
+
+    /// Whether this member's replica of group 0 has reached [`ClusterVersion::BASELINE`]. Until then, the member starts
+    /// no duty, and delays every request that needs the cluster. Other code can therefore rely on that version.
+    pub(crate) fn is_at_baseline(&self) -> bool {
+        meets_baseline(self.cluster_version())
+    }
+
+    /// Waits until [`Self::is_at_baseline`].
+    pub(crate) async fn wait_for_baseline(&self) {
+        loop {
+            let raised = self.raised.notified();
+            if self.is_at_baseline() {
+                return;
+            }
+            raised.await;
+        }
     }
 
     /// Records that a member has announced its support for a cluster version.
@@ -207,7 +230,7 @@ impl MemberList {
                 "the cluster version is {cluster_version}, but the joining node supports cluster versions only up to \
                  {supported}: start it with the release that the members run"
             )),
-            _ if supported < ClusterVersion::PREVIOUS => Err(format!(
+            _ if !meets_baseline(supported) => Err(format!(
                 "the joining node runs Sinew {}, which cannot be a peer of {}: start it with the release that the \
                  members run",
                 supported.release(),
@@ -298,6 +321,11 @@ impl Members {
     }
 }
 
+/// Whether a cluster may serve at this version, and whether a node that supports it may be a peer.
+pub(crate) fn meets_baseline(version: ClusterVersion) -> bool {
+    version >= ClusterVersion::BASELINE
+}
+
 /// The settings that are part of a new cluster's ID, so that founders that disagree on them refuse each other.
 #[derive(Clone, Copy, Default)]
 pub struct Founding {
@@ -353,6 +381,8 @@ fn stable_hash(parts: &[&[u8]]) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[test]
@@ -379,8 +409,20 @@ mod tests {
     fn a_release_before_the_previous_one_cannot_join_even_at_the_first_cluster_version() {
         let list = MemberList::empty(ClusterId(1), NodeId(1));
         assert_eq!(list.check_version_of_joiner(ClusterVersion::PREVIOUS), Ok(()));
-        let refusal = list.check_version_of_joiner(ClusterVersion::FOURTH).expect_err("an old release");
-        assert!(refusal.contains("runs Sinew 0.4"), "{refusal}");
+        let refusal = list.check_version_of_joiner(ClusterVersion(5)).expect_err("an old release");
+        assert!(refusal.contains("runs Sinew 0.5"), "{refusal}");
+    }
+
+    #[test]
+    fn a_waiter_continues_only_at_the_baseline() {
+        let list = MemberList::empty(ClusterId(1), NodeId(1));
+        let mut waiter = Box::pin(list.wait_for_baseline());
+        assert_eq!(waiter.as_mut().now_or_never(), None);
+        list.reached(ClusterVersion(5));
+        assert_eq!(waiter.as_mut().now_or_never(), None);
+        list.reached(ClusterVersion(6));
+        assert_eq!(waiter.now_or_never(), Some(()));
+        assert_eq!(list.wait_for_baseline().now_or_never(), Some(()));
     }
 
     #[test]
