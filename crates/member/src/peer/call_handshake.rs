@@ -15,13 +15,14 @@ use crate::peer::call::{self, Request};
 use crate::peer::context::{self, Shared};
 use crate::peer::hello::{Hello, Welcome};
 use crate::peer::remote::handover::Detached;
-use crate::peer::{introduction, socket, transport, vetting};
+use crate::peer::{introduction, socket, support_window, transport, vetting};
 
 /// The call after which a connection carries HTTP/2.
 pub(super) const CONNECT: &str = "/sinew.v1.Members/Connect";
 
 /// Opens a call connection to the member `to` at this URL.
 pub(super) async fn dial(shared: &Shared, to: NodeId, url: &str) -> Result<Detached, String> {
+    support_window::check_calls(shared, to)?;
     let message = encode(&shared.latest_starts.borrow(), |out| context::hello(shared, to).encode(out));
     let request = Request { cluster: shared.member_list.cluster(), method: CONNECT.to_owned(), message };
     let exchange = socket::exchange(&shared.certificates, url, |out| request.encode(out)).await;
@@ -48,6 +49,8 @@ pub(super) async fn accept(
         Ok(()) => vetting::check_starts(shared, hello.node, starts).await,
         refused => refused,
     };
+    let verdict =
+        verdict.and_then(|()| support_window::check_calls(shared, hello.node).map_err(vetting::Refusal::Unknown));
     let respond = |welcome: &Welcome, out: &mut Vec<u8>| {
         call::encode_response(&Ok(encode(&shared.latest_starts.borrow(), |out| welcome.encode(out))), out);
     };

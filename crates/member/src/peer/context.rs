@@ -1,7 +1,7 @@
 //! State shared by the tasks of all peer connections, which all run on the node thread.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use crate::peer::inbox::Inbox;
 use crate::peer::outgoing::Outgoing;
 use crate::peer::protection::Protection;
 use crate::peer::remote::handover::{Distributor, NodeSide};
+use crate::peer::support_window::Standings;
 use crate::shared::certificates::Certificates;
 use crate::shared::failure::Failure;
 use crate::shared::member_list::{Member, MemberList};
@@ -81,8 +82,7 @@ pub(crate) struct Shared {
     pub(crate) accepted: Cell<usize>,
     /// Set while the other members are being queried about an unknown node.
     pub(crate) is_querying_members: Cell<bool>,
-    /// The peers that were last seen with a release before the previous one.
-    pub(crate) too_old: RefCell<BTreeSet<NodeId>>,
+    pub(crate) standings: RefCell<Standings>,
 }
 
 /// The handshake message for member `to`.

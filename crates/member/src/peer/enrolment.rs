@@ -175,10 +175,6 @@ fn decision(body: Bytes) -> Result<AdmitResponse, Failure> {
 fn decode<M: Message + Default>(body: Bytes) -> Result<M, Failure> {
     match call::decode_response(body).map_err(malformed)? {
         Ok(message) => M::decode(message).map_err(malformed),
-        // A release without the call rejects the missing cluster ID. No other response has this code.
-        Err(status) if status.code() == Code::FailedPrecondition => {
-            Err(Failure::Final(String::from("that member runs a release before 0.4: upgrade all members first")))
-        }
         Err(status) if status.code() == Code::NotFound => Err(Failure::Suspect(status.message().to_owned())),
         Err(status) => Err(Failure::Transient(status.message().to_owned())),
     }
@@ -216,13 +212,11 @@ mod tests {
     }
 
     #[test]
-    fn only_refusals_and_older_releases_are_final() {
+    fn only_refusals_are_final() {
         let failure = |body: &'static [u8]| decision(Bytes::from_static(body)).expect_err("not admitted");
         assert_eq!(failure(b"\x01\x04\x12\x02no"), Failure::Final("no".into()));
         assert_eq!(failure(b"\x03\x0e\x09no leader"), Failure::Transient("no leader".into()));
         assert_eq!(failure(b"\x03\x05\x02no"), Failure::Suspect("no".into()));
-        let older = failure(b"\x03\x09\x1fetcdserver: cluster ID mismatch");
-        assert_matches!(&older, Failure::Final(reason) if reason.contains("upgrade all members"));
         assert_matches!(failure(b"HTTP/1.1"), Failure::Transient(_));
     }
 }

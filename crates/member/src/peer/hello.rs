@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 /// Opens every hello: "SINEW" and the version of the peer protocol.
 const MAGIC: &[u8; 6] = b"SINEW\x01";
-/// The magic with several partitions, so that release 0.1, which does not support them, rejects the hello.
+/// Opens a hello that ends with the partition layout.
 const MAGIC_OF_PARTITIONS: &[u8; 6] = b"SINEW\x02";
 
 /// The size limit of a name or URL.

@@ -1,7 +1,7 @@
 //! The first messages that a member sends on a connection: the list of its latest starts. See `storage::starts`.
 //!
-//! Invariant: no message from a member is processed before its starts are checked. Release 0.1 neither sends nor
-//! reads starts, so they are encoded in messages that it ignores, each of which carries one 62-bit word.
+//! Invariant: no message from a member is processed before its starts are checked. They are encoded in messages
+//! that the node ignores, each of which carries one 62-bit word.
 //!
 //! ```text
 //! 0 | number of the last start | count, 8 bits      then `count` times:      1 | id of a start, oldest first
@@ -67,17 +67,16 @@ pub(crate) fn frames(message: &HostMessage) -> Vec<u8> {
 pub(crate) struct Decoder {
     starts: LatestStarts,
     missing: usize,
-    has_starts: bool,
+    has_begun: bool,
 }
 
 impl Decoder {
-    /// Whether a list of starts has begun on this connection.
+    /// Whether a complete list of starts has arrived on this connection, so that other messages may follow.
     pub(crate) const fn has_starts(&self) -> bool {
-        self.has_starts
+        self.has_begun && !self.is_incomplete()
     }
 
-    /// Whether a list of starts is incomplete, so that no other message may come yet.
-    pub(crate) const fn is_incomplete(&self) -> bool {
+    const fn is_incomplete(&self) -> bool {
         self.missing > 0
     }
 
@@ -86,7 +85,7 @@ impl Decoder {
         let value = word & ((1 << BITS) - 1);
         match word >> BITS {
             LIST if !self.is_incomplete() => {
-                self.has_starts = true;
+                self.has_begun = true;
                 self.missing = (value & ((1 << COUNT_BITS) - 1)) as usize;
                 self.starts = LatestStarts { last: value >> COUNT_BITS, ids: Vec::new() };
                 if self.missing == 0 || self.missing > STARTS_MAX || self.missing as u64 > self.starts.last {
@@ -128,6 +127,16 @@ mod tests {
         assert_eq!(decoded(&starts), [None, None, None, Some(starts)]);
         assert_eq!(decoded(&HostMessage::Outdated(7)), [Some(HostMessage::Outdated(7))]);
         assert!(start_id() < 1 << BITS);
+    }
+
+    #[test]
+    fn other_messages_may_follow_only_a_complete_list() {
+        let mut decoder = Decoder::default();
+        for word in [LIST << BITS | 1 << COUNT_BITS | 1, ID << BITS] {
+            assert!(!decoder.has_starts());
+            decoder.take(word).expect("a valid word");
+        }
+        assert!(decoder.has_starts());
     }
 
     #[test]

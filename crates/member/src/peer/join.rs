@@ -101,7 +101,6 @@ impl JoinRequest {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&self.incarnation.to_le_bytes());
-        // A member of release 0.1 expects only URLs here, and ignores those that it does not know.
         let mut texts = self.peer_urls.clone();
         texts.push(format!("{VERSION_SCHEME}{}", self.cluster_version));
         put_texts(out, &texts);
@@ -117,10 +116,8 @@ impl JoinRequest {
         let incarnation = reader.u64("incarnation")?;
         let (versions, peer_urls): (Vec<_>, Vec<_>) =
             texts(&mut reader, "peer url")?.into_iter().partition(|text| text.starts_with(VERSION_SCHEME));
-        let cluster_version = match versions.first() {
-            Some(text) => text[VERSION_SCHEME.len()..].parse().map_err(|_| reader.error("cluster version"))?,
-            None => ClusterVersion::FIRST.0,
-        };
+        let cluster_version = versions.first().and_then(|text| text[VERSION_SCHEME.len()..].parse().ok());
+        let cluster_version = cluster_version.ok_or_else(|| reader.error("cluster version"))?;
         reader.finish("end of join request")?;
         Ok(Self { incarnation, peer_urls, cluster_version: ClusterVersion(cluster_version) })
     }
@@ -395,11 +392,8 @@ mod tests {
         let mut out = Vec::new();
         request.encode(&mut out);
         assert_eq!(out, b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x02\x01u\x0dsinew-level:2");
-        let first_release = Bytes::from_static(b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x01\x01u");
-        assert_eq!(
-            JoinRequest::decode(first_release),
-            Ok(JoinRequest { cluster_version: ClusterVersion::FIRST, ..request.clone() })
-        );
+        let without_version = Bytes::from_static(b"SINEWJ\x01\x09\0\0\0\0\0\0\0\x01\x01u");
+        assert!(JoinRequest::decode(without_version).is_err());
         assert!(JoinRequest::is(&out) && JoinRequest::decode(out.clone().into()) == Ok(request));
         for cut in 0..out.len() {
             assert!(JoinRequest::decode(Bytes::copy_from_slice(&out[..cut])).is_err());

@@ -6,6 +6,7 @@
 //! - `transport`: opens and serves the connections for messages. `outgoing`: the queue for one peer.
 //! - `remote`: the HTTP/2 connection for calls between members.
 //! - `vetting`: who may connect. `referral`: introduces members that were added while a peer was down.
+//! - `support_window`: which releases may be peers.
 //! - `preflight`, `enrolment`, `join`, `survey`: the calls of a node that has no data yet.
 //! - `protection`: compares a node's default listeners with those of a member.
 //! - `seed`: transfers the snapshot from which a new cluster is restored.

@@ -102,7 +102,7 @@ impl Transport {
             call_connections: distributor,
             accepted: Cell::new(0),
             is_querying_members: Cell::new(false),
-            too_old: RefCell::default(),
+            standings: RefCell::default(),
         });
         tokio::task::spawn_local(keep_renewing(Rc::clone(&shared)));
         tokio::task::spawn_local(dial_for_calls(Rc::clone(&shared), dials));
@@ -532,10 +532,13 @@ async fn receive_messages(
                         return ended;
                     }
                 }
-                Ok(_) if decoder.is_incomplete() => return String::from("incomplete list of starts").into(),
+                Ok(_) if !decoder.has_starts() => {
+                    warn!(peer = %name, "peer sent a message before the list of its starts");
+                    return String::from("missing list of starts").into();
+                }
                 Ok(mut message) => {
                     frame_deadline = None;
-                    if !support_window::may_receive(shared, (id, name), decoder.has_starts(), &message) {
+                    if !support_window::may_receive(shared, id, name, &message) {
                         continue;
                     }
                     if let Some(can_send) = can_send.filter(|_| matches!(message, PeerMessage::Understands(_))) {
