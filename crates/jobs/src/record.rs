@@ -93,7 +93,7 @@ pub struct Job {
     /// The other lanes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub more_lanes: Vec<Lane>,
-    /// How many tasks it has. A queue omits the field, so that release 0.5 cannot parse it and treat it as a job.
+    /// How many tasks it has. A queue omits the field.
     #[serde(default = "queue_tasks", skip_serializing_if = "is_queue_tasks")]
     pub tasks: u32,
     /// How many tasks may wait, if it is a queue.

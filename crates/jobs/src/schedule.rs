@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{ClusterVersion, Revision};
+use base::Revision;
 use bytes::Bytes;
 use mvcc::{KeyValue, Txn};
 use serde::{Deserialize, Serialize};
@@ -245,12 +245,7 @@ impl Planned {
     ///
     /// # Errors
     /// The cron expression cannot be parsed.
-    pub fn tick(
-        &self,
-        running: Option<&JobRecord>,
-        now_ms: u64,
-        version: ClusterVersion,
-    ) -> Result<Option<Txn>, String> {
+    pub fn tick(&self, running: Option<&JobRecord>, now_ms: u64) -> Result<Option<Txn>, String> {
         let cron = Cron::read(&self.schedule.cron, &self.schedule.zone)?;
         if self.last.time_ms == 0 {
             return Ok(Some(self.continue_from(&Last { time_ms: now_ms, ..self.last.clone() })));
@@ -284,7 +279,7 @@ impl Planned {
                 (latest, is_new, times.len() - usize::from(is_new))
             }
         };
-        Ok(Some(self.fire(running, time_ms, begins, skipped as u64, now_ms, version)))
+        Ok(Some(self.fire(running, time_ms, begins, skipped as u64, now_ms)))
     }
 
     /// When the schedule is due, and whether it needs an operator. `running` is the job that it started last.
@@ -338,15 +333,7 @@ impl Planned {
         Txn { compares, success: vec![txn::put(key, encode(last))], failure: Vec::new() }
     }
 
-    fn fire(
-        &self,
-        running: Option<&JobRecord>,
-        time_ms: u64,
-        begins: bool,
-        skipped: u64,
-        now_ms: u64,
-        version: ClusterVersion,
-    ) -> Txn {
+    fn fire(&self, running: Option<&JobRecord>, time_ms: u64, begins: bool, skipped: u64, now_ms: u64) -> Txn {
         let running = running.filter(|record| Some(&record.name) == self.running.as_ref());
         let mut rules = self.schedule.rules.clone();
         // A schedule's deadline is a duration, which its jobs get in full even if they are created late.
@@ -368,8 +355,7 @@ impl Planned {
             }
         };
         let mut last = self.last.clone();
-        // After a return to a missed period, a leader of release 0.5 would repeat the times that were handled early.
-        if skipped > 0 && version >= ClusterVersion::RUNNING_TIME {
+        if skipped > 0 {
             last.miss(if is_left_out { time_ms } else { time_ms - 1 });
         }
         last.time_ms = time_ms;
@@ -405,7 +391,6 @@ impl Planned {
 mod tests {
     use super::*;
 
-    const LATEST: ClusterVersion = ClusterVersion::LATEST;
     const HOUR: u64 = 3_600_000;
 
     fn planned(missed: Missed, overlap: Overlap, running: Option<&str>) -> Planned {
@@ -457,11 +442,11 @@ mod tests {
             (Missed::None, 15, Some((15, 6, true))),
         ];
         for (missed, now, expected) in cases {
-            let step = planned(missed, Overlap::Skip, None).tick(None, now * HOUR + 5, LATEST).unwrap();
+            let step = planned(missed, Overlap::Skip, None).tick(None, now * HOUR + 5).unwrap();
             let step = step.map(|txn| written(&txn)).map(|(time, skipped, made)| (time, skipped, made.is_some()));
             assert_eq!(step, expected, "{missed:?} at {now}");
         }
-        let late = planned(Missed::None, Overlap::Skip, None).tick(None, 15 * HOUR + LATE_MS, LATEST).unwrap().unwrap();
+        let late = planned(Missed::None, Overlap::Skip, None).tick(None, 15 * HOUR + LATE_MS).unwrap().unwrap();
         assert_eq!((written(&late).1, written(&late).2), (7, None));
     }
 
@@ -474,27 +459,27 @@ mod tests {
             changed: Revision(7),
             created: Revision(7),
         };
-        assert_eq!(planned.tick(Some(&running), 15 * HOUR, LATEST), Ok(None));
+        assert_eq!(planned.tick(Some(&running), 15 * HOUR), Ok(None));
     }
 
     #[test]
     fn a_new_schedule_counts_from_when_a_server_sees_it() {
         let mut new = planned(Missed::All, Overlap::Allow, None);
         new.last = Last::default();
-        let (time, skipped, made) = written(&new.tick(None, 15 * HOUR + 5, LATEST).unwrap().unwrap());
+        let (time, skipped, made) = written(&new.tick(None, 15 * HOUR + 5).unwrap().unwrap());
         assert_eq!((time, skipped, made), (15, 0, None));
     }
 
     #[test]
     fn a_clock_that_is_set_back_repeats_nothing() {
-        assert_eq!(planned(Missed::All, Overlap::Allow, None).tick(None, 7 * HOUR, LATEST).unwrap(), None);
+        assert_eq!(planned(Missed::All, Overlap::Allow, None).tick(None, 7 * HOUR).unwrap(), None);
     }
 
     /// Takes all steps that are due just after each of these hours, and returns the hours that got a job.
     fn run(planned: &mut Planned, hours: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let mut started = Vec::new();
         for hour in hours {
-            while let Some(step) = planned.tick(None, hour * HOUR + 5, LATEST).unwrap() {
+            while let Some(step) = planned.tick(None, hour * HOUR + 5).unwrap() {
                 let mvcc::Op::Put(put) = &step.success[0] else { panic!("{step:?}") };
                 planned.last = serde_json::from_slice(&put.value).unwrap();
                 if let (time, _, Some(_)) = written(&step) {
@@ -556,7 +541,7 @@ mod tests {
             (Overlap::Replace, JobState::Open, true, true),
         ] {
             let planned = planned(Missed::Last, overlap, Some("s-1"));
-            let step = planned.tick(Some(&record(state)), 11 * HOUR, LATEST).unwrap().unwrap();
+            let step = planned.tick(Some(&record(state)), 11 * HOUR).unwrap().unwrap();
             let (time, skipped, made) = written(&step);
             assert_eq!((time, skipped, made.is_some()), (11, 2 + u64::from(!makes), makes), "{overlap:?}");
             let waits = matches!(overlap, Overlap::Wait | Overlap::Replace);

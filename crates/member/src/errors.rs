@@ -109,9 +109,6 @@ pub enum Denial {
     /// A transaction adds a task to a queue that is at its capacity.
     #[error("{0}")]
     QueueFull(String),
-    /// The cluster version is too low for queues.
-    #[error("sinew: queues need cluster version 6: upgrade all members to Sinew 0.6, and keep them running")]
-    QueuesUnsupported,
     /// A read found more data than one response may hold.
     #[error("the response exceeds {} MiB: set a limit and paginate, or use RangeStream", crate::memory::response_bytes_max() >> 20)]
     ResponseTooLarge,
@@ -284,7 +281,6 @@ impl Error {
             Self::Denied(Denial::RateLimited(_)) => Some(ErrorCode::RateLimited),
             Self::Denied(Denial::QuotaExceeded(_)) => Some(ErrorCode::QuotaExceeded),
             Self::Denied(Denial::QueueFull(_)) => Some(ErrorCode::QueueFull),
-            Self::Denied(Denial::QueuesUnsupported) => Some(ErrorCode::QueuesUnsupported),
             Self::NotDone(NotDone::Unavailable(_, code)) => *code,
             Self::ResponseDropped(_) => Some(ErrorCode::ResponseDropped),
             Self::Unconfirmed(..) => Some(ErrorCode::Unconfirmed),
@@ -300,7 +296,7 @@ impl Error {
                 Code::InvalidArgument
             }
             Self::Denied(Denial::Precondition(_) | Denial::FenceLost(_) | Denial::Learner) => Code::FailedPrecondition,
-            Self::Denied(Denial::QueuesUnsupported | Denial::Superseded) => Code::FailedPrecondition,
+            Self::Denied(Denial::Superseded) => Code::FailedPrecondition,
             Self::Denied(Denial::QueueFull(_)) => Code::ResourceExhausted,
             Self::Denied(Denial::NotFound(_)) => Code::NotFound,
             Self::Denied(Denial::Exists(_)) => Code::AlreadyExists,
@@ -637,11 +633,6 @@ pub(crate) fn long_password(bytes_max: usize) -> Error {
 /// The `hashedPassword` of a request could never match a password.
 pub(crate) fn bad_password_hash() -> Error {
     Error::invalid("etcdserver: hashedPassword must be a bcrypt hash, encoded in base64")
-}
-
-/// Some member runs a version without users and roles.
-pub(crate) fn users_not_supported() -> Error {
-    Error::precondition("etcdserver: not capable: upgrade all members to a version that supports users and roles")
 }
 
 /// The method does not exist.

@@ -29,7 +29,7 @@ pub struct Report {
     pub free_bytes: Option<u64>,
     /// Its replicas, in ascending order. That of group 0 is listed only while it is the only partition.
     pub replicas: Vec<ReplicaReport>,
-    /// Present from [`base::ClusterVersion::KEY_RANGES`] on.
+    /// A placeholder has none.
     pub measures: Option<Measures>,
 }
 
@@ -44,10 +44,9 @@ pub struct Measures {
     pub unused: Vec<GroupId>,
     /// The recent rate of the snapshots that it receives, and of the copies that it makes for a split or merge.
     pub copy_bytes_per_second: u64,
-    /// How the largest partitions in `data` would be divided further. Empty below
-    /// [`base::ClusterVersion::SEVERAL_BOUNDS`].
+    /// How the largest partitions in `data` would be divided further.
     pub halvings: BTreeMap<GroupId, Vec<Halving>>,
-    /// An estimate of the size of each replica on disk. Empty below [`base::ClusterVersion::DISK_SIZES`].
+    /// An estimate of the size of each replica on disk.
     pub disk_bytes: BTreeMap<GroupId, u64>,
 }
 

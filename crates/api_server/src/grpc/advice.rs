@@ -50,12 +50,10 @@ impl Advisor {
 
     async fn advise(&self) -> Option<Advice> {
         let routing = self.state.stores.routing.get();
-        let can_grow = self.state.member_list.cluster_version() >= base::ClusterVersion::SPLITS
-            && !self.state.stores.is_importing();
         if self.state.topology.get().auto.is_some() {
             return self.editor.cluster(self.editor.reports().await).automatic_advice();
         }
-        if !can_grow || !self.editor.cluster(Reports::new()).may_need_advice(routing.map()) {
+        if self.state.stores.is_importing() || !self.editor.cluster(Reports::new()).may_need_advice(routing.map()) {
             return None;
         }
         let (reports, sample, loads) = tokio::join!(self.editor.reports(), self.sample(), self.loads());

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::ClusterVersion;
 use bytes::Bytes;
 use member::errors::Error;
 use pb::grow_request::Action;
@@ -98,15 +97,6 @@ impl GrowthRequest {
             Self::Auto { settings: Some(_), .. } => String::from("split and merge automatically"),
             Self::Auto { settings: None, .. } => String::from("end automatic splits and merges"),
             Self::Cancel => String::from("cancel the growth"),
-        }
-    }
-
-    /// The cluster version that it needs.
-    pub(super) fn since(&self) -> ClusterVersion {
-        match self {
-            Self::Grow { .. } | Self::Split { .. } | Self::Cancel => ClusterVersion::SPLITS,
-            Self::SplitAt { keys, .. } if keys.len() > 1 => ClusterVersion::SEVERAL_BOUNDS,
-            Self::SplitAt { .. } | Self::Merge(_) | Self::Auto { .. } => ClusterVersion::KEY_RANGES,
         }
     }
 

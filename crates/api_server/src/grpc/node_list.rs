@@ -63,7 +63,7 @@ impl NodeList {
         partitions: &[pb::PartitionPlacement],
     ) -> pb::Node {
         let report = cluster.reports.get(&id);
-        // The record lags behind the flags, and an unmanaged cluster has none. An older release reports no weight.
+        // The record lags behind the flags, and an unmanaged cluster has none.
         let (zone, weight) = match report.filter(|report| !report.is_placeholder()) {
             Some(report) => (report.zone.clone(), report.weight),
             None => (record.zone.clone(), record.weight),
@@ -132,7 +132,7 @@ impl NodeList {
         }
     }
 
-    /// The leader according to the local replica, if it is reachable. Its report may be older, or of an older release.
+    /// The leader according to the local replica, if it is reachable. Its report may be older.
     fn known_leader(&self, cluster: &Cluster, group: GroupId) -> Option<NodeId> {
         let leader = match group {
             GroupId::META => self.state.node_status.look(|status| status.leader),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use futures_util::future::join_all;
 use member::access::join_token;
 use member::clock::unix_ms;
@@ -178,9 +178,6 @@ impl NodesService {
         let factor = node_list::parse_factor(replication_factor.as_deref())?;
         let grace_period = grace_period_ms.map(Duration::from_millis);
         self.editor.catch_up().await?;
-        if leader_zones.is_some() {
-            self.editor.require_version(ClusterVersion::LEADER_ZONES).await?;
-        }
         let decide = |cluster: &Cluster| {
             let mut next = cluster.set(factor, grace_period)?;
             next.is_paused = paused.unwrap_or(next.is_paused);
@@ -355,7 +352,6 @@ impl pb::nodes_server::Nodes for NodesService {
         let (context, is_dry_run) = (self.authorizer.context(&request), request.get_ref().dry_run);
         let change = Change::new(context, growth.action(), is_dry_run);
         self.editor.catch_up().await?;
-        self.editor.require_version(growth.since()).await?;
         let is_cancellation = growth.is_cancellation();
         if self.state.stores.is_importing() && !is_cancellation {
             let advice = "the cluster is a standby: finish its import with `sinew migrate --finish` first";

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use base::{ClusterVersion, LeaseId, NodeId, Revision};
+use base::{LeaseId, NodeId, Revision};
 use jobs::{JobRecord, keys};
 use member::errors::Error;
-use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer, reaches_version};
+use member::request::{Authorizer, Context, Fences, Kv, Leases, RequestPath, Writer};
 use member::shared::key_waits::{On, Wait};
 use member::state::MemberState;
 use member::store::StoreError;
@@ -107,15 +107,6 @@ impl Client {
     /// Whether a [`Wait`] may be woken late.
     pub(super) fn has_unavailable_partition(&self) -> bool {
         self.backend.state.locator.has_unavailable_partition()
-    }
-
-    pub(super) fn cluster_version(&self) -> ClusterVersion {
-        self.backend.state.member_list.cluster_version()
-    }
-
-    /// Whether the cluster has this version, or reaches it shortly.
-    pub(super) async fn reaches_version(&self, version: ClusterVersion) -> bool {
-        reaches_version(&self.backend.state.member_list, version).await
     }
 
     pub(super) fn next_lease_id(&self) -> LeaseId {

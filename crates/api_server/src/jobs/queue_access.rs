@@ -6,11 +6,10 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::ClusterVersion;
 use jobs::queue::backlog::{self, Backlog};
 use jobs::queue::definition::{self, Refusal};
 use jobs::{JobRecord, keys, txn};
-use member::errors::{self, Denial, Error};
+use member::errors::{Denial, Error};
 use member::request::{Context, RequestPath};
 use mvcc::{Need, Right, Span};
 use tokio::sync::OnceCell;
@@ -71,26 +70,13 @@ impl QueueAccess {
     }
 }
 
-/// Checks the name of a queue, the caller's rights for its lanes, and the cluster version.
+/// Checks the name of a queue, and the caller's rights for its lanes.
 pub(super) async fn admit(client: &Client, name: &str, rights: &[Right]) -> Result<(), Error> {
     keys::check_name(name).map_err(Error::invalid)?;
     let prefix = keys::queue_prefix(name);
     let lanes = Span::new(&prefix, &txn::end_of(&prefix));
     let needs = rights.iter().map(|right| Need::Keys(*right, lanes.clone())).collect();
-    client.authorize(needs).await?;
-    check_version(client).await
-}
-
-/// Checks that the cluster supports queues.
-pub(super) async fn check_version(client: &Client) -> Result<(), Error> {
-    if client.reaches_version(ClusterVersion::QUEUES).await {
-        Ok(())
-    } else if client.leader().is_none() {
-        // The version that this member knows may be outdated.
-        Err(errors::no_leader())
-    } else {
-        Err(Denial::QueuesUnsupported.into())
-    }
+    client.authorize(needs).await
 }
 
 pub(super) fn refused(refusal: Refusal) -> Error {

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 use super::additions::Additions;
 use super::client::Client;
-use super::queue_access::{QueueAccess, READ, READ_WRITE, admit, check_version, refused};
+use super::queue_access::{QueueAccess, READ, READ_WRITE, admit, refused};
 use super::{data_loss, lookup, pages, range};
 
 /// How often a guarded step is attempted. A damaged task never passes its guard.
@@ -139,7 +139,6 @@ impl pb::queues_server::Queues for QueuesService {
         let client = self.access().client(context.clone());
         let name = request.into_inner().queue;
         let queues = if name.is_empty() {
-            check_version(&client).await?;
             self.list_for(context).await?
         } else {
             let record = self.find(&client, &name, READ).await?;

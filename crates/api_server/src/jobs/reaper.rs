@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use base::{ClusterVersion, Prng, Revision};
+use base::{Prng, Revision};
 use jobs::queue::expiry::{self, Sweep};
 use jobs::reaper::{self, Jobs};
 use jobs::retention::{Now, Retention, Uptime};
@@ -198,12 +198,8 @@ impl Known {
         self.refresh(client, time).await?;
         let removed = self.remove_expired(client, time).await;
         self.schedules.round(client, time).await;
-        if has_queues(client) {
-            self.sweep_queues(client, time).await;
-        }
-        if client.cluster_version() >= ClusterVersion::RUNNING_TIME
-            && let Some(step) = self.retention.maybe_save(now(time))
-        {
+        self.sweep_queues(client, time).await;
+        if let Some(step) = self.retention.maybe_save(now(time)) {
             client.txn(step).await?;
         }
         removed
@@ -290,11 +286,6 @@ impl Known {
     }
 }
 
-/// Whether all members understand the reads of a queue. A former standby may have imported one before its upgrade.
-fn has_queues(client: &Client) -> bool {
-    client.cluster_version() >= ClusterVersion::QUEUES
-}
-
 /// Restores or deletes a malformed run of a queue.
 async fn repair(client: &Client, lane: &keys::LaneKeys, malformed: &KeyValue) -> Result<(), Error> {
     let read = RangeRequest { key: malformed.key.clone(), revision: malformed.create_revision, ..Default::default() };
@@ -338,9 +329,6 @@ async fn advance(
     prng: &mut Prng,
 ) -> Result<(), Error> {
     for _ in 0..PASSES_MAX {
-        if record.job.is_queue() && !has_queues(client) {
-            break;
-        }
         let mut dependencies = Jobs::new();
         for name in reaper::dependencies(&record) {
             if let Some(other) = lookup(client, name).await? {

@@ -76,7 +76,7 @@ impl Schedules {
         let running = running.filter(|record| !matches!(record.job.state, JobState::Ended | JobState::Removing));
         let now_ms = time.now_ms(clock::now());
         let outlook = planned.outlook(running.as_ref(), now_ms);
-        match planned.tick(running.as_ref(), now_ms, client.cluster_version()) {
+        match planned.tick(running.as_ref(), now_ms) {
             Ok(Some(step)) => drop(client.txn(step).await?),
             // The outlook reports an invalid expression.
             Ok(None) | Err(_) => self.agenda.insert(name, outlook.due_ms, ()),

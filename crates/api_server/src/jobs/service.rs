@@ -24,7 +24,6 @@ use tonic::{Request, Response, Status, Streaming};
 use super::additions::{Additions, is_addition};
 use super::client::{Backend, Client};
 use super::member_clocks::MemberClocks;
-use super::queue_access::check_version;
 use super::scheduled_jobs::ScheduledJobs;
 use super::submit::submit;
 use super::worker_pool::{Event, WorkerPoolHost};
@@ -122,10 +121,6 @@ impl pb::jobs_server::Jobs for JobsService {
             return Err(Status::invalid_argument(format!("a worker can hold at most {HELD_MAX} tasks")));
         }
         let jobs = hello::jobs(&client, &self.scheduled, &hello.job).await?;
-        // A former standby may have imported a queue before its upgrade.
-        if jobs.iter().any(|record| record.job.is_queue()) {
-            check_version(&client).await?;
-        }
         // A pool cannot wait for the agreed time, but needs it for its first task.
         self.clocks.current().await;
         // After a linearizable read, so that this member knows of a finished import.
@@ -293,8 +288,7 @@ fn failure(error: &Error) -> Result<End, Status> {
     let reason = format!("the result cannot add a task: {error}");
     match error {
         Error::Denied(Denial::Invalid(_)) => Ok(End::Failed(error.to_string(), true)),
-        Error::Denied(Denial::QueueFull(_) | Denial::QueuesUnsupported)
-        | Error::Denied(Denial::NotFound(_) | Denial::Precondition(_))
+        Error::Denied(Denial::QueueFull(_) | Denial::NotFound(_) | Denial::Precondition(_))
         | Error::Rejected(Reject::PermissionDenied)
         | Error::Fault(_) => Ok(End::Failed(reason, false)),
         _ => Err(Status::unavailable(format!("{reason}; reconnect"))),

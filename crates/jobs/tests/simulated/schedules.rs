@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use base::{ClusterVersion, Instant, Prng, Revision};
+use base::{Instant, Prng, Revision};
 use jobs::schedule::{self, Missed, Overlap, Schedule};
 use jobs::{Clock, LaneKeys, Rules, cron, keys, reaper, txn};
 use mvcc::Txn;
@@ -112,7 +112,7 @@ impl Planner {
         if self.fault == Fault::FromNow && planned.last.time_ms > 0 {
             planned.last.time_ms = now_ms.saturating_sub(HOUR_MS / 3);
         }
-        let Some(step) = planned.tick(None, now_ms, ClusterVersion::LATEST)? else { return Ok(()) };
+        let Some(step) = planned.tick(None, now_ms)? else { return Ok(()) };
         self.late.push_back(step.clone());
         // It may be carried out now, later, or twice.
         if self.prng.below(4) > 0 {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, Instant, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use mvcc::{Command, Compact, Reject};
 use tokio::sync::watch;
 use tracing::info;
@@ -112,9 +112,6 @@ impl CompactionTask {
     /// Fetches the ages of revisions once from each voter. They cover the time before this member joined, and that in
     /// which it was down. A voter that does not respond is tried again in the next call.
     async fn adopt_ages(&self, adopted: &mut BTreeSet<NodeId>) {
-        if self.state.member_list.cluster_version() < ClusterVersion::RUNNING_TIME {
-            return;
-        }
         let voters = self.state.other_voters(GroupId::META);
         adopted.retain(|id| voters.contains(id));
         for id in voters {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, NodeId, codec};
+use base::{NodeId, codec};
 use mvcc::{Command, Journal, JournalAppend, JournalEntry};
 use node::member::HostError as _;
 use placement::admin::Cluster;
@@ -68,10 +68,6 @@ impl EventRecorder {
         }
     }
 
-    fn is_enabled(&self) -> bool {
-        self.state.member_list.cluster_version() >= ClusterVersion::EVENTS
-    }
-
     async fn record_own_events(&self) {
         let (state, name) = (&self.state, self.state.member_list.me().name.clone());
         let release = format!("release {}", env!("CARGO_PKG_VERSION"));
@@ -97,7 +93,7 @@ impl EventRecorder {
             }
             has_had_leader = true;
             entries.extend(self.overload_event(&name, &mut overload).filter(|_| entries.len() < OWN_EVENTS_MAX));
-            if !entries.is_empty() && self.is_enabled() && !state.node_status.is_learner() {
+            if !entries.is_empty() && !state.node_status.is_learner() {
                 match self.append(JournalAppend { entries: entries.clone(), observation: None }).await {
                     Err(error) if !error.is_unknown() => {
                         state.duties.on_failure(Duty::RecordOwnEvents, &error);
@@ -140,7 +136,7 @@ impl EventRecorder {
             sleep(TICK).await;
             let (leader, term) = self.state.node_status.look(|status| (status.leader, status.ballot.round));
             leadership.take_if(|known| leader != Some(self.state.me) || known.term != term);
-            if leader != Some(self.state.me) || !self.is_enabled() {
+            if leader != Some(self.state.me) {
                 self.state.duties.on_success(Duty::RecordClusterEvents);
                 continue;
             }
@@ -193,10 +189,9 @@ impl EventRecorder {
         let broken_links = self.broken_links(reports.keys().copied().collect()).await;
         let limits = mvcc::LimitSet::load(&*state.stores.cluster())?;
         let limits = limits.all().iter().filter(|limit| limit.applies_at(unix_ms()));
-        let version = state.member_list.cluster_version();
         Ok(Facts {
             leader: (state.me, leadership.term),
-            version,
+            version: state.member_list.cluster_version(),
             cluster: self.editor.cluster(reports),
             names,
             silent,
@@ -204,8 +199,7 @@ impl EventRecorder {
             partitions: state.stores.routing.partitions(),
             alarms: state.quota.alarms(),
             limits: limits.map(|limit| (limit.name.clone(), limit.to_string())).collect(),
-            // An older leader would record the end of a condition that it does not know.
-            quotas: if version >= ClusterVersion::QUOTA_EVENTS { state.limits.quota_fills() } else { Vec::new() },
+            quotas: state.limits.quota_fills(),
             replication: replication_status(state)?,
         })
     }

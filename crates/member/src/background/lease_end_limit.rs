@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::GroupId;
 use base::limits::DELETE_BYTES_MAX;
-use base::{ClusterVersion, GroupId};
 use mvcc::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -52,10 +52,8 @@ pub(super) async fn run(state: Arc<MemberState>, node: Arc<NodeClient>, mut stop
 /// Proposes the limit if the group has another one. Returns whether it had this one already.
 async fn update(state: &MemberState, node: &NodeClient, group: GroupId) -> Result<bool, Error> {
     let bytes = delete_bytes_max().unwrap_or(DELETE_BYTES_MAX);
-    let view = state.stores.of(group)?.view();
-    let (stored, version) = (mvcc::lease_end_limit(&*view)?, mvcc::cluster_version(&*view)?);
-    drop(view);
-    if stored != bytes && version >= ClusterVersion::LEASE_END_LIMIT {
+    let stored = mvcc::lease_end_limit(&*state.stores.of(group)?.view())?;
+    if stored != bytes {
         node.propose(group, Command::LeaseEndLimit(bytes.try_into().unwrap_or(u32::MAX)).encode()).await?;
         info!(%group, bytes, "set the limit for the end of a lease");
     }

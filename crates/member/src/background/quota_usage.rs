@@ -8,7 +8,7 @@ use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use bytes::Bytes;
 use mvcc::{Journal, Limit, Usage, View};
 use placement::Role;
@@ -101,9 +101,8 @@ impl QuotaUsage {
     }
 
     async fn exchange(&self) -> Result<(), String> {
-        let MemberState { me, limits, stores, node_status, member_list, .. } = &*self.state;
-        // A restored cluster may have limits before it has raised its version.
-        if limits.quota_prefixes().is_empty() || member_list.cluster_version() < ClusterVersion::LIMITS {
+        let MemberState { me, limits, stores, node_status, .. } = &*self.state;
+        if limits.quota_prefixes().is_empty() {
             limits.forget_reports();
             return Ok(());
         }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{ClusterVersion, Fault, GroupId, NodeId};
+use base::{Fault, GroupId, NodeId};
 use mvcc::{JournalEntry, Space};
 use node::AppliedIndexes;
 use storage::{DamagedEngines, DamagedFile, FreeSpace};
@@ -42,8 +42,8 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
 enum Obstacle {
     #[error("no other member has a copy of {}; {RECOVER}, or restore a backup", describe(*.0))]
     OnlyCopy(GroupId),
-    #[error("a member runs an older release; finish the upgrade, or replace this member")]
-    OldRelease,
+    #[error("its data still has the format of an older release; start a majority of the members, or replace this one")]
+    OldFormat,
     #[error(
         "no other running member has an intact and current copy of {}; start the missing members, or {RECOVER}",
         describe(*.0)
@@ -173,18 +173,9 @@ impl Repair {
     /// The health of the other voters of these groups, which have been damaged `since` then.
     async fn health(&self, own: &AppliedIndexes, since: Instant) -> BTreeMap<NodeId, Health> {
         let voters = own.keys().flat_map(|group| self.state.other_voters(*group)).collect();
-        if self.state.member_list.cluster_version() >= ClusterVersion::DAMAGE_CHECKS {
-            let damaged_for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-            let request = HealthRequest { verify: own.keys().map(|group| group.0).collect(), damaged_for_ms };
-            return self.peers.health_with(voters, &request).await;
-        }
-        // Release 0.5 verifies nothing on request, and reports only whether it knows of any damage.
-        let mut all = self.peers.health(voters).await;
-        for health in all.values_mut().filter(|health| health.is_intact) {
-            let replica = UndamagedReplica { is_verified: true, bytes: 0 };
-            health.undamaged = health.applied.keys().map(|group| (*group, replica)).collect();
-        }
-        all
+        let damaged_for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let request = HealthRequest { verify: own.keys().map(|group| group.0).collect(), damaged_for_ms };
+        self.peers.health_with(voters, &request).await
     }
 
     /// The groups in which a write may need a lost row, here and on every other voter that responds.
@@ -199,8 +190,9 @@ impl Repair {
         if let Some(group) = own.keys().find(|group| self.state.other_voters(**group).is_empty()) {
             return Err(Obstacle::OnlyCopy(*group));
         }
-        if self.state.member_list.cluster_version() < ClusterVersion::REPAIRS {
-            return Err(Obstacle::OldRelease);
+        // An older release could still open the directory, and would not notice that replicas are missing.
+        if !self.state.member_list.is_at_baseline() {
+            return Err(Obstacle::OldFormat);
         }
         let last_copy = |counts: fn(&UndamagedReplica) -> bool| {
             let replicas = |health: &Health| {

@@ -10,7 +10,7 @@ pub(crate) mod observation;
 pub(crate) mod overload;
 
 use api::sinew::v1::{ClusterEvent, ListEventsRequest, ListEventsResponse};
-use base::{ClusterVersion, HistoryId, NodeId};
+use base::{HistoryId, NodeId};
 use mvcc::{Journal, JournalEntry, Replication};
 
 use self::observation::Observation;
@@ -62,12 +62,10 @@ pub fn read(state: &MemberState, query: &ListEventsRequest, is_root: bool) -> Re
         text,
         reason,
     });
-    let incomplete = if state.member_list.cluster_version() < ClusterVersion::EVENTS {
-        "events are recorded only once all members have run Sinew 0.4"
-    } else if !state.node_status.has_leader() {
-        "this member has no leader, so later events are missing; see `sinew status`"
-    } else {
+    let incomplete = if state.node_status.has_leader() {
         ""
+    } else {
+        "this member has no leader, so later events are missing; see `sinew status`"
     };
     let last_sequence = Journal::load(&*view)?.last_sequence;
     let history_id = Replication::load(&*view)?.history.map_or(0, HistoryId::get);

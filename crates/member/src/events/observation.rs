@@ -194,7 +194,7 @@ impl Observation {
         let mut add = |id: &str, kind, text: String, reason: &str, end: &str| {
             self.add(id.to_owned(), (kind, false), [text, reason.to_owned(), end.to_owned()]);
         };
-        add("version", "upgrade", format!("the cluster has version {}", facts.version), "all members support it", "");
+        add("version", "upgrade", format!("the cluster has version {}", facts.version), "", "");
         if let Some(factor) = topology.factor {
             add("factor", "setting", format!("the replication factor is {factor}"), "", "");
         }

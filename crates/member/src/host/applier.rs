@@ -499,7 +499,7 @@ impl Applier {
                 self.dependencies.data.raise_format(version)?;
                 self.dependencies.stores.engine().raise_format(version);
                 self.dependencies.member_list.reached(version);
-                info!(level = %version, "the cluster version was raised: all members support it");
+                info!(level = %version, "the cluster version was raised");
             }
             // Publish the auth state before any write made under it becomes visible.
             self.publish_auth(group, machine.auth(), machine.is_fenced(), index);

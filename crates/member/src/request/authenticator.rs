@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use base::{ClusterVersion, Revision};
+use base::Revision;
 use bytes::Bytes;
 use mvcc::{Auth, AuthChange, Command, Identity, Secret};
 
-use super::{Authorizer, Context, NodeClient, OnLearner, Writer, reaches_version};
+use super::{Authorizer, Context, NodeClient, OnLearner, Writer};
 use crate::errors::{self, Error};
 use crate::state::MemberState;
 
@@ -72,9 +72,6 @@ impl Authenticator {
 
     /// Changes users or roles, on behalf of the caller.
     pub async fn change(&self, context: &Context, change: AuthChange) -> Result<Revision, Error> {
-        if !reaches_version(&self.state.member_list, ClusterVersion::USERS).await {
-            return Err(errors::users_not_supported());
-        }
         self.writer.write(context, &Command::Auth(change)).await.map(|(revision, _)| revision)
     }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, HistoryId, Revision, codec};
+use base::{HistoryId, Revision, codec};
 use bytes::{Buf as _, Bytes};
 use mvcc::{Command, CommitRecord, Need, OutcomeResult, RecordId, Reject, Right, Span, State, Txn, TxnResult};
 use node::routing::Layout;
@@ -38,12 +38,11 @@ struct Ticket {
 codec!(struct Ticket { history, since, rules });
 
 impl Commits {
-    /// The current revision, and a ticket if the cluster supports commit records. It needs only group 0.
+    /// The current revision, and a ticket once the cluster has a history ID. It needs only group 0.
     pub async fn ticket(&self, context: &Context) -> Result<(Revision, Option<Bytes>), Error> {
         self.authorizer.allow(context, || vec![Need::User]).await?;
         self.node.read_point(OnLearner::Reject).await?;
-        history_id::settled(&self.state).await?;
-        let Some(history) = self.history()? else { return Ok((Revision(0), None)) };
+        let Some(history) = history_id::settled(&self.state).await? else { return Ok((Revision(0), None)) };
         let since = match self.state.stores.routing.layout() {
             Layout::Single => mvcc::state(&*self.state.stores.cluster())?.revision,
             Layout::Partitioned(_) => self.node.read_barrier(Vec::new(), OnLearner::Reject).await?,
@@ -101,16 +100,8 @@ impl Commits {
     }
 
     fn if_current(&self, ticket: Option<Ticket>) -> Result<Option<Ticket>, Error> {
-        let history = self.history()?;
+        let history = history_id::applied(&self.state)?;
         Ok(ticket.filter(|ticket| Some(ticket.history) == history))
-    }
-
-    /// The history ID, if the cluster supports commit records.
-    fn history(&self) -> Result<Option<HistoryId>, Error> {
-        if self.state.member_list.cluster_version() < ClusterVersion::COMMIT_RECORDS {
-            return Ok(None);
-        }
-        history_id::applied(&self.state)
     }
 
     fn encode_ticket(&self, history: HistoryId, since: Revision) -> Bytes {

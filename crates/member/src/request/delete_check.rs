@@ -4,7 +4,6 @@
 //! The state machine has a fixed limit, because all replicas must decide alike. A lower one is therefore checked before
 //! the proposal, by reading the keys. Keys that are written in between are not counted.
 
-use base::ClusterVersion;
 use base::limits::{DELETE_BYTES_MAX, DELETE_PAIR_BYTES};
 use bytes::Bytes;
 use mvcc::{Command, DeleteRange, Op, RangeRequest};
@@ -20,8 +19,7 @@ pub(super) struct Limit {
     bytes_max: usize,
     /// The largest size of a stored pair.
     pair_bytes_max: usize,
-    /// Whether deleted values count even without `prev_kv`.
-    counts_values: bool,
+    /// If so, deleted values count even without `prev_kv`.
     is_disk_full: bool,
     /// The disk space for the copies of keys and values in history, if it may not suffice.
     copy_bytes_max: Option<usize>,
@@ -30,25 +28,23 @@ pub(super) struct Limit {
 impl Limit {
     /// The present limit of a member, if it is lower than that of the state machine.
     pub(super) fn of(state: &MemberState) -> Option<Self> {
-        let has_large_deletes = state.member_list.cluster_version() >= ClusterVersion::LARGE_DELETES;
         // Deleted values are copied to history. Without disk space, the copies have to fit into memory.
-        let is_disk_full = has_large_deletes && state.quota.is_disk_full();
+        let is_disk_full = state.quota.is_disk_full();
         let bytes_max = memory::delete_bytes_max().or(is_disk_full.then_some(DELETE_BYTES_MAX));
-        let copy_bytes_max = state.quota.copy_bytes_max().filter(|_| has_large_deletes);
+        let copy_bytes_max = state.quota.copy_bytes_max();
         if bytes_max.is_none() && copy_bytes_max.is_none() {
             return None;
         }
         let (bytes_max, pair_bytes_max) = (bytes_max.unwrap_or(usize::MAX), state.config.max_request_bytes);
-        let counts_values = !has_large_deletes || is_disk_full;
-        Some(Self { bytes_max, pair_bytes_max, counts_values, is_disk_full, copy_bytes_max })
+        Some(Self { bytes_max, pair_bytes_max, is_disk_full, copy_bytes_max })
     }
 }
 
 /// Counts the writes of both branches of a transaction, since it is not known which will run.
 pub(super) async fn check(reader: &Reader, command: &Command, limit: Limit) -> Result<(), Error> {
-    let Limit { bytes_max, pair_bytes_max, counts_values, is_disk_full, copy_bytes_max } = limit;
+    let Limit { bytes_max, pair_bytes_max, is_disk_full, copy_bytes_max } = limit;
     let lowest_bytes_max = bytes_max.min(copy_bytes_max.unwrap_or(usize::MAX));
-    let omits_values = |delete: &DeleteRange| !counts_values && !delete.prev_kv;
+    let omits_values = |delete: &DeleteRange| !is_disk_full && !delete.prev_kv;
     let (mut ranges, single) = (Vec::new(), Bytes::new());
     match command {
         Command::DeleteRange(delete) => ranges.push((&delete.key, &delete.range_end, omits_values(delete))),

@@ -190,12 +190,11 @@ impl Enrolment {
 
     /// Recommends automatic splits if the cluster has more nodes than its only partition can use.
     fn auto_notice(&self, topology: &Topology) -> Option<String> {
-        let (factor, can_split) =
-            (topology.factor?.count()?, self.state.member_list.cluster_version() >= ClusterVersion::KEY_RANGES);
+        let factor = topology.factor?.count()?;
         let usable = factor * self.state.stores.routing.partitions().len();
         let is_ordered = self.state.stores.routing.founded().map.founding_count() == PartitionCount::ONE
             && topology.splits.iter().all(|split| split.division.is_ordered());
-        (can_split && is_ordered && topology.auto.is_none() && topology.nodes.len() > usable).then(|| {
+        (is_ordered && topology.auto.is_none() && topology.nodes.len() > usable).then(|| {
             format!(
                 "the partitions of the cluster can use only {usable} of its {} nodes; to spread data and load over all \
                  of them, run: sinew partition auto",

@@ -11,7 +11,7 @@ use node::{AppliedIndexes, ReplicaHealth};
 use crate::shared::settings::Settings;
 use crate::state::MemberState;
 
-/// The request. It is empty below cluster version 6.
+/// The request.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct HealthRequest {
     /// The groups whose replicas the caller has lost or wants to give up. The receiver verifies its own.
@@ -46,7 +46,7 @@ pub struct Health {
     /// A clause for each of its [duties](crate::duties) that keeps failing.
     #[prost(string, repeated, tag = "7")]
     pub failing_duties: Vec<String>,
-    /// See [`Settings::report`]. Empty before release 0.6.
+    /// See [`Settings::report`].
     #[prost(string, repeated, tag = "30")]
     pub settings: Vec<String>,
 }

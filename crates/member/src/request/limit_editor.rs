@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1::{LimitStatus, ListLimitsRequest, ListLimitsResponse};
-use base::ClusterVersion;
 use mvcc::{Command, Limit, LimitChange, LimitSet, LimitSubject, OutcomeResult, Resource};
 
-use super::{Context, NodeClient, OnLearner, Peers, Writer, reaches_version};
+use super::{Context, NodeClient, OnLearner, Peers, Writer};
 use crate::clock;
 use crate::errors::{self, Error};
 use crate::state::MemberState;
@@ -78,9 +77,6 @@ impl LimitEditor {
     }
 
     async fn change(&self, context: &Context, change: LimitChange) -> Result<bool, Error> {
-        if !reaches_version(&self.state.member_list, ClusterVersion::LIMITS).await {
-            return Err(Error::precondition("sinew: limits need Sinew 0.4 on all members: finish the upgrade first"));
-        }
         match self.writer.write(context, &Command::Limit(Box::new(change))).await? {
             (_, OutcomeResult::Limit(is_changed)) => Ok(is_changed),
             _ => Err(errors::mismatched_response()),

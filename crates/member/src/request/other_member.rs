@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, NodeId};
+use base::NodeId;
 use prost::Message;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -95,20 +95,17 @@ impl Peers {
         calls.join_all().await.into_iter().filter_map(|response| response.ok()?).collect()
     }
 
-    /// The health of those of these members that report it. Empty while the cluster version does not have the call.
+    /// The health of those of these members that report it.
     pub async fn health(&self, members: BTreeSet<NodeId>) -> BTreeMap<NodeId, Health> {
         self.health_with(members, &HealthRequest::default()).await
     }
 
-    /// Like [`Self::health`], with a request that needs cluster version 6 unless it is empty.
+    /// Like [`Self::health`], with a request to verify replicas.
     pub(crate) async fn health_with(
         &self,
         members: BTreeSet<NodeId>,
         request: &HealthRequest,
     ) -> BTreeMap<NodeId, Health> {
-        if self.member_list.cluster_version() < ClusterVersion::REPAIRS {
-            return BTreeMap::new();
-        }
         let responses: Vec<Health> = self.call_each(members, HEALTH, request).await;
         responses.into_iter().map(|health| (NodeId(health.member_id), health)).collect()
     }

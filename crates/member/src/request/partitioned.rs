@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{Ack, ClusterVersion, GroupId, LeaseId, Revision};
+use base::{Ack, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Identity, Need, Outcome};
 use node::member::retry_moved;
@@ -82,8 +82,7 @@ impl Host for ServerHost<'_> {
     }
 
     fn leaders_check_space(&self) -> bool {
-        let state = &self.member.state;
-        state.member_list.cluster_version() >= ClusterVersion::ORDERED_TRANSACTIONS && !state.quota.is_out_of_space()
+        !self.member.state.quota.is_out_of_space()
     }
 
     fn admit_remote(&self, payload: &Bytes) -> Result<(), Error> {

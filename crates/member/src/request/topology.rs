@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::sinew::v1::{ReportRequest, ReportResponse};
-use base::{ClusterVersion, HistoryId, NodeId};
+use base::{HistoryId, NodeId};
 use mvcc::{Command, JournalAppend, JournalEntry, MemberStep, OutcomeResult, TopologyChange};
 use placement::admin::Cluster;
 use placement::{Report, Topology};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 
-use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, history_id, reaches_version};
+use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, history_id};
 use crate::errors::{self, Error};
 use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
@@ -65,23 +65,9 @@ impl TopologyEditor {
         self.state.topology.get()
     }
 
-    /// Waits until this member knows every completed change. Fails if the cluster cannot store a topology yet.
+    /// Waits until this member knows every completed change.
     pub async fn catch_up(&self) -> Result<(), Error> {
-        self.node.read_point(OnLearner::Reject).await?;
-        self.require_version(ClusterVersion::TOPOLOGY).await
-    }
-
-    /// Fails unless the cluster has this version, or reaches it soon.
-    pub async fn require_version(&self, version: ClusterVersion) -> Result<(), Error> {
-        if reaches_version(&self.state.member_list, version).await {
-            return Ok(());
-        }
-        Err(Error::precondition(format!(
-            "sinew: this needs cluster version {}, but the cluster has version {}: upgrade all members, and make sure \
-             that all of them are running",
-            version,
-            self.state.member_list.cluster_version()
-        )))
+        self.node.read_point(OnLearner::Reject).await
     }
 
     /// Whether a member is known to have a zone. An unmanaged cluster records none, so this member stands for all.
@@ -145,9 +131,7 @@ impl TopologyEditor {
     /// because the change itself has been made.
     pub async fn record(&self, event: JournalEntry) {
         let command = Command::Journal(Box::new(JournalAppend { entries: vec![event], observation: None }));
-        if self.state.member_list.cluster_version() >= ClusterVersion::EVENTS
-            && let Err(error) = self.writer.write(&Context::MEMBER, &command).await
-        {
+        if let Err(error) = self.writer.write(&Context::MEMBER, &command).await {
             warn!(%error, "cannot record an event");
         }
     }

@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use base::limits::ENTRY_BYTES_FIRST;
-use base::{ClusterVersion, GroupId};
+use base::GroupId;
 use mvcc::Command;
 
 use super::write::is_repair;
@@ -51,9 +50,7 @@ impl WriteLimits {
     }
 
     fn check_size(&self, payload_bytes: usize) -> Result<(), Error> {
-        let is_supported = payload_bytes <= ENTRY_BYTES_FIRST
-            || self.state.member_list.cluster_version() >= ClusterVersion::LARGE_ENTRIES;
-        if payload_bytes > self.state.config.max_request_bytes || !is_supported {
+        if payload_bytes > self.state.config.max_request_bytes {
             return Err(self.state.metrics.refusals.counted(Reason::TooLarge, errors::too_large()));
         }
         Ok(())

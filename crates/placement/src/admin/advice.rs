@@ -174,8 +174,7 @@ impl Cluster {
             candidates.extend(busy.and_then(|skew| skew.advice(map, Finding::Busy)));
         }
         // Hashing would make ranges and watches of ordered keys more expensive, and cannot be undone.
-        let can_automate = self.reports.values().any(|report| report.measures.is_some());
-        if can_automate && (map.is_ordered() || !map.has_several()) {
+        if map.is_ordered() || !map.has_several() {
             return candidates.first().map(|advice| Advice { finding: advice.finding, remedy: Remedy::Auto });
         }
         candidates.into_iter().find(|advice| match &advice.remedy {

@@ -139,8 +139,7 @@ fn shortage(observed: &Observed, node: NodeId, sources: &[PartitionId]) -> Optio
         let counted = sources.iter().map(|source| source.group()).filter(|group| is_counted(*group));
         counted.fold(0_u64, |sum, group| sum.saturating_add(observed.bytes(group)))
     };
-    // A node without measures may run release 0.3, which counts both copies.
-    let is_replaced = |group| report.measures.is_some() && report.replicas.iter().any(|it| it.partition == group);
+    let is_replaced = |group| report.replicas.iter().any(|it| it.partition == group);
     let (bytes, added_bytes) = (sum(&|_| true), sum(&|group| !is_replaced(group)));
     let available_bytes =
         (report.quota_bytes / 100 * u64::from(REPAIR.quota_percent)).saturating_sub(report.used_bytes);

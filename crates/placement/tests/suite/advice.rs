@@ -19,7 +19,7 @@ fn busy(workload: Workload, rates: &[(&str, f64)]) -> Workload {
     Workload { hot_prefixes, request_rate: rates.iter().map(|(_, rate)| rate).sum(), ..workload }
 }
 
-/// Checks the command, and that no advice remains once it has run.
+/// Checks the command, and that no advice remains after a growth or a split.
 #[track_caller]
 fn check(nodes: usize, partitions: u16, workload: &Workload, expected: Option<&str>) {
     let (mut fake, map) = (Fake::settled(&vec![""; nodes], partitions, Factor::Three), map(partitions, &[]));
@@ -30,7 +30,8 @@ fn check(nodes: usize, partitions: u16, workload: &Workload, expected: Option<&s
         None => return,
         Some(Remedy::Grow(to, rule)) => fake.change(|cluster| cluster.grow(&map, to, rule.as_slice(), None)),
         Some(Remedy::Split(rule, into)) => fake.change(|cluster| cluster.split(&map, &rule, into, None)),
-        Some(other) => panic!("{other:?} needs cluster version 4"),
+        Some(Remedy::Auto) => return,
+        Some(other) => panic!("{other:?} is advice for automatic splits"),
     }
     assert_eq!(fake.cluster().advice(&map, workload), None, "during the growth");
     finish(&mut fake);
@@ -39,9 +40,9 @@ fn check(nodes: usize, partitions: u16, workload: &Workload, expected: Option<&s
 
 #[test]
 fn spare_nodes_call_for_a_growth() {
-    check(5, 1, &Workload::default(), Some("grow --to 32"));
+    check(5, 1, &Workload::default(), Some("auto"));
     check(7, 2, &Workload::default(), Some("grow --to 32"));
-    check(4, 1, &stored(&[("/registry/pods/*/x", MIB)]), Some("grow --to 32 --rule /registry/pods/=3"));
+    check(7, 2, &stored(&[("/registry/pods/*/x", MIB)]), Some("grow --to 32 --rule /registry/pods/=3"));
     check(6, 2, &Workload::default(), None);
     check(3, 1, &stored(&[("a/*", MIB)]), None);
 }

@@ -54,7 +54,7 @@ pub(crate) struct Fake {
     pub(crate) transfers: usize,
     /// The percentage of the planner's proposals that are lost.
     pub(crate) loss_percent: u64,
-    /// What every node reports about the partitions, from cluster version 4 on.
+    /// What every node reports about the partitions.
     pub(crate) measures: Option<Measures>,
     pub(crate) leader: NodeId,
     pub(crate) random: Prng,

@@ -21,7 +21,7 @@ use crate::shared::member_list::Member;
 use crate::shared::node_status::is_in;
 use crate::state::MemberState;
 use direct::Direct;
-use peer_urls::{checked, refuse_taken, refuse_unsupported};
+use peer_urls::{checked, refuse_taken};
 use planned::Planned;
 
 /// How often the leader checks for learners to promote.
@@ -82,7 +82,6 @@ impl Members {
     pub async fn add(&self, context: &Context, urls: &[String], is_learner: bool) -> Result<NodeId, Error> {
         let peer_urls = checked(urls)?;
         let member_list = &self.state.member_list;
-        refuse_unsupported(member_list, &peer_urls)?;
         refuse_taken(member_list, None, &peer_urls)?;
         let id = member_list.new_id(&peer_urls, random());
         let record = MemberRecord { id, peer_urls, promotes: !is_learner, ..MemberRecord::default() };
@@ -104,7 +103,6 @@ impl Members {
         // As in etcd, an unknown member is reported before invalid URLs.
         let exists = || self.state.node_status.look(|status| is_in(status, id));
         let peer_urls = checked(urls).map_err(|bad| if exists() { bad } else { errors::member_not_found() })?;
-        refuse_unsupported(&self.state.member_list, &peer_urls)?;
         refuse_taken(&self.state.member_list, Some(id), &peer_urls)?;
         self.direct.record(context, MemberStep::Update(id, peer_urls)).await
     }

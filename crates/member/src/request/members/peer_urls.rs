@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use base::{ClusterVersion, NodeId};
+use base::NodeId;
 
 use crate::errors::Error;
 use crate::shared::member_list::{Member, MemberList};
@@ -24,19 +24,6 @@ pub(crate) fn checked(urls: &[String]) -> Result<Vec<String>, Error> {
         Some(addresses) => Ok(addresses.iter().map(PeerUrl::to_string).collect()),
         None => Err(Error::invalid("etcdserver: given member URLs are invalid")),
     }
-}
-
-/// Refuses URLs to which some member's version could not connect.
-pub(super) fn refuse_unsupported(member_list: &MemberList, urls: &[String]) -> Result<(), Error> {
-    let has_socket = urls.iter().any(|url| matches!(PeerUrl::of(url), Some(PeerUrl::Unix(_))));
-    if has_socket && member_list.cluster_version() < ClusterVersion::UNIX_PEER_URLS {
-        return Err(precondition("upgrade all members before using Unix sockets as peer URLs"));
-    }
-    let needs_tls = urls.iter().any(|url| PeerUrl::of(url).is_some_and(|address| address.is_secure()));
-    if needs_tls && member_list.cluster_version() < ClusterVersion::PEER_TLS {
-        return Err(precondition("upgrade all members before using https:// peer URLs"));
-    }
-    Ok(())
 }
 
 /// Refuses URLs if another member has the same address in a different spelling. The state machine compares strings, so
