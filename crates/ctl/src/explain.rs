@@ -25,11 +25,10 @@ const POLLS_MAX: usize = 25;
 #[derive(Debug, Args)]
 #[command(after_help = r#"Without ID, runs a transaction from standard input (in the format of `sinew txn`) and shows
 how long each step took. The output lists these events for each partition:
-  locks      the leader admitted it, and named it to the revision oracle
+  admitted   the leader admitted it, and named it to the revision oracle
   revision   the revision was assigned, which is its place in the partition's queue
   vote       it was replicated, and its compares no longer depended on earlier transactions
-  free       it aborted, or wrote after the earlier transactions on its keys
-Only below cluster version 6 does it lock its keys, from the first of these events to the last.
+  finished   it aborted, or wrote after the earlier transactions on its keys
 Each time is relative to the arrival of the transaction at the partition's leader.
 
 Examples:
@@ -91,7 +90,7 @@ pub(crate) async fn run(args: &ExplainArgs, settings: &Settings, streams: &mut S
         }
         Some(found) => {
             let (took, shown) = (ms(micros(took)), describe(&found));
-            write!(streams.out, "the {branch} requests ran, {took} until the answer was here\n{shown}")?;
+            write!(streams.out, "the {branch} requests ran, {took} until the response\n{shown}")?;
         }
         // The transaction needed no cross-partition commit.
         None => {
@@ -171,27 +170,22 @@ fn describe_local(
     let what = match *partitions.iter().collect::<Vec<_>>() {
         [] => "the transaction has no keys".to_owned(),
         [0] => "the cluster has one partition, so no cross-partition commit was needed".to_owned(),
-        _ if let Some(read) = read => format!("read-only: {read} were read at one revision, without locks"),
+        _ if let Some(read) = read => format!("read-only: {read} were read at one revision"),
         [partition] => format!("all keys are in partition {partition}, so no cross-partition commit was needed"),
         _ => "the transaction spanned several partitions, but no member reports its timings".to_owned(),
     };
-    format!("the {branch} requests ran, {took} until the answer was here\nrevision {revision}: {what}\n")
+    format!("the {branch} requests ran, {took} until the response\nrevision {revision}: {what}\n")
 }
 
 /// Describes a cross-partition transaction.
 fn describe(txn: &Transaction) -> String {
-    let batch = if subcommands::is_batch(txn) { " of a batch, decided in group 0" } else { "" };
-    let mut out = format!("transaction {}, {} commit{batch}\n", txn.id, txn.commit_protocol);
+    let mut out = format!("transaction {}, {} commit\n", txn.id, txn.commit_protocol);
     // Writing to a `String` cannot fail.
     let _ = match txn.tries {
         0 => writeln!(out, "member {:x} has no record of the coordinator's timings", txn.coordinator),
         tries => {
             let (took, rounds) = (ms(txn.took_us), txn.rounds);
-            let again = match tries {
-                1 => "",
-                _ if txn.ordered => ", earlier attempts were aborted",
-                _ => ", earlier attempts yielded to older requests",
-            };
+            let again = if tries > 1 { ", earlier attempts were aborted" } else { "" };
             writeln!(
                 out,
                 "member {:x}: {took} to the decision, rounds: {rounds}, tries: {tries}{again}",
@@ -202,7 +196,7 @@ fn describe(txn: &Transaction) -> String {
     let _ = writeln!(
         out,
         "{:<10} {:<17} {:>9} {:>9} {:>9} {:>9}  state",
-        "partition", "leader", "locks", "revision", "vote", "free"
+        "partition", "leader", "admitted", "revision", "vote", "finished"
     );
     for part in &txn.parts {
         let at = |step: Option<u64>| step.map_or_else(|| "-".to_owned(), ms);
@@ -217,9 +211,6 @@ fn describe(txn: &Transaction) -> String {
             at(part.finished_us),
             subcommands::state(part),
         );
-    }
-    if txn.ordered {
-        out += "ordered by revision, with nothing locked: `locks` is its admission, and `free` its write or abort\n";
     }
     if txn.failed_early {
         out += "failed early: a compare was false and the failure branch is empty, so its partitions record an abort\n";
@@ -261,8 +252,8 @@ mod tests {
         assert_eq!(
             describe(&txn),
             "transaction ab-1, parallel commit\n\
-             member ab: 5.2 ms to the decision, rounds: 2, tries: 2, earlier attempts yielded to older requests\n\
-             partition  leader                locks  revision      vote      free  state\n\
+             member ab: 5.2 ms to the decision, rounds: 2, tries: 2, earlier attempts were aborted\n\
+             partition  leader             admitted  revision      vote  finished  state\n\
              3          ab                   0.0 ms    0.4 ms    2.1 ms    4.9 ms  committed@77\n\
              7          cd                        -         -         -         -  unknown\n\
              ab-1 waits for ef-2 in partition 7\n"

@@ -221,8 +221,7 @@ fn transaction(view: TxnView, me: NodeId) -> pb::Transaction {
         commit_protocol: view.txn.protocol().to_string(),
         deciding_groups: view.txn.acceptors().iter().map(|group| group.0).collect(),
         waiting: waiting(&parts),
-        ordered: view.course.is_some_and(|course| course.is_ordered)
-            || parts.iter().any(|part| part.step() != Step::None),
+        ordered: view.course.is_some() || parts.iter().any(|part| part.step() != Step::None),
         failed_early: view.course.is_some_and(|course| course.has_failed_early),
         parts,
         tries,

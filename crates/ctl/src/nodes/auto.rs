@@ -61,8 +61,8 @@ const SEVERAL_PARTITIONS: &str = "\
 warning: once the first partition is split, clients see these differences from etcd:
   - revisions still rise, but have gaps
   - the events of one revision are grouped by partition
-  - a transaction or range delete that spans partitions is atomic, but takes locks and two rounds. In each partition it
-    may read at most 4 MiB, including the previous pairs that it returns
+  - a transaction or range delete that spans partitions is atomic, but slower. In each partition it may read at most
+    4 MiB, including the previous pairs that it returns
   - a snapshot contains no history
 Only restoring a snapshot leads back to one partition.";
 
@@ -89,7 +89,7 @@ pub(crate) async fn run(arguments: &AutoArgs, settings: &Settings, streams: &mut
         (false, _) => writeln!(
             streams.err,
             "warning: a split can separate keys that are in one partition now. A transaction or range delete that \
-             spans partitions takes locks and two rounds, and may read at most 4 MiB in each"
+             spans partitions is slower, and may read at most 4 MiB in each"
         )?,
     }
     if !arguments.dry_run {

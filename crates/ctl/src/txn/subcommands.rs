@@ -172,15 +172,9 @@ fn table(transactions: &[Transaction]) -> String {
         let parts: Vec<_> = txn.parts.iter().map(|part| format!("{} {}", part.partition, state(part))).collect();
         let (id, protocol, parts) = (&txn.id, &txn.commit_protocol, parts.join(", "));
         // Writing to a `String` cannot fail.
-        let parts = if is_batch(txn) { parts + "; a batch, decided in group 0" } else { parts };
         let _ = writeln!(out, "{id:<34} {:<16x} {age:>8} {protocol:<12} {:>8}  {parts}", txn.coordinator, txn.waiting);
     }
     out
-}
-
-/// Whether it is a batch that group 0 decides.
-pub(crate) fn is_batch(txn: &Transaction) -> bool {
-    txn.deciding_groups == [0]
 }
 
 /// The waits of a transaction, one line for each pair of transactions and partition.

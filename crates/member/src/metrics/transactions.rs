@@ -14,8 +14,6 @@ pub(super) fn render(o: &mut String, counts: &TxnCounts) {
         header(o, name, "counter", help);
         line(o, format_args!("{name} {count}"));
     };
-    counter("sinew_txn_batched_total", "Transactions that committed in a batch.", counts.batched);
-    counter("sinew_txn_batches_aborted_total", "Aborted batches that this member coordinated.", counts.aborted_batches);
     counter("sinew_txn_restarts_total", "Transactions restarted after an aborted attempt.", counts.restarted);
     counter("sinew_txn_recoveries_total", "Transactions resolved in place of their coordinators.", counts.recovered);
     counter("sinew_txn_rounds_total", "Rounds of messages from coordinators to partitions.", counts.rounds);
@@ -23,7 +21,7 @@ pub(super) fn render(o: &mut String, counts: &TxnCounts) {
     gauge(
         o,
         "sinew_txn_open",
-        "Transactions that are queued or hold locks, summed over the partitions that this member leads.",
+        "Unfinished transactions, summed over the partitions that this member leads.",
         counts.open,
     );
     gauge(o, "sinew_txn_waiting", "Requests currently waiting for conflicting transactions.", counts.waiting);
