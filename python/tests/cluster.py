@@ -67,8 +67,6 @@ class Cluster:
         self.directory, self.command, self.secure = directory, list(command), secure
         self.endpoints, self.peers, self.monitors = ([next(ADDRESSES) for _ in range(size)] for _ in range(3))
         self.advertised_peers = self.peers
-        self.absent: set[int] = set()
-        """The members that are not started, and so keep a new cluster at an old version."""
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.settings: dict[str, Any] = {"endpoints": ",".join(self.endpoints)}
         if secure:
@@ -141,7 +139,7 @@ class Cluster:
 
     def _start(self) -> None:
         """Starts the missing members, and waits until all are healthy."""
-        for member in set(range(len(self.peers))) - self.processes.keys() - self.absent:
+        for member in set(range(len(self.peers))) - self.processes.keys():
             url, peer = f"http{'s' * self.secure}://{self.endpoints[member]}", f"http://{self.peers[member]}"
             flags = self.identity(member)
             flags += [f"--listen-client-urls={url},unix{'s' * self.secure}://localhost:{member}"]

@@ -1,10 +1,9 @@
-"""The records that the server keeps: where they are stored, how they settle commits, and the fallback without them."""
+"""The records that the server keeps: where they are stored, and how they settle commits."""
 
 import json
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 from cluster import BINARY, TIMEOUT_SECONDS, USER, Cluster, wait_until
@@ -19,9 +18,6 @@ def ranges(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """USER may use only shop/, which is in another partition than sinew-txn/."""
     command = [BINARY, "serve", "--unsafe-no-fsync", "--bcrypt-cost=4"]
     with Cluster(tmp_path_factory.mktemp("ranges"), command=command) as started:
-        with started.connect() as db:
-            # A commit waits until the cluster has raised its version.
-            write(db, "first")
         started.cli("partition", "split", "--at=shop0")
         started._add_users()
         yield started
@@ -126,25 +122,3 @@ def test_only_explicit_records_use_up_a_quota(ranges: Cluster) -> None:
         db.transact(Transaction.delete, "shop/quota/n")
         db.transact(Transaction.delete, "shop/quota/", prefix=True)
         assert not list(db.list("shop/quota/"))
-
-
-def test_client_notices_cluster_version_6(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def leaves_no_key() -> bool:
-        db.transact(Transaction.delete, "sinew-txn/", prefix=True)
-        return not list(db.list("sinew-txn/"))
-
-    server = Cluster(tmp_path, size=3)
-    server.absent = {2}
-    monkeypatch.setattr("sinew._commits.PROBE_INTERVAL_SECONDS", 0.5)
-    with (
-        server,
-        closing(Relay(server.endpoints[0])) as relay,
-        server.connect() as db,
-        server.connect(endpoints=relay.endpoint, timeout=TIMEOUT_SECONDS) as relayed,
-    ):
-        check_lost_response(db, relayed, relay, "lost", lambda: None)
-        check_late_commit(db, relayed, relay, "late", lambda: None)
-        assert not leaves_no_key()
-        with server.killed(0):
-            server.absent.clear()
-        wait_until(leaves_no_key)

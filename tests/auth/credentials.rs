@@ -19,7 +19,6 @@ use crate::support::client::{get_request, put_op, put_request};
 use crate::support::cluster::Cluster;
 use crate::support::commands::{ctl, says};
 use crate::support::scenario::{eventually, run, run_also_on_etcd};
-use crate::support::versions::wait_for_ordered_transactions;
 
 /// The bcrypt hash of "U*U", in base64.
 const HASH: &str = "JDJhJDA1JENDQ0NDQ0NDQ0NDQ0NDQ0NDQ0NDQy5FNVlQTzlrbXl1Ukd5aDBYb3VRWWI0WU1KS3Z5T2VX";
@@ -226,7 +225,6 @@ fn writes_succeed_while_other_roles_change_all_the_time() {
     // etcd rejects a write that any change has overtaken.
     run(async {
         let cluster = Cluster::start_with(3, &["--partitions=4", "--bcrypt-cost=4"]).await;
-        wait_for_ordered_transactions(&cluster).await;
         let mut admin = Admin::new(cluster.client(0).channel());
         admin.add_user("alice", Some((Type::Readwrite, "a", "z"))).await;
         admin.enable().await;

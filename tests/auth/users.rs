@@ -18,7 +18,6 @@ use crate::support::client::{get_request, prefix_request, put_op, put_request, r
 use crate::support::cluster::Cluster;
 use crate::support::commands::{ctl, says};
 use crate::support::scenario::{TIMEOUT, eventually, run};
-use crate::support::versions::wait_for_ordered_transactions;
 
 #[test]
 fn users_see_only_their_permitted_keys() {
@@ -146,7 +145,6 @@ fn a_token_outlives_restarts_and_a_watch_ends_with_its_permission() {
 fn no_partition_writes_for_a_user_once_the_permission_is_gone() {
     run(async {
         let cluster = Cluster::start_with(3, &["--bcrypt-cost=4", "--partitions=4"]).await;
-        wait_for_ordered_transactions(&cluster).await;
         let channel = cluster.client(0).channel();
         let mut admin = Admin::new(channel.clone());
         admin.add_user("alice", Some((Type::Readwrite, "a", "z"))).await;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use api::etcdserverpb::RangeRequest;
 use api::sinew::v1::JoinTokenRequest;
 use api::sinew::v1::nodes_client::NodesClient;
-use base::ClusterVersion;
 use test_machine::{BadDisk, SmallDisk};
 
 use crate::support::client::{prefix_request, put};
@@ -19,7 +18,7 @@ use crate::support::repairs::{
     wait_for_repairs,
 };
 use crate::support::scenario::{eventually, random_value, run, seed};
-use crate::support::versions::{format, wait_for_last_format};
+use crate::support::versions::wait_for_last_format;
 
 const SINGLE: [&str; 2] = ["--partitions", "1"];
 
@@ -227,14 +226,12 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_leader_whose_data_files_hang_hands_over_before_the_cluster_version_is_raised() {
+    fn a_leader_whose_data_files_hang_hands_over_while_a_founder_is_absent() {
         run(async {
             let Some(disk) = BadDisk::new() else { return };
-            // The member that never starts keeps the cluster at its first version.
             let mut cluster = Cluster::prepare(5, &SINGLE);
             start_with_leader_on(&disk, &mut cluster, 1..4).await;
             writes_continue_while_syncs_hang(&disk, &cluster, &engine(&cluster, 0)).await;
-            assert_eq!(format(&cluster.nodes[1].data_dir), format!("sinew-data {}", ClusterVersion::FIRST));
         });
     }
 

@@ -11,11 +11,9 @@ use test_machine::SmallDisk;
 
 use crate::support::cluster::Cluster;
 use crate::support::judge::Judge;
-use crate::support::metrics::batched;
 use crate::support::netns::Namespaces;
 use crate::support::proxy::{Network, Weather};
 use crate::support::scenario::{between, eventually, run, seed, skip_for_lack_of};
-use crate::support::versions::wait_for_ordered_transactions;
 
 /// How long a write may take before another is tried: longer than an election.
 const ATTEMPT: Duration = Duration::from_secs(3);
@@ -57,12 +55,10 @@ fn kill_and_freeze(at_least: Duration, size: usize, flags: &[&str]) {
             cluster.restart(at);
         }
         cluster.wait_ready().await;
-        wait_for_ordered_transactions(&cluster).await;
         let (endpoints, load_seed) = (cluster.endpoints(), prng.below(1 << 32));
         let judge = if size > 3 {
             let judge = Judge::of_contention(&endpoints, load_seed).await;
             judge.wait_for_transfers("before the faults").await;
-            assert_eq!(batched(&cluster), 0, "a batch has started at cluster version 6");
             judge
         } else {
             Judge::of_transactions(&endpoints, load_seed).await

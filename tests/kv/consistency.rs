@@ -11,7 +11,6 @@ use crate::support::cluster::{Cluster, peer_url};
 use crate::support::members::renew;
 use crate::support::ports::unused_url;
 use crate::support::scenario::{eventually, run};
-use crate::support::versions::wait_for_ordered_transactions;
 
 const SPREAD: [&str; 4] = ["--partitions", "4", "--partition-rule", "=keys"];
 
@@ -45,7 +44,6 @@ async fn write_to_all(client: &Client, value: &str) -> i64 {
 
 async fn a_member_alone_serves_the_levels_that_it_meets(flags: &[&str]) {
     let mut cluster = Cluster::start_with(3, flags).await;
-    wait_for_ordered_transactions(&cluster).await;
     let (writer, reader) = (cluster.client(0), cluster.client(1));
     let first = write(&writer, "majority", "1").await.expect("a write");
     assert_eq!(read(&reader, &format!("session={first}"), all_keys()).await.expect("a session"), "1111");

@@ -1,4 +1,4 @@
-//! The records that the server keeps: where they are stored, how they settle commits, and the fallback without them.
+//! The records that the server keeps: where they are stored, and how they settle commits.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -179,16 +179,7 @@ mod slow {
     use base::ClusterVersion;
 
     use super::*;
-    use crate::support::releases::{start_last, start_with_release, start_without_last};
-
-    async fn records_left(db: &Client) -> usize {
-        let cleared = db.transact(async |tx| {
-            tx.delete_prefix("sinew-txn/");
-            Ok::<_, Error>(())
-        });
-        cleared.await.expect("a commit");
-        db.list("sinew-txn/").await.expect("a list").len()
-    }
+    use crate::support::releases::start_with_release;
 
     #[test]
     #[ignore = "slow"]
@@ -196,22 +187,6 @@ mod slow {
         run(async {
             let cluster = start_with_release(ClusterVersion::PREVIOUS, 1, &["--partitions=2"]).await;
             Box::pin(check_settled(&cluster.endpoints()[0], "old", async {})).await;
-        });
-    }
-
-    #[test]
-    #[ignore = "slow"]
-    fn records_are_keys_below_cluster_version_6() {
-        run(async {
-            let (mut cluster, absent) = start_without_last(ClusterVersion::LATEST, 3, &["--partitions=2"]).await;
-            let db = connect(&cluster.endpoints()).await;
-            assert_eq!(records_left(&db).await, 1);
-            Box::pin(check_settled(&cluster.endpoints()[0], "keys", async {})).await;
-            start_last(&mut cluster, absent).await;
-            eventually("the client notices the upgrade", || async {
-                (records_left(&db).await == 0).ok_or_else(String::new)
-            })
-            .await;
         });
     }
 }

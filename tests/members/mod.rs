@@ -5,6 +5,7 @@ mod changes;
 mod changes_with_crashes;
 mod default_directory;
 mod elastic;
+mod founding;
 mod handover;
 mod join;
 mod learners;

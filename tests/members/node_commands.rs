@@ -2,14 +2,12 @@
 
 use api::sinew::v1::ListNodesResponse;
 use api::sinew::v1::node::{Role, State};
-use base::ClusterVersion;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::client::{prefix_request, put};
 use crate::support::cluster::Cluster;
 use crate::support::placement::{assert_even, listed};
-use crate::support::releases::start_without_last;
 use crate::support::scenario::run;
 
 /// The number of directories, which is enough to put some in every partition.
@@ -138,17 +136,6 @@ async fn assert_hands_over(cluster: &mut Cluster, placement: &ListNodesResponse)
 
 mod slow {
     use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn leader_zones_are_refused_until_all_members_support_them() {
-        run(async {
-            let flags = ["--partitions=2", "--replication-factor=3", "--zone=a"];
-            let (cluster, _) = start_without_last(ClusterVersion::LATEST, 3, &flags).await;
-            let set = ["node", "set", "--leader-zones=a", "--command-timeout=60s"];
-            assert_refused(&cluster, &set, 1, "needs cluster version 6").await;
-        });
-    }
 
     #[test]
     #[ignore = "slow"]

@@ -20,12 +20,9 @@ use crate::support::cluster::Cluster;
 use crate::support::commands::prints;
 use crate::support::edge::{Edge, metric};
 use crate::support::json_client::{Http, WebSocket, base64};
-use crate::support::metrics::batched;
 use crate::support::raw_grpc::{body_bytes, connect, framed, open, read, request, status};
-use crate::support::releases::start_with_batches;
 use crate::support::resources::{memory_bytes, status_field};
 use crate::support::scenario::{TIMEOUT, eventually, run};
-use crate::support::versions::wait_for_ordered_transactions;
 use crate::support::watch::{Stream, from, prefix, revisions};
 
 const LIMITED: &str = "--memory-limit=256MiB";
@@ -340,9 +337,8 @@ fn a_stream_continues_in_small_chunks_while_stalled_ones_fill_the_budget() {
     });
 }
 
-/// Counts 160 MB in 40 concurrent transactions with little memory, and replaces them in 40 more. Returns how many of
-/// the latter ran in batches.
-async fn read_and_replace_large_values(cluster: &Cluster) -> u64 {
+/// Counts 160 MB in 40 concurrent transactions with little memory, and replaces them in 40 more.
+async fn read_and_replace_large_values(cluster: &Cluster) {
     let client = cluster.client(0).with_timeout(TIMEOUT);
     fill(&client, 160).await;
     let keys: Vec<_> = (0..160).map(|number| format!("big/{number:02}")).collect();
@@ -363,12 +359,11 @@ async fn read_and_replace_large_values(cluster: &Cluster) -> u64 {
     let growth = cluster.peak_resident_bytes(0).saturating_sub(before);
     assert!(growth < 40 * MB, "counting 160 MB took {growth} bytes");
 
-    let (before, mut watch) = (batched(cluster), Stream::open(&client).await);
+    let mut watch = Stream::open(&client).await;
     watch.created(prefix("big/")).await;
     transact("replace", |key| put_op(key, "small")).await;
     let changed: BTreeSet<_> = watch.events(320).await.into_iter().filter_map(|event| Some(event.kv?.key)).collect();
     assert_eq!(changed.len(), 320);
-    batched(cluster) - before
 }
 
 #[test]
@@ -412,8 +407,7 @@ mod slow {
     fn the_values_that_concurrent_transactions_read_do_not_add_up() {
         run(async {
             let cluster = Cluster::start_with(1, &LIMITED_PARTITIONS).await;
-            wait_for_ordered_transactions(&cluster).await;
-            assert_eq!(read_and_replace_large_values(&cluster).await, 0, "a batch has started at cluster version 6");
+            read_and_replace_large_values(&cluster).await;
         });
     }
 
@@ -444,17 +438,6 @@ mod soak {
 
     use super::*;
 
-    #[test]
-    #[ignore = "soak"]
-    fn the_values_that_a_batch_of_transactions_reads_or_replaces_do_not_add_up() {
-        run(async {
-            let cluster = start_with_batches(2, &LIMITED_PARTITIONS).await;
-            // At most two of them fit in a batch.
-            let together = read_and_replace_large_values(&cluster).await;
-            assert!(together <= 24, "{together} of 40 transactions ran in batches");
-        });
-    }
-
     /// As Kamaji removes a tenant. The previous values of all keys fit a response only without the memory limit.
     #[test]
     #[ignore = "soak"]
@@ -464,7 +447,6 @@ mod soak {
         let with_values = |keys: &str| WatchCreateRequest { prev_kv: true, ..prefix(keys) };
         let check = async |flags: &[&str]| {
             let cluster = Cluster::start_with(1, flags).await;
-            wait_for_ordered_transactions(&cluster).await;
             let client = cluster.client(0).with_timeout(TIMEOUT);
             for number in 0..KEYS {
                 put(&client, &format!("tenant/{number:04}"), value(number)).await;

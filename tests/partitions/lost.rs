@@ -15,8 +15,7 @@ use crate::support::cluster::Cluster;
 use crate::support::commands::{restore_words, sinew};
 use crate::support::history_id::{history_id, replication_status};
 use crate::support::http;
-use crate::support::metrics::{batched, committed};
-use crate::support::releases::start_with_batches;
+use crate::support::metrics::committed;
 use crate::support::scenario::{eventually, run};
 use crate::support::versions::wait_for_format;
 use crate::support::watch::{Stream, prefix};
@@ -70,8 +69,7 @@ async fn recover(cluster: &Cluster, dead: &[usize]) -> Vec<u32> {
     let endpoints = format!("--endpoints={}", cluster.nodes[cluster.running()[0]].endpoint());
     // A survivor that leads steps down only after an election timeout. Until then, no recovery is considered.
     let is_noticed = |listed: &ListNodesResponse| {
-        // A learner that has never started has no name.
-        listed.nodes.iter().filter(|node| !node.reachable && !node.name.is_empty()).count() == dead.len()
+        listed.nodes.iter().filter(|node| !node.reachable).count() == dead.len()
             && listed.partitions.iter().all(|it| it.health() != Health::Unavailable || it.leader == 0)
     };
     let listed = cluster.wait_placement("the loss is noticed", is_noticed).await;
@@ -143,12 +141,7 @@ async fn fill(client: &Client) -> (BTreeMap<u32, String>, i64) {
 
 /// Has a writer for each pair of keys put a rising number into both, and kills these nodes while `commits` rises.
 /// Returns the last number that was acknowledged to each.
-async fn kill_during_commits(
-    cluster: &mut Cluster,
-    commits: fn(&Cluster) -> u64,
-    pairs: &[[String; 2]],
-    killed: &[usize],
-) -> Vec<u64> {
+async fn kill_during_commits(cluster: &mut Cluster, pairs: &[[String; 2]], killed: &[usize]) -> Vec<u64> {
     let write = |pair: &[String; 2]| {
         let (client, pair) = (cluster.client(killed[0]), pair.clone());
         tokio::spawn(async move {
@@ -159,8 +152,8 @@ async fn kill_during_commits(
             acknowledged
         })
     };
-    let (before, writers) = (commits(cluster), pairs.iter().map(write).collect::<Vec<_>>());
-    eventually("commits", || async { (commits(cluster) > before + 200).ok_or("too few".to_owned()) }).await;
+    let (before, writers) = (committed(cluster), pairs.iter().map(write).collect::<Vec<_>>());
+    eventually("commits", || async { (committed(cluster) > before + 200).ok_or("too few".to_owned()) }).await;
     killed.iter().for_each(|at| cluster.kill(*at));
     let mut acknowledged = Vec::new();
     for writer in writers {
@@ -174,7 +167,7 @@ fn put_both(pair: &[String; 2], number: u64) -> TxnRequest {
 }
 
 /// Recovers a cluster of four nodes offline, and then some of its partitions, each after a crash amid transactions.
-async fn check_both_recoveries(mut cluster: Cluster, commits: fn(&Cluster) -> u64) {
+async fn check_both_recoveries(mut cluster: Cluster) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let file = folder.path().join("all.snap").display().to_string();
     cluster.settled().await;
@@ -182,7 +175,7 @@ async fn check_both_recoveries(mut cluster: Cluster, commits: fn(&Cluster) -> u6
     let pair = |nth: usize| [0, 1].map(|side| format!("{}{nth}", directories[(nth + side) % PARTITIONS]));
     let pairs: Vec<_> = (0..3 * PARTITIONS).map(pair).collect();
 
-    let acknowledged = kill_during_commits(&mut cluster, commits, &pairs, &[0, 1, 2, 3]).await;
+    let acknowledged = kill_during_commits(&mut cluster, &pairs, &[0, 1, 2, 3]).await;
     let [one, two, three, four] = [0, 1, 2, 3].map(|at| cluster.nodes[at].data_dir.display().to_string());
     check(0, &["recover", &one, &two, &three, &four, "--snapshot", &file]);
     let saved = check(0, &["get", "d", "--prefix", "--snapshot", &file]);
@@ -194,7 +187,7 @@ async fn check_both_recoveries(mut cluster: Cluster, commits: fn(&Cluster) -> u6
 
     (0..4).for_each(|at| cluster.restart(at));
     let (_, survivor, dead) = choose_loss(&cluster).await;
-    kill_during_commits(&mut cluster, commits, &pairs, &dead).await;
+    kill_during_commits(&mut cluster, &pairs, &dead).await;
     recover(&cluster, &dead).await;
     // No key stays blocked, in the recovered partitions or in the others.
     let client = cluster.client(survivor);
@@ -350,19 +343,7 @@ mod slow {
         run(async {
             let cluster = Cluster::start_with(4, &THREE_REPLICAS).await;
             wait_for_format(&cluster, ClusterVersion::LATEST).await;
-            check_both_recoveries(cluster, committed).await;
-        });
-    }
-}
-
-mod soak {
-    use super::*;
-
-    #[test]
-    #[ignore = "soak"]
-    fn both_recoveries_finish_the_batches_that_group_0_has_decided() {
-        run(async {
-            check_both_recoveries(start_with_batches(4, &THREE_REPLICAS).await, batched).await;
+            check_both_recoveries(cluster).await;
         });
     }
 }

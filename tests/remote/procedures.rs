@@ -11,7 +11,6 @@ use crate::support::cluster::Cluster;
 use crate::support::holders::Holders;
 use crate::support::partitions::{ABSENT_REPLICAS, keys};
 use crate::support::scenario::{eventually, run};
-use crate::support::versions::wait_for_ordered_transactions;
 
 fn put_all(prefix: &str, value: &[u8], lease: i64) -> pb::TxnRequest {
     let put = |key: String| pb::request_op::Request::RequestPut(pb::PutRequest { lease, ..put_request(&key, value) });
@@ -87,7 +86,6 @@ mod slow {
         run(async {
             let mut cluster =
                 Cluster::start_with(3, &[&ABSENT_REPLICAS[..], &["--quota-backend-bytes=1000000"]].concat()).await;
-            wait_for_ordered_transactions(&cluster).await;
             let (clients, Holders { leaders, empty, .. }) = (cluster.clients(), cluster.holders().await);
             let (holder, without_replicas) = (leaders[0], &clients[empty[0]]);
             eventually("both partitions have leaders", || async {

@@ -36,11 +36,6 @@ impl Metrics {
     }
 }
 
-/// The transactions that the running nodes have run in batches.
-pub(crate) fn batched(cluster: &Cluster) -> u64 {
-    total(cluster, "sinew_txn_batched_total ")
-}
-
 /// The cross-partition transactions that the running nodes have committed for their clients.
 pub(crate) fn committed(cluster: &Cluster) -> u64 {
     total(cluster, "sinew_txn_total{outcome=\"committed\"} ")

@@ -13,7 +13,6 @@ pub(crate) mod contention;
 pub(crate) mod damage;
 pub(crate) mod edge;
 pub(crate) mod environment;
-pub(crate) mod error_texts;
 pub(crate) mod etcd_files;
 pub(crate) mod files;
 pub(crate) mod history;

@@ -7,15 +7,19 @@ use base::ClusterVersion;
 use tonic::Code;
 
 use crate::support::cli::Cli;
-use crate::support::cluster::{Cluster, Node};
-use crate::support::ports::unused_url;
+use crate::support::cluster::Cluster;
 use crate::support::scenario::{TIMEOUT, eventually, run};
 use crate::support::versions::wait_for_format;
 
-/// Release 0.5, the last whose transactions take locks and run in batches.
-pub(crate) const LOCKING: ClusterVersion = ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS.0 - 1);
+/// Release 0.5, the last that cannot be a peer of this one.
+pub(crate) const FIFTH: ClusterVersion = ClusterVersion(5);
 
-/// What a member logs about a peer of this release.
+/// What a member logs about a peer of this release, if it continues without that peer.
+pub(crate) fn refusal(old: ClusterVersion) -> String {
+    format!("runs Sinew {}, which cannot be a peer of 0.7: start it with 0.7, or remove it", old.release())
+}
+
+/// Why a member stops if the peers of this release leave no majority.
 pub(crate) fn advice(old: ClusterVersion) -> String {
     format!("runs Sinew {}, but a rolling upgrade to 0.7 must start from 0.6", old.release())
 }
@@ -49,41 +53,13 @@ pub(crate) async fn start_with_release(release: ClusterVersion, size: usize, fla
     cluster
 }
 
-/// Starts all founders but the last, whose absence keeps the cluster below version 4. Returns the cluster without that
-/// member, and the member.
-pub(crate) async fn start_without_last(release: ClusterVersion, size: usize, flags: &[&str]) -> (Cluster, Node) {
-    let mut cluster = prepare_with_release(release, size, flags);
-    let absent = cluster.nodes.pop().expect("a member");
-    for at in 0..cluster.nodes.len() {
-        cluster.restart(at);
-    }
-    cluster.wait_ready().await;
-    (cluster, absent)
-}
-
-/// Starts the absent founder with this release, and waits for the latest cluster version.
-pub(crate) async fn start_last(cluster: &mut Cluster, mut absent: Node) {
-    absent.program = None;
-    cluster.nodes.push(absent);
-    cluster.restart(cluster.nodes.len() - 1);
-    cluster.wait_ready().await;
-    wait_for_format(cluster, ClusterVersion::LATEST).await;
-}
-
-/// Starts this release on a stopped cluster of release 0.5. A learner that never starts keeps it at version 5.
-pub(crate) async fn start_with_batches(size: usize, flags: &[&str]) -> Cluster {
-    let mut cluster = start_with_release(LOCKING, size, flags).await;
-    let url = unused_url();
-    let add = || async { cluster.client(0).add(&url, true).await.map_err(|status| status.to_string()) };
-    eventually("a learner", add).await;
-    for at in 0..size {
-        install(&mut cluster, at, None).await;
-    }
-    for at in 0..size {
-        cluster.restart(at);
-    }
-    cluster.wait_ready().await;
-    cluster
+/// Waits until one of these nodes has printed the text.
+pub(crate) async fn wait_for_output(cluster: &Cluster, nodes: &[usize], text: &str) {
+    eventually(text, || async {
+        let output: String = nodes.iter().map(|at| cluster.output(*at)).collect();
+        output.contains(text).ok_or(output)
+    })
+    .await;
 }
 
 /// Stops a node as an operator does, and selects the release that it starts with next; `None` is this one.
@@ -161,10 +137,7 @@ pub(crate) fn check_unknown_outcomes(release: ClusterVersion) {
         .await;
         // etcd's Go client would send the write again after `DeadlineExceeded`.
         assert_eq!(status.code(), Code::Internal, "{status}");
-        // Release 0.2 prints the server's message, and later ones replace it with the text that scripts expect.
-        let is_verbatim = release == ClusterVersion::SECOND;
-        let expected = if is_verbatim { "etcdserver: request timed out" } else { "context deadline exceeded" };
-        assert!(!put.status.success() && put.output.contains(expected), "{}", put.output);
+        assert!(!put.status.success() && put.output.contains("context deadline exceeded"), "{}", put.output);
         assert_eq!(txn.status.code(), Some(3), "the exit code of an unknown outcome: {}", txn.output);
     });
 }

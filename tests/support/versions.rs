@@ -27,7 +27,7 @@ pub(crate) async fn wait_for_format(cluster: &Cluster, version: ClusterVersion) 
     eventually("all members reach the cluster version", || async { check_format(cluster, version) }).await;
 }
 
-/// Waits until transactions are ordered. A new cluster of several members uses locks for its first seconds.
+/// Waits until all members have the latest version.
 pub(crate) async fn wait_for_ordered_transactions(cluster: &Cluster) {
     wait_for_format(cluster, ClusterVersion::LATEST).await;
 }

@@ -10,7 +10,6 @@ use crate::support::cluster::Cluster;
 use crate::support::partitions::SIXTEEN;
 use crate::support::proxy::{Network, Weather};
 use crate::support::scenario::run;
-use crate::support::versions::wait_for_ordered_transactions;
 
 #[test]
 fn a_serializable_read_waits_for_a_slow_transaction_instead_of_reporting_no_leader() {
@@ -19,7 +18,6 @@ fn a_serializable_read_waits_for_a_slow_transaction_instead_of_reporting_no_lead
         let network = Network::between(&mut cluster, &mut Prng::new(1)).await;
         (0..3).for_each(|at| cluster.restart(at));
         cluster.wait_ready().await;
-        wait_for_ordered_transactions(&cluster).await;
         let follower = cluster.client((cluster.leader().await + 1) % 3).with_timeout(Duration::from_secs(60));
 
         // The follower acknowledges the transaction when it has the votes, and applies it two round trips later.

@@ -18,7 +18,6 @@ use crate::support::metrics::metrics;
 use crate::support::partitions::SIXTEEN;
 use crate::support::proxy::Network;
 use crate::support::scenario::{eventually, run};
-use crate::support::versions::wait_for_ordered_transactions;
 
 const HOT: &str = "secret/\x1b";
 const ESCAPED: &str = r"secret/\x1b";
@@ -59,7 +58,6 @@ fn toggle(client: &Client, token: Option<&str>, clients: usize) -> JoinSet<()> {
 fn every_member_lists_waiting_transactions() {
     run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
-        wait_for_ordered_transactions(&cluster).await;
         let _load = toggle(&cluster.client(0), None, 8);
         // Two of the three do not lead the partition of the hot key.
         for client in cluster.clients() {
@@ -123,7 +121,6 @@ mod slow {
                 cluster.restart(at);
             }
             cluster.wait_ready().await;
-            wait_for_ordered_transactions(&cluster).await;
             let mut admin = Admin::new(cluster.client(0).channel());
             admin.add_user("reader", Some((Type::Read, HOT, ""))).await;
             admin.add_user("writer", Some((Type::Write, HOT, ""))).await;

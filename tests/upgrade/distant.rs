@@ -11,7 +11,6 @@ use tokio::sync::Mutex;
 use crate::support::client::prefix_request;
 use crate::support::cluster::Cluster;
 use crate::support::judge::Judge;
-use crate::support::metrics::batched;
 use crate::support::partitions::{partition, partition_of};
 use crate::support::proxy::Network;
 use crate::support::releases::{prepare_with_release, start_as};
@@ -140,12 +139,10 @@ fn check(protocol: &str) {
         scenario.split(&["bank:1"]).await;
 
         let scenario = scenario.end_faults(&mut prng).await;
-        let batched_before = batched(&scenario.cluster);
         scenario.split(&["bank:1", "bank:3", "key:4"]).await;
         scenario.merge("bank:0", "bank:1").await;
         scenario.cluster.wait_placement("ten ranges", |listed| listed.partitions.len() == 10).await;
         scenario.judge.verdict_without_errors().await;
-        assert_eq!(batched(&scenario.cluster), batched_before, "a batch has started at cluster version 6");
     });
 }
 

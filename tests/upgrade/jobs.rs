@@ -5,7 +5,7 @@ use base::ClusterVersion;
 use crate::support::cluster::Cluster;
 use crate::support::files::{file, path};
 use crate::support::jobs::{done, wait_for_key};
-use crate::support::releases::{start_as, start_last, start_without_last};
+use crate::support::releases::{start_as, start_with_release};
 use crate::support::scenario::{eventually, run};
 
 const LAST: &str = "sinew-jobs/-/cron/yearly/last";
@@ -50,9 +50,9 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn jobs_keep_their_format_below_cluster_version_6() {
+    fn leaders_of_both_releases_store_missed_periods_and_their_uptime() {
         run(async {
-            let (mut cluster, absent) = start_without_last(ClusterVersion::PREVIOUS, 3, &[]).await;
+            let mut cluster = start_with_release(ClusterVersion::PREVIOUS, 3, &[]).await;
             let tasks = file("1\n");
             done(&cluster, &["schedule", "yearly", "--cron=0 0 1 1 *", "--missed=none", "-f", path(&tasks)]);
             // The uptime is deleted once no job can expire.
@@ -62,15 +62,9 @@ mod slow {
             for release in [None, Some(ClusterVersion::PREVIOUS)] {
                 start_as(&mut cluster, 0, release).await;
                 make_leader(&cluster, 0).await;
-                assert!(!stores_missed_period(&cluster).await, "{release:?}");
-                assert!(!stores_uptime(&cluster, path(&tasks)).await, "{release:?}");
+                assert!(stores_missed_period(&cluster).await, "{release:?}");
+                assert!(stores_uptime(&cluster, path(&tasks)).await, "{release:?}");
             }
-
-            start_as(&mut cluster, 0, None).await;
-            start_as(&mut cluster, 1, None).await;
-            start_last(&mut cluster, absent).await;
-            assert!(stores_uptime(&cluster, path(&tasks)).await);
-            assert!(stores_missed_period(&cluster).await);
         });
     }
 }

@@ -1,10 +1,8 @@
 //! Upgrades from earlier releases, and the data that they wrote.
 
-mod batches;
 mod distant;
 mod jobs;
 mod older_releases;
-mod queues;
 mod repairs;
 mod rolling;
 mod stored_clusters;

@@ -1,24 +1,20 @@
-//! Releases before the previous one: their clusters are upgraded through it, or with all members stopped, and their
-//! command-line tools still work. `support_window` tests the refusal of their members without their binaries.
+//! Releases before the previous one: their clusters are upgraded through it, or with all members stopped.
+//! `support_window` tests the refusal of their members without their binaries.
 
 use api::etcdserverpb::AuthUserAddRequest;
 use api::etcdserverpb::auth_client::AuthClient;
-use api::sinew::v1::ImportLeasesRequest;
 use base::ClusterVersion;
-use tonic::Code;
 
 use crate::support::cluster::Cluster;
 use crate::support::commands::{apply, status_shows};
-use crate::support::error_texts::check_error_texts;
 use crate::support::load::Load;
 use crate::support::migrate::{migrate, start_follower, start_standby, write_and_await};
 use crate::support::partitions::SIXTEEN;
 use crate::support::releases::{
-    LOCKING, advice, check_tools, check_unknown_outcomes, install, prepare_with_release, program, start_as,
-    start_with_release,
+    FIFTH, advice, install, prepare_with_release, program, refusal, start_as, start_with_release, wait_for_output,
 };
 use crate::support::scenario::{eventually, run, seed};
-use crate::support::versions::{check_format, wait_for_format};
+use crate::support::versions::{format, wait_for_format};
 
 /// The releases, with the flags of their clusters.
 const CLUSTERS: [(ClusterVersion, &[&str]); 6] = [
@@ -27,35 +23,14 @@ const CLUSTERS: [(ClusterVersion, &[&str]); 6] = [
     (ClusterVersion::SECOND, &SIXTEEN),
     (ClusterVersion::THIRD, &SIXTEEN),
     (ClusterVersion::FOURTH, &[]),
-    (LOCKING, &[]),
+    (FIFTH, &[]),
 ];
+/// Release 0.1 announces no version, and so is refused like any peer that violates the protocol.
+const WITHOUT_STARTS: &str = "peer sent a message before the list of its starts";
 
 async fn add_alice(cluster: &Cluster) -> Result<(), tonic::Status> {
     let alice = AuthUserAddRequest { name: "alice".to_owned(), password: "a".to_owned(), ..Default::default() };
     AuthClient::new(cluster.client(0).channel()).user_add(alice).await.map(drop)
-}
-
-/// Checks that nothing enters the log that a member of the release `old` could not apply.
-async fn check_later_features_are_refused(cluster: &Cluster, old: ClusterVersion) {
-    let refused = cluster.client(0).import().leases(ImportLeasesRequest::default()).await;
-    assert_eq!(refused.expect_err("it is not a standby").code(), Code::FailedPrecondition);
-    if old < ClusterVersion::LIMITS {
-        let refused =
-            cluster.command(0, &["limit", "set", "a", "--prefix=a", "--keys=1", "--command-timeout=60s"]).await;
-        assert!(refused.code == Some(1) && refused.err.contains("finish the upgrade"), "{refused:?}");
-    }
-    if old == ClusterVersion::FOURTH {
-        let refused = cluster.command(0, &["partition", "split", "--at=1/", "--at=2/", "--command-timeout=60s"]).await;
-        assert!(refused.code == Some(1) && refused.err.contains("cluster version 5"), "{refused:?}");
-    }
-    if old < ClusterVersion::SPLITS {
-        let refused = cluster.command(0, &["partition", "grow", "--to", "32", "--command-timeout=60s"]).await;
-        assert!(refused.code == Some(1) && refused.err.contains("version"), "{refused:?}");
-    }
-    if old < ClusterVersion::USERS {
-        let refused = add_alice(cluster).await.expect_err("one member does not support users");
-        assert!(refused.message().contains("a version that supports users and roles"), "{refused}");
-    }
 }
 
 mod soak {
@@ -71,8 +46,13 @@ mod soak {
                 load.progress(200).await;
                 install(&mut cluster, 0, None).await;
                 cluster.restart(0);
-                assert!(!cluster.wait_exit(0).await.success());
-                assert!(cluster.output(0).contains(&advice(old)), "{}", cluster.output(0));
+                if old == ClusterVersion::FIRST {
+                    wait_for_output(&cluster, &[0], WITHOUT_STARTS).await;
+                    cluster.kill(0);
+                } else {
+                    assert!(!cluster.wait_exit(0).await.success());
+                    assert!(cluster.output(0).contains(&advice(old)), "{}", cluster.output(0));
+                }
                 cluster.nodes[0].program = Some(program(old));
                 cluster.restart(0);
                 cluster.wait_ready().await;
@@ -104,43 +84,23 @@ mod soak {
                 }
                 (0..3).for_each(|at| cluster.restart(at));
                 load.progress(200).await;
-                eventually("an upgraded member reports the old one", || async {
-                    let output = cluster.output(0) + &cluster.output(1);
-                    if output.contains(&advice(old)) { Ok(()) } else { Err(output) }
-                })
-                .await;
-                check_later_features_are_refused(&cluster, old).await;
-                assert_eq!(check_format(&cluster, old), Ok(()));
-
-                start_as(&mut cluster, 2, None).await;
-                wait_for_format(&cluster, ClusterVersion::LATEST).await;
+                let report = if old == ClusterVersion::FIRST { WITHOUT_STARTS.to_owned() } else { refusal(old) };
+                wait_for_output(&cluster, &[0, 1], &report).await;
                 eventually("a user", || async { add_alice(&cluster).await.map_err(|status| status.to_string()) }).await;
-                // From cluster version 3 on, a new leader of several partitions derives its first revision in another
-                // way.
+                assert_eq!(format(&cluster.nodes[0].data_dir), format!("sinew-data {}", ClusterVersion::BASELINE));
+
+                // The old member has stopped by itself if the raise has reached it.
+                cluster.kill(2);
+                cluster.nodes[2].program = None;
+                cluster.restart(2);
+                wait_for_format(&cluster, ClusterVersion::LATEST).await;
+                // A new leader of several partitions no longer derives its first revision as release 0.2 did.
                 let leader = cluster.leader().await;
                 cluster.kill(leader);
                 load.progress(200).await;
                 cluster.restart(leader);
                 load.finish_and_check(&mut cluster).await;
             });
-        }
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn the_tools_of_older_releases_work() {
-        check_tools(ClusterVersion::FIRST);
-        for release in [ClusterVersion::SECOND, ClusterVersion::THIRD, ClusterVersion::FOURTH, LOCKING] {
-            check_tools(release);
-            check_unknown_outcomes(release);
-        }
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn the_errors_of_older_releases_are_recognized() {
-        for release in ClusterVersion::FIRST.0..ClusterVersion::PREVIOUS.0 {
-            check_error_texts(ClusterVersion(release));
         }
     }
 

@@ -3,7 +3,7 @@
 mod soak {
     use crate::support::commands::{done, refused};
     use crate::support::damage::flip;
-    use crate::support::releases::LOCKING;
+    use crate::support::releases::FIFTH;
     use crate::support::repairs::{engine, fill, has_all, key, recover_words, restored_by};
     use crate::support::scenario::{eventually, run, seed};
 
@@ -13,7 +13,7 @@ mod soak {
         run(async {
             let prng = &mut seed(833);
             let flags = ["--partitions", "1"];
-            let (mut cluster, mut pairs) = restored_by(LOCKING, 3, &flags, 120, prng).await;
+            let (mut cluster, mut pairs) = restored_by(FIFTH, 3, &flags, 120, prng).await;
             pairs.extend(fill(&cluster, 40..45, 100, prng).await);
             for (at, number) in [20, 60, 100].into_iter().enumerate() {
                 cluster.kill(at);

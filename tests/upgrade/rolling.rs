@@ -2,16 +2,19 @@
 //!
 //! Releases are identified by their cluster versions. `older_releases` has the tests of the releases before it.
 
+use std::fs;
 use std::time::Duration;
 
+use api::etcdserverpb::RangeRequest;
+use api::mvccpb::KeyValue;
+use api::sinew::v1::ListNodesResponse;
 use base::ClusterVersion;
 
 use crate::support::archive::{RESTORABLE, TestArchive, endpoints, stop};
 use crate::support::cli::Cli;
 use crate::support::client::{compact, prefix_request, put};
-use crate::support::cluster::{Cluster, Node};
+use crate::support::cluster::Cluster;
 use crate::support::commands::{apply, check, status_shows};
-use crate::support::error_texts::check_error_texts;
 use crate::support::history_id::{history_id, replication_status};
 use crate::support::judge::Judge;
 use crate::support::load::Load;
@@ -21,11 +24,10 @@ use crate::support::peers::call_all_members;
 use crate::support::placement::assert_even;
 use crate::support::ports::unused_url;
 use crate::support::releases::{
-    check_tools, check_unknown_outcomes, prepare_with_release, program, start_as, start_last, start_with_release,
-    start_without_last,
+    check_tools, check_unknown_outcomes, install, prepare_with_release, program, start_as, start_with_release,
 };
-use crate::support::scenario::{eventually, random_value, run, seed};
-use crate::support::versions::{check_format, wait_for_format};
+use crate::support::scenario::{TIMEOUT, eventually, random_value, run, seed};
+use crate::support::versions::{check_format, format, wait_for_format};
 use crate::support::watch::{assert_complete, watch_everything};
 
 const PREVIOUS: ClusterVersion = ClusterVersion::PREVIOUS;
@@ -74,23 +76,56 @@ async fn mark(cluster: &Cluster, value: &str) -> i64 {
     eventually("a write", attempt).await.header.expect("a header").revision
 }
 
-/// Upgrades a cluster of the previous release whose last member has never started, and so keeps it at `version`.
-/// Returns the cluster without that member, and the member.
-async fn upgrade_at_older_version(size: usize, flags: &[&str], version: ClusterVersion) -> (Cluster, Node) {
-    let (mut cluster, absent) = start_without_last(PREVIOUS, size, flags).await;
-    let load = Load::start(&cluster, 4, &mut seed(46));
-    for at in cluster.running() {
-        load.progress(100).await;
-        start_as(&mut cluster, at, None).await;
-        // Members call each other for the partitions that they lack.
-        for client in cluster.clients() {
-            let read = || async { client.range(prefix_request("load/")).await.map_err(|status| status.to_string()) };
-            assert!(eventually("a read of all partitions", read).await.count > 0);
-        }
-    }
+async fn read_all(cluster: &Cluster, at: usize) -> Vec<KeyValue> {
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    let read = || async { cluster.client(at).range(all.clone()).await.map_err(|status| status.to_string()) };
+    eventually("all keys", read).await.kvs
+}
+
+/// Upgrades a follower in a cluster of the previous release whose last founder has never started, and then all members.
+async fn refused_upgrade(flags: &[&str]) {
+    let mut cluster = prepare_with_release(PREVIOUS, 5, flags);
+    let mut absent = cluster.nodes.pop().expect("a member");
+    (0..4).for_each(|at| cluster.restart(at));
+    cluster.wait_ready().await;
+    let load = Load::start(&cluster, 2, &mut seed(46));
+    load.progress(100).await;
     load.finish_and_check(&mut cluster).await;
-    assert_eq!(check_format(&cluster, version), Ok(()));
-    (cluster, absent)
+    mark(&cluster, "before").await;
+
+    // A leader of this release would raise the version, so the other three keep their leader and their majority.
+    let follower = (cluster.leader().await + 1) % 4;
+    let directory = cluster.nodes[follower].data_dir.clone();
+    let before = format(&directory);
+    install(&mut cluster, follower, None).await;
+    cluster.restart(follower);
+    let client = cluster.client(follower).with_timeout(TIMEOUT);
+    eventually("a status", || async { client.status().await.map_err(|status| status.to_string()) }).await;
+    client.put("mark", "refused").await.expect_err("the member serves no writes");
+    assert_eq!(cluster.wait_exit(follower).await.code(), Some(1));
+    let output = cluster.output(follower);
+    for part in ["a rolling upgrade to 0.7 needs version 6", "start the absent member", "stop all members"] {
+        assert!(output.contains(part), "{output}");
+    }
+    assert_eq!(format(&directory), before);
+
+    cluster.nodes[follower].program = Some(program(PREVIOUS));
+    cluster.restart(follower);
+    cluster.wait_ready().await;
+    let stored = read_all(&cluster, (follower + 1) % 4).await;
+    assert!(stored.iter().any(|kv| kv.key == "mark" && kv.value == "before"));
+    assert_eq!(read_all(&cluster, follower).await, stored);
+
+    for at in 0..4 {
+        install(&mut cluster, at, None).await;
+    }
+    (0..4).for_each(|at| cluster.restart(at));
+    wait_for_format(&cluster, ClusterVersion::BASELINE).await;
+    assert_eq!(read_all(&cluster, follower).await, stored);
+    absent.program = None;
+    cluster.nodes.push(absent);
+    cluster.restart(4);
+    wait_for_format(&cluster, ClusterVersion::LATEST).await;
 }
 
 mod slow {
@@ -219,6 +254,79 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn a_cluster_that_an_absent_founder_keeps_below_version_6_is_upgraded_only_as_a_whole() {
+        run(async { refused_upgrade(&[]).await });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_used_cluster_stays_at_version_6_while_a_member_is_down_or_has_lost_its_data() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
+            mark(&cluster, "used").await;
+            for at in 0..3 {
+                install(&mut cluster, at, None).await;
+            }
+            cluster.restart(0);
+            cluster.restart(1);
+            mark(&cluster, "upgraded").await;
+
+            let directory = cluster.nodes[2].data_dir.clone();
+            let kept = directory.with_extension("kept");
+            fs::rename(&directory, &kept).expect("a directory");
+            cluster.restart(2);
+            assert_eq!(cluster.wait_exit(2).await.code(), Some(1));
+            assert!(cluster.output(2).contains("has lost its data"), "{}", cluster.output(2));
+            if directory.exists() {
+                fs::remove_dir_all(&directory).expect("a directory");
+            }
+            fs::rename(&kept, &directory).expect("a directory");
+            tokio::time::sleep(ANNOUNCEMENTS).await;
+            assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
+
+            cluster.nodes[2].program = Some(program(PREVIOUS));
+            cluster.restart(2);
+            cluster.wait_ready().await;
+            start_as(&mut cluster, 2, None).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_recovery_of_a_partition_does_not_raise_the_version_above_that_of_a_member() {
+        run(async {
+            let mut cluster = start_with_release(PREVIOUS, 4, &["--partitions=4", "--replication-factor=1"]).await;
+            start_as(&mut cluster, 0, None).await;
+            start_as(&mut cluster, 1, None).await;
+            cluster.settled().await;
+            cluster.kill(3);
+            cluster.nodes.truncate(3);
+            let leaderless = |listed: &ListNodesResponse| -> Vec<u32> {
+                listed.partitions.iter().filter(|it| it.leader == 0).map(|it| it.number).collect()
+            };
+            let listed = cluster.wait_placement("one partition is lost", |listed| leaderless(listed).len() == 1).await;
+            let lost = leaderless(&listed)[0].to_string();
+            for words in [["node", "remove", "n3", "--unsafe"], ["partition", "recover", &lost, "--unsafe"]] {
+                eventually(words[1], || async {
+                    let ran = cluster.command(0, &words).await;
+                    (ran.code == Some(0)).ok_or_else(|| format!("{ran:?}"))
+                })
+                .await;
+            }
+            cluster.wait_placement("it is recovered", |listed| leaderless(listed).is_empty()).await;
+            tokio::time::sleep(ANNOUNCEMENTS).await;
+            assert_eq!(check_format(&cluster, PREVIOUS), Ok(()));
+            // The member of the previous release still serves all partitions.
+            read_all(&cluster, 2).await;
+
+            start_as(&mut cluster, 2, None).await;
+            wait_for_format(&cluster, ClusterVersion::LATEST).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn members_of_both_releases_call_each_other() {
         run(async {
             let mut cluster = start_with_release(PREVIOUS, 3, &[]).await;
@@ -253,25 +361,8 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn a_cluster_at_version_1_is_upgraded_and_raised_once_its_absent_member_is_removed() {
-        run(async {
-            let (cluster, absent) = upgrade_at_older_version(3, &[], ClusterVersion::FIRST).await;
-            let (client, url) = (cluster.client(0), format!("http://127.0.0.1:{}", absent.peer_port));
-            let members = client.members().await.expect("the members").members;
-            let id = members.iter().find(|member| member.peer_urls.contains(&url)).expect("the absent member").id;
-            eventually("its removal", || async { client.remove(id).await.map_err(|status| status.to_string()) }).await;
-            wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        });
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn a_managed_cluster_at_version_3_is_upgraded_and_raised_once_its_absent_member_starts() {
-        run(async {
-            let (mut cluster, absent) = upgrade_at_older_version(5, &MANAGED, ClusterVersion::THIRD).await;
-            start_last(&mut cluster, absent).await;
-            call_all_members(&cluster, 4).await;
-        });
+    fn a_managed_cluster_below_version_6_is_upgraded_only_as_a_whole() {
+        run(async { refused_upgrade(&MANAGED).await });
     }
 
     #[test]
@@ -311,11 +402,5 @@ mod soak {
             assert_eq!(client.range(prefix_request("old")).await.expect("a read").kvs, written.kvs);
             assert_complete(watches, &client, first).await;
         });
-    }
-
-    #[test]
-    #[ignore = "soak"]
-    fn the_errors_of_the_previous_release_are_recognized() {
-        check_error_texts(PREVIOUS);
     }
 }

@@ -1,9 +1,11 @@
-//! A member that meets a release before the previous one names the missing upgrade step. The old members are mocks
-//! that send the first messages of those releases (docs/formats/peer.md); `older_releases` uses the real ones.
+//! A member that meets a release which is too old for it names the missing upgrade step. Those before the previous one
+//! are mocks that send their first messages (docs/formats/peer.md); `older_releases` uses the real ones.
+
+use std::fs;
 
 use base::codec::{put_bytes, put_varint};
 use base::{ClusterVersion, Reader};
-use node::{PeerMessage, SnapshotId};
+use node::PeerMessage;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -11,9 +13,9 @@ use crate::support::client::put;
 use crate::support::cluster::Cluster;
 use crate::support::environment::has_partitions;
 use crate::support::peers::frame;
-use crate::support::releases::advice;
-use crate::support::scenario::{eventually, run, skip};
-use crate::support::versions::check_format;
+use crate::support::releases::{FIFTH, advice, program, refusal, wait_for_output};
+use crate::support::scenario::{run, skip};
+use crate::support::versions::{check_format, wait_for_format};
 
 /// Accepts a member's hello, and sends what the release `old` sends first.
 async fn greet(stream: &mut TcpStream, old: ClusterVersion) -> std::io::Result<()> {
@@ -34,12 +36,8 @@ async fn greet(stream: &mut TcpStream, old: ClusterVersion) -> std::io::Result<(
     put_varint(&mut welcome, 0);
     stream.write_all(&frame(&welcome)).await?;
 
-    let messages = match old {
-        ClusterVersion::FIRST => vec![PeerMessage::SnapshotRefused { id: SnapshotId(1) }],
-        // A list of one start, then the announcement.
-        _ => vec![PeerMessage::Host(1 << 8 | 1), PeerMessage::Host(1 << 60 | 7), PeerMessage::Understands(old)],
-    };
-    for message in messages {
+    // A list of one start, then the announcement.
+    for message in [PeerMessage::Host(1 << 8 | 1), PeerMessage::Host(1 << 60 | 7), PeerMessage::Understands(old)] {
         let mut body = Vec::new();
         message.encode(&mut body);
         stream.write_all(&frame(&body)).await?;
@@ -66,18 +64,14 @@ fn a_member_stops_if_older_releases_leave_no_majority_and_continues_otherwise() 
     if has_partitions() {
         return skip("it needs one partition");
     }
-    for old in (ClusterVersion::FIRST.0..ClusterVersion::PREVIOUS.0).map(ClusterVersion) {
+    for old in (ClusterVersion::SECOND.0..ClusterVersion::PREVIOUS.0).map(ClusterVersion) {
         run(async {
             let mut cluster = Cluster::prepare(3, &[]);
             mock(&cluster, 2, old).await;
             cluster.restart(0);
             cluster.restart(1);
             cluster.wait_ready().await;
-            eventually("the old member is reported", || async {
-                let output = cluster.output(0);
-                if output.contains(&advice(old)) { Ok(()) } else { Err(output) }
-            })
-            .await;
+            wait_for_output(&cluster, &[0], &refusal(old)).await;
             put(&cluster.client(0), "key", "value").await;
 
             let mut cluster = Cluster::prepare(3, &[]);
@@ -89,5 +83,68 @@ fn a_member_stops_if_older_releases_leave_no_majority_and_continues_otherwise() 
             cluster.nodes.truncate(1);
             assert_eq!(check_format(&cluster, ClusterVersion::FIRST), Ok(()));
         });
+    }
+}
+
+#[test]
+fn a_member_whose_directory_no_older_release_can_use_waits_for_their_upgrade() {
+    if has_partitions() {
+        return skip("it needs one partition");
+    }
+    run(async {
+        let mut cluster = Cluster::prepare(3, &[]);
+        cluster.restart(0);
+        cluster.restart(1);
+        cluster.wait_ready().await;
+        (0..2).for_each(|at| cluster.kill(at));
+        // Otherwise the member would refuse the mock for having lost its data.
+        for file in ["PEERS", "STARTS"] {
+            fs::remove_file(cluster.nodes[0].data_dir.join(file)).expect("a file");
+        }
+        mock(&cluster, 1, FIFTH).await;
+        mock(&cluster, 2, FIFTH).await;
+        cluster.restart(0);
+        for name in ["n1", "n2"] {
+            wait_for_output(&cluster, &[0], &format!("member {name} {}", refusal(FIFTH))).await;
+        }
+        cluster.client(0).status().await.expect("the member runs");
+    });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_late_founder_of_the_previous_release_is_refused_until_it_is_upgraded() {
+        for flags in [&["--partitions=1"][..], &["--partitions=4"], &["--partitions=4", "--replication-factor=3"]] {
+            run(async {
+                let mut cluster = Cluster::prepare(3, flags);
+                cluster.restart(0);
+                cluster.restart(1);
+                cluster.wait_ready().await;
+                let client = cluster.client(0);
+                put(&client, "before", "").await;
+
+                cluster.nodes[2].program = Some(program(ClusterVersion::PREVIOUS));
+                // The second start finds the raise in its own log.
+                for start in 1..=2 {
+                    cluster.restart(2);
+                    assert_eq!(cluster.wait_exit(2).await.code(), Some(1));
+                    let output = cluster.output(2);
+                    let reason = "the cluster version is 7, but this release supports cluster versions up to 6";
+                    assert!(output.lines().last().is_some_and(|line| line.contains(reason)), "{start}: {output}");
+                    put(&client, "after", "").await;
+                }
+                let report = "member n2 runs Sinew 0.6, but the cluster has version 7: start it with 0.7, or remove it";
+                wait_for_output(&cluster, &[0, 1], report).await;
+
+                cluster.nodes[2].program = None;
+                cluster.restart(2);
+                cluster.wait_ready().await;
+                wait_for_format(&cluster, ClusterVersion::LATEST).await;
+                assert_eq!(cluster.client(2).get("before").await.expect("a read").count, 1);
+            });
+        }
     }
 }

@@ -7,7 +7,6 @@ mod slow {
     use crate::support::client::{Client, prefix_request, put};
     use crate::support::cluster::Cluster;
     use crate::support::scenario::{TIMEOUT, eventually, run, say};
-    use crate::support::versions::wait_for_ordered_transactions;
     use crate::support::watch::{Stream, from, prefix, revisions};
 
     const LIMIT_MIB: usize = 256;
@@ -20,7 +19,6 @@ mod slow {
     async fn filled(size: usize, flags: &[&str], keys: usize) -> Cluster {
         let limit = format!("--memory-limit={LIMIT_MIB}MiB");
         let cluster = Cluster::start_with(size, &[flags, &[&limit]].concat()).await;
-        wait_for_ordered_transactions(&cluster).await;
         cluster.settled().await;
         let client = cluster.client(0).with_timeout(TIMEOUT);
         for number in 0..keys {

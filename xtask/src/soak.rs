@@ -81,8 +81,6 @@ fn run_searches(root: &Path) -> Result<(), String> {
 /// The black-box tests in the modules named `soak`, except those of the parts `releases` and `endurance`. Those at full
 /// size need the whole machine.
 fn run_scenarios(root: &Path) -> Result<(), String> {
-    // Batches run only in a cluster that release 0.5 has founded.
-    release::build(root, "0.5")?;
     let selection = ["--ignored", "soak::", "--skip=upgrade::", "--skip=endurance::", "--test-threads=1"];
     cargo(root, &[&["test", "--test", "black_box", "--"], &selection[..]].concat(), &[])
 }
