@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use base::time::micros;
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use node::LeaderPolicy;
 
 use crate::compare::leader_at;
@@ -134,21 +134,15 @@ impl Scenario {
     /// # Errors
     /// The run without a fault fails, or has no leader.
     pub fn new(config: Config) -> Result<Self, Failure> {
-        let (fault, oldest) = match config.is_managed() {
-            true => (SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US, ClusterVersion::PINGS),
-            false => (FAULT_US..FAULT_US + LASTS_US, ClusterVersion::FIRST),
+        let fault = match config.is_managed() {
+            true => SPREAD_FAULT_US..SPREAD_FAULT_US + PLACED_LASTS_US,
+            false => FAULT_US..FAULT_US + LASTS_US,
         };
         let (leaders, operations) = (LeaderPolicy::Colocated, operations(config.nodes, &fault));
-        Self::with(Config { leaders, distributes_keys: true, ..config }, oldest, fault, operations)
+        Self::with(Config { leaders, distributes_keys: true, ..config }, fault, operations)
     }
 
-    /// No member runs a release before `oldest`.
-    fn with(
-        config: Config,
-        oldest: ClusterVersion,
-        fault: Range<u64>,
-        operations: Vec<PlannedOperation>,
-    ) -> Result<Self, Failure> {
+    fn with(config: Config, fault: Range<u64>, operations: Vec<PlannedOperation>) -> Result<Self, Failure> {
         let duration = Duration::from_micros(fault.end + MARGIN_US);
         let config = Config { duration, ..config.with_profile(Profile::Calm) };
         let drawn = plan(&config).shape;
@@ -160,7 +154,6 @@ impl Scenario {
             apply_us: (20, 200),
             apply_backlog_max: 20_000,
             replies_lost: 0,
-            upgrades_from: drawn.upgrades_from.filter(|old| *old >= oldest),
             ..drawn
         };
         let plan = Plan { shape, faults: Vec::new(), operations };

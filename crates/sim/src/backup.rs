@@ -185,6 +185,7 @@ impl Restored {
                             return Ok(outcome.revision);
                         }
                     }
+                    events.push(Event::ClusterVersionReached { group, version: apply.cluster_version() });
                     store(&self.engine, group).write(apply.finish(encode_mark(&mark)).0)?;
                     events.push(Event::Applied { group, index: mark.position.index });
                 }

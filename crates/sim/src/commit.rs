@@ -192,7 +192,7 @@ impl CommitRow {
 }
 
 fn config(fault: CommitFault, protocol: CommitProtocol, seed: u64) -> Config {
-    let usual = Config { releases: Releases::CURRENT, ..Config::new(seed) }
+    let usual = Config { releases: Releases::Current, ..Config::new(seed) }
         .with_profile(Profile::Calm)
         .with_partitions(PARTITIONS);
     let config = Config { nodes: 3, duration: DURATION, distributes_keys: true, commit: Some(protocol), ..usual };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use base::{ClusterVersion, Defect, GroupId, NodeId};
+use base::{Defect, GroupId, NodeId};
 use kernel::Protocol;
 use node::LeaderPolicy;
 use placement::{Factor, PartitionCount, PartitionMap, Rule, Split, Topology};
@@ -150,21 +150,13 @@ impl fmt::Display for Profile {
 /// The releases that the members run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Releases {
-    /// The current one. In a quarter of the seeds, some members run an older one until a fault restarts them.
+    /// [`Self::Current`] in three quarters of the seeds. The others begin like [`Self::Upgraded`], but only faults
+    /// restart the members.
     Drawn,
-    /// All members support exactly this cluster version, also after a restart.
-    Only(ClusterVersion),
-    /// Some members run the last release with locks, and are restarted with the current one under load.
+    /// All members run the current release.
+    Current,
+    /// All members begin with the previous release, and are restarted one by one with the current one under load.
     Upgraded,
-}
-
-impl Releases {
-    /// The last cluster version whose transactions take locks and run in batches.
-    pub(crate) const LOCKING_VERSION: ClusterVersion = ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS.0 - 1);
-    /// The release of that version on all members.
-    pub const LOCKING: Self = Self::Only(Self::LOCKING_VERSION);
-    /// The current release on all members.
-    pub const CURRENT: Self = Self::Only(ClusterVersion::LATEST);
 }
 
 /// A job whose workers are among the clients.
@@ -350,11 +342,11 @@ impl Config {
         Self { has_users: !self.imports && self.job.is_none(), ..self }
     }
 
-    /// Adds the producers and workers of a queue, which needs the current release.
+    /// Adds the producers and workers of a queue.
     #[must_use]
     pub fn with_queue(self) -> Self {
         let job = Some(JobWork { tasks: 20, is_queue: true, ignores_tokens: false });
-        Self { job, has_users: false, releases: Releases::CURRENT, ..self }
+        Self { job, has_users: false, ..self }
     }
 
     /// Switches to a workload of mostly transactions, with keys distributed over the partitions. Halves the operation

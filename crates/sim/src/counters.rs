@@ -55,6 +55,14 @@ counters! {
     Syncs = "log syncs",
     /// Members that reached a higher cluster version.
     VersionsReached = "cluster levels reached",
+    /// Clusters whose group 0 reached the latest version.
+    ClustersRaised = "clusters raised to the latest version",
+    /// Upgraded members that restarted with the previous release.
+    Rollbacks = "rollbacks",
+    /// Members that had to be upgraded again, because their leader raised the version just after their rollback.
+    LateRollbacks = "rollbacks overtaken by a raise",
+    /// Requests that waited until their node had reached the baseline version.
+    RequestsHeld = "requests held until a node was ready",
     /// Batches of commands applied.
     Applies = "apply batches",
     /// Commands decided.
@@ -127,12 +135,6 @@ counters! {
     SinglePartitionReads = "reads of one partition",
     /// Cross-partition transactions committed.
     CrossPartitionWrites = "transactions over partitions",
-    /// Prepares of batches with several transactions.
-    BatchPrepares = "prepares of batches",
-    /// Prepares that took locks, as they do below cluster version 6.
-    LockingPrepares = "prepares with locks",
-    /// Upgraded members that began to order transactions while one with locks was open.
-    UpgradesInTransactions = "upgrades with an open transaction",
     /// Prepares that waited for earlier records in the state machine.
     QueuedPrepares = "prepares that waited in a queue",
     /// Committed records that waited for earlier ones before they wrote.

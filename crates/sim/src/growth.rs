@@ -113,17 +113,11 @@ pub enum Disruption {
     Cancel,
 }
 
-/// The commands and faults of a run with their times in microseconds, from `start` until before `end`. A cluster
-/// with old members may never reach the version that a split at a key needs.
-pub(crate) fn script(
-    prng: &mut Prng,
-    config: &Config,
-    has_old_members: bool,
-    (start, end): (u64, u64),
-) -> Vec<(u64, Fault)> {
+/// The commands and faults of a run with their times in microseconds, from `start` until before `end`.
+pub(crate) fn script(prng: &mut Prng, config: &Config, (start, end): (u64, u64)) -> Vec<(u64, Fault)> {
     let mut script = Vec::new();
     let at = between(prng, start, start + (end - start) / 2);
-    let goals = goals(prng, config, has_old_members);
+    let goals = goals(prng, config);
     // A long script starts each goal as soon as the last one is done.
     let (mut at, end) = if goals.len() > 2 || goals == [Goal::Auto] { (start, start + 1) } else { (at, end) };
     for goal in goals {
@@ -135,8 +129,8 @@ pub(crate) fn script(
 }
 
 /// A few goals, which lead to at most eight partitions.
-fn goals(prng: &mut Prng, config: &Config, has_old_members: bool) -> Vec<Goal> {
-    if !has_old_members && percent(prng, 60) {
+fn goals(prng: &mut Prng, config: &Config) -> Vec<Goal> {
+    if percent(prng, 60) {
         let mut bounds = BOUNDS.to_vec();
         let mut split_at = |prng: &mut Prng| Goal::SplitAt(bounds.remove(prng.below(bounds.len() as u64) as usize));
         let merge = |prng: &mut Prng| Goal::Merge(prng.below(6) as usize);

@@ -153,8 +153,7 @@ pub(crate) struct Process {
     /// The new replicas whose read barrier is in progress.
     pub(crate) completing: BTreeSet<GroupId>,
     pub(crate) peers: KnownPeers,
-    /// `None` in release 0.1, which does not record starts.
-    pub(crate) starts: Option<Starts>,
+    pub(crate) starts: Starts,
     pub(crate) incarnation: u64,
     pub(crate) inbox: Vec<Event>,
     pub(crate) turn_scheduled: bool,
@@ -252,6 +251,8 @@ pub(crate) struct Machine {
     pub(crate) salvage: Option<BTreeMap<GroupId, Mark>>,
     /// Whether it serves its other replicas during a repair. That needs group 0, and remote calls for the rest.
     serves_in_repair: bool,
+    /// The highest cluster version that the release of its last process supports.
+    pub(crate) release: ClusterVersion,
     /// The highest cluster version that any of its processes has reached, as the data directory records it.
     pub(crate) data_format: ClusterVersion,
     /// An earlier copy of the disk, kept to be put back.
@@ -297,6 +298,7 @@ impl Machine {
             damaged: None,
             salvage: None,
             serves_in_repair: false,
+            release: ClusterVersion::LATEST,
             data_format: ClusterVersion::FIRST,
             copy: None,
             copied_in: None,
@@ -414,6 +416,12 @@ impl Machine {
         self.process.is_some() && (!self.is_repairing() || self.serves_in_repair)
     }
 
+    /// Whether it serves more than serializable reads, which needs the baseline version in its replica of group 0.
+    pub(crate) fn is_ready(&self) -> bool {
+        let version = self.process.as_ref().map(|process| process.groups[GroupId::META].state.cluster_version());
+        self.has_data() && version >= Some(ClusterVersion::BASELINE)
+    }
+
     /// Replaces the disk and the engine with empty ones.
     pub(crate) fn wipe(&mut self, seed: u64) {
         self.disk = MemDisk::new(seed);
@@ -508,8 +516,7 @@ impl Machine {
         let is_placed = self.is_partitioned() && !topology.rows.is_empty() && self.has_remote_calls(config);
         self.serves_in_repair = is_placed && !recovered[&GroupId::META].lacks_state;
         let peers = KnownPeers::open(Arc::clone(&disk))?;
-        let knows_starts = self.understands(shape) > ClusterVersion::FIRST;
-        let starts = knows_starts.then(|| Starts::begin(disk, self.id, random.rotate_left(7))).transpose()?;
+        let starts = Starts::begin(disk, self.id, random.rotate_left(7))?;
         let run = |(group, recovered): (&GroupId, &Recovered)| {
             Ok((*group, Running::new(mvcc::Machine::open(&self.store(*group))?, recovered.mark.position.index)))
         };
@@ -586,12 +593,6 @@ impl Machine {
         Freshness::holding(all().count(), all().filter(is_readable))
     }
 
-    /// The highest cluster version that this machine's release supports.
-    pub(crate) fn understands(&self, shape: &Shape) -> ClusterVersion {
-        let is_old = self.founder && self.id.0.is_multiple_of(2) && self.life <= 1;
-        shape.upgrades_from.filter(|_| is_old).unwrap_or(shape.version_max)
-    }
-
     fn node_config(&self, config: &Config, shape: &Shape, topology: Arc<Topology>, random: u64) -> NodeConfig {
         NodeConfig {
             id: self.id,
@@ -599,7 +600,7 @@ impl Machine {
             request_timeout: shape.request_timeout(),
             apply_backlog_max: shape.apply_backlog_max,
             log_retained_bytes: shape.retained_bytes(self.id),
-            version_max: self.understands(shape),
+            version_max: self.release,
             data_format: self.data_format,
             topology,
             zone: config.zone(self.id),

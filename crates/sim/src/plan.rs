@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::threshold::Thresholds;
-use base::{ClusterVersion, GroupId, NodeId, Prng};
+use base::{GroupId, NodeId, Prng};
 use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile, Releases};
@@ -60,10 +60,8 @@ pub struct Shape {
     pub sweep_events: usize,
     /// Lost responses to clients, per thousand.
     pub replies_lost: u64,
-    /// The cluster version of the older release that every second initial member runs until it restarts, if any.
-    pub upgrades_from: Option<ClusterVersion>,
-    /// The cluster version of all other members.
-    pub version_max: ClusterVersion,
+    /// Whether the cluster is founded with the previous release, and its members are upgraded when they restart.
+    pub is_upgrade: bool,
     /// The number of revisions that the revision oracle reserves with each log entry.
     pub window: u64,
     /// Size thresholds of the store and the node.
@@ -90,46 +88,25 @@ const NEWCOMERS_MAX: u64 = 4;
 /// Derives the plan from the seed.
 #[must_use]
 pub fn plan(config: &Config) -> Plan {
-    let upgrades_from = draw_old_release(config);
-    let version_max = if let Releases::Only(version) = config.releases { version } else { ClusterVersion::LATEST };
+    let is_upgrade = match config.releases {
+        Releases::Drawn => percent(&mut stream(config.seed, 7), 25),
+        Releases::Current => false,
+        Releases::Upgraded => true,
+    };
     let window = *pick(&mut stream(config.seed, 9), &[8, 100, WINDOW]);
     let thresholds = draw_thresholds(config);
     let stored_scale = *pick(&mut stream(config.seed, 65), &[0, 0, 8, 64]);
     let drawn = draw_shape(&mut stream(config.seed, 1));
-    let shape = Shape { upgrades_from, version_max, window, thresholds, stored_scale, ..drawn };
+    let shape = Shape { is_upgrade, window, thresholds, stored_scale, ..drawn };
     let faults = Draw::new(config).faults();
     let operations = workload::operations(config);
     Plan { shape, faults, operations }
 }
 
-/// Half of all runs have thresholds that their few keys, leases and transactions exceed. So do all runs with users,
-/// whose restrictions would otherwise rarely meet a batch.
+/// Half of all runs have thresholds that their few keys, leases and transactions exceed.
 fn draw_thresholds(config: &Config) -> Thresholds {
     let prng = &mut stream(config.seed, 31);
-    if percent(prng, 50) || config.has_users {
-        Thresholds::small(prng).without_refusals()
-    } else {
-        Thresholds::production()
-    }
-}
-
-/// A quarter of the clusters start with members of an older release that supports their features. The server refuses
-/// peers before the previous release, but it must raise a restarted cluster from their versions.
-fn draw_old_release(config: &Config) -> Option<ClusterVersion> {
-    let prng = &mut stream(config.seed, 7);
-    let oldest = if config.is_managed() || config.imports {
-        ClusterVersion::THIRD
-    } else if config.is_partitioned() {
-        ClusterVersion::SECOND
-    } else {
-        ClusterVersion::FIRST
-    };
-    let releases: Vec<_> = (oldest.0..=ClusterVersion::PREVIOUS.0).map(ClusterVersion).collect();
-    match config.releases {
-        Releases::Drawn => percent(prng, 25).then(|| *pick(prng, &releases)),
-        Releases::Only(_) => None,
-        Releases::Upgraded => Some(Releases::LOCKING_VERSION),
-    }
+    if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
@@ -151,8 +128,7 @@ fn draw_shape(prng: &mut Prng) -> Shape {
         apply_backlog_max: *pick(prng, &[50, 1000, 20_000]),
         sweep_events: *pick(prng, &[1, 10, 1000]),
         replies_lost: *pick(prng, &[0, 0, 5, 30]),
-        upgrades_from: None,
-        version_max: ClusterVersion::LATEST,
+        is_upgrade: false,
         window: WINDOW,
         thresholds: Thresholds::production(),
     }
@@ -234,12 +210,7 @@ impl<'a> Draw<'a> {
             faults.extend(script.into_iter().map(|(at, task)| PlannedFault { at, fault: Fault::Administer(task) }));
         }
         if self.config.grows {
-            let script = growth::script(
-                &mut stream(self.config.seed, 91),
-                self.config,
-                draw_old_release(self.config).is_some(),
-                (WARM_UP_US, self.end),
-            );
+            let script = growth::script(&mut stream(self.config.seed, 91), self.config, (WARM_UP_US, self.end));
             faults.extend(script.into_iter().map(|(at, fault)| PlannedFault { at, fault }));
         }
         if self.config.loses_partition {
@@ -275,14 +246,22 @@ impl<'a> Draw<'a> {
         faults
     }
 
-    /// Restarts the members of the older release in the first half of the faults.
+    /// Restarts the members one by one. The first is also restarted before and after the last, so that it may be rolled
+    /// back and then be the only member with the previous release.
     fn upgrade(&self) -> Vec<PlannedFault> {
         let prng = &mut stream(self.config.seed, 110);
-        let restart = |node| PlannedFault {
-            at: between(prng, WARM_UP_US, WARM_UP_US.midpoint(self.end)),
-            fault: Fault::Crash { node: NodeId(node), power: false, down_us: log_uniform(prng, 1_000, 200_000) },
-        };
-        (2..=self.config.nodes).step_by(2).map(restart).collect()
+        let mut order: Vec<NodeId> = (1..=self.config.nodes).map(NodeId).collect();
+        shuffle(prng, &mut order);
+        order.insert(order.len() - 1, order[0]);
+        order.push(order[0]);
+        let step_us = ((self.end - WARM_UP_US) / (order.len() as u64 + 1)).max(2_000);
+        let mut faults = Vec::new();
+        for (node, step) in order.into_iter().zip(0..) {
+            let at = WARM_UP_US + step * step_us + prng.below(step_us / 2);
+            let down_us = log_uniform(prng, 1_000, (step_us / 2).min(200_000));
+            faults.push(PlannedFault { at, fault: Fault::Crash { node, power: percent(prng, 30), down_us } });
+        }
+        faults
     }
 
     /// In a fifth of the runs with cuts, some links stay broken until the healing.

@@ -79,6 +79,7 @@ impl Hunt {
             Defect::LostWriteNotApplied,
             Defect::PartitionMissing,
             Defect::AbsentPartitionEnded,
+            Defect::ServesBelowBaseline,
         ];
         let (partitions, distributes_keys) = match defect.id().as_bytes()[0] {
             b'T' => (2, false),
@@ -97,14 +98,12 @@ impl Hunt {
         let config = if defect.id().starts_with('G') { config.splitting_under_load() } else { config };
         let config = if defect.id().starts_with('A') { config.restricted_under_load() } else { config };
         let config = match defect {
-            Defect::RevisionBeforeLocks | Defect::ReadLocksUntilVote | Defect::BatchIgnoresAuthIndex => {
-                Config { releases: Releases::LOCKING, ..config }
-            }
+            Defect::SilentMembersAgree | Defect::UsedClusterRaised => Config { releases: Releases::Upgraded, ..config },
             Defect::VoteIgnoresQueue
             | Defect::FinishOutOfOrder
             | Defect::PutPassesQueue
             | Defect::ReadPassesUnvoted
-            | Defect::RevisionCountedOnce => Config { releases: Releases::CURRENT, ..config.with_conflicts() },
+            | Defect::RevisionCountedOnce => config.with_conflicts(),
             _ => config,
         };
         match aim {
@@ -127,7 +126,7 @@ impl Config {
         Self { duration: Duration::from_secs(6), clients: 12, operations_per_second: 60, ..config }
     }
 
-    /// A short run in which many writes and batches are in flight while they become forbidden.
+    /// A short run in which many writes are in flight while they become forbidden.
     fn restricted_under_load(self) -> Self {
         let config = self.with_mostly_transactions().with_users();
         Self { duration: Duration::from_secs(10), clients: 12, operations_per_second: 60, ..config }
@@ -287,16 +286,16 @@ pub const HUNTS: &[Hunt] = {
         targeted(D::OneConfirmsAll, By::Raft, Aim::SilentPartition, 200),
         hunt(D::KeysCompleteAll, By::Raft, On::Network, 40),
         hunt(D::SavedAfterRevision, By::Raft, On::Network, 40),
-        hunt(D::SilentMembersAgree, By::Raft, On::Crash, 40),
+        hunt(D::SilentMembersAgree, By::Raft, On::Crash, 20),
+        hunt(D::UsedClusterRaised, By::Raft, On::Network, 20),
+        hunt(D::ServesBelowBaseline, By::Raft, On::Calm, 20),
         hunt(D::ClockBeforeEpochStart, By::Raft, On::Members, 40),
         hunt(D::ClockWithoutProof, By::Raft, On::Network, 120),
         hunt(D::OneRevisionPerRound, By::Raft, On::Calm, 20),
         hunt(D::SettleIgnoresRequests, By::Raft, On::Members, 200),
         hunt(D::SettleAtCommit, By::Raft, On::Network, 20),
         hunt(D::ReadInParallel, By::Raft, On::Network, 20),
-        hunt(D::RevisionBeforeLocks, By::Raft, On::Network, 20),
         hunt(D::RangeLocksFirstKey, By::Raft, On::Network, 20),
-        hunt(D::ReadLocksUntilVote, By::Raft, On::Network, 120),
         hunt(D::LoneAbort, By::Raft, On::Crash, 40),
         hunt(D::ReadPastPrepared, By::Raft, On::Network, 20),
         hunt(D::VoteIgnoresQueue, By::Raft, On::Network, 40),
@@ -325,7 +324,6 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ImportAtAnyCursor, By::Raft, On::Network, 30),
         hunt(D::NotesNotInherited, By::Raft, On::Calm, 20),
         hunt(D::OracleForgetsAuthIndex, By::Raft, On::Crash, 60),
-        hunt(D::BatchIgnoresAuthIndex, By::Raft, On::Calm, 40),
         hunt(D::FenceKeepsAuthIndex, By::Raft, On::Calm, 20),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]

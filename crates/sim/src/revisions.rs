@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use base::{Ballot, GroupId, Index, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::batch::BatchPart;
 use txn::{Txn, TxnId};
 
 use crate::trace::hash_bytes;
@@ -126,18 +125,6 @@ impl Revisions {
             return Err(format!("revision {revision} is assigned to both {owner:?} and {first:?}"));
         }
         Ok(())
-    }
-
-    /// Checks the revision of a batch's prepare, and the padding after it.
-    pub(crate) fn assign_batch(
-        &mut self,
-        revision: Revision,
-        position: LogPosition,
-        batch: &BatchPart,
-    ) -> Result<(), String> {
-        let mut padding = (1..i64::from(batch.size)).filter(|_| batch.is_padded);
-        padding.try_for_each(|offset| self.assign_internal(Revision(revision.0 + offset), position, None))?;
-        batch.requests.iter().try_for_each(|(_, part)| self.assign(revision, position, None, part))
     }
 
     /// Checks the revision of a client's command that a leader appends.

@@ -82,11 +82,8 @@ impl Config {
             55..95 => (4, 3),
             _ => (16, 6),
         };
-        let releases = match stream(seed, 111).below(8) {
-            0 if partitions > 1 => Releases::LOCKING,
-            1 if partitions > 1 && profile != Profile::Calm => Releases::Upgraded,
-            _ => Releases::Drawn,
-        };
+        let is_upgraded = profile != Profile::Calm && stream(seed, 111).below(8) == 0;
+        let releases = if is_upgraded { Releases::Upgraded } else { Releases::Drawn };
         let usual = Self {
             releases,
             protocol,

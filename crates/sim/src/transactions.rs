@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::batch::{BatchPart, is_batch, replay};
 use mvcc::cross_partition::{Evaluation, build_response, decide};
 use mvcc::{Command, Outcome, TxnStep};
 use txn::{Entry, Outcome as End, Record, TxnId, Vote, VoteKind};
@@ -19,7 +18,6 @@ use crate::timeline::Locked;
 /// One transaction in a partition that has applied its prepare.
 struct PartState {
     operations: Bytes,
-    is_ordered: bool,
     /// The vote that lacked pairs, if there was one.
     early_vote: Option<Vote>,
     /// The vote that no longer changes.
@@ -66,27 +64,13 @@ impl TxnState {
         self.parts.values().any(|part| is_end(&part.operations))
     }
 
-    /// The requests that a commit at `revision` has applied: one, unless this is a batch.
-    fn requests(&self, revision: Revision) -> Result<Vec<Request>, String> {
+    /// The request that a commit at `revision` has applied.
+    fn request(&self, revision: Revision) -> Result<Request, String> {
         let votes = self.parts.values().map(|part| part.vote.as_ref().or(part.early_vote.as_ref()));
         let votes: Vec<_> = votes.collect::<Option<_>>().ok_or("a partition has not voted")?;
-        let votes = votes.into_iter().map(|vote| &vote.evaluation);
-        if !self.parts.values().any(|part| is_batch(&part.operations)) {
-            let parts = self.parts.iter().map(|(group, part)| (*group, part.operations.clone())).collect();
-            let evaluations: Result<_, _> = votes.cloned().map(Evaluation::decode).collect();
-            return Ok(vec![Request { parts, evaluations: evaluations.map_err(|error| error.to_string())?, revision }]);
-        }
-        let replayed = replay(votes, revision).ok_or("a partition has refused the batch")?;
-        let mut slots = vec![Parts::new(); replayed.len()];
-        for (group, PartState { operations, .. }) in &self.parts {
-            for (slot, part) in BatchPart::decode(operations.clone()).map_err(|error| error.to_string())?.requests {
-                slots[usize::from(slot)].insert(*group, part);
-            }
-        }
-        let requests = slots.into_iter().zip(replayed).filter_map(|(parts, replayed)| {
-            replayed.map(|it| Request { parts, evaluations: it.evaluations, revision: it.revision })
-        });
-        Ok(requests.collect())
+        let parts = self.parts.iter().map(|(group, part)| (*group, part.operations.clone())).collect();
+        let evaluations: Result<_, _> = votes.iter().map(|vote| Evaluation::decode(vote.evaluation.clone())).collect();
+        Ok(Request { parts, evaluations: evaluations.map_err(|error| error.to_string())?, revision })
     }
 }
 
@@ -133,7 +117,6 @@ impl Transactions {
             prepare.txn.participants().clone_into(&mut state.participants);
             let part = state.parts.entry(group).or_insert_with(|| PartState {
                 operations: prepare.operations.clone(),
-                is_ordered: prepare.is_ordered(),
                 early_vote: None,
                 vote: None,
                 opened_at: at,
@@ -152,12 +135,6 @@ impl Transactions {
     /// Whether a transaction is open in this partition.
     pub(crate) fn has_open_in(&self, group: GroupId) -> bool {
         self.states.values().any(|state| state.parts.get(&group).is_some_and(|part| part.closed_at.is_none()))
-    }
-
-    /// Whether a transaction that is not ordered is open in any partition.
-    pub(crate) fn has_locking(&self) -> bool {
-        let mut parts = self.states.values().flat_map(|state| state.parts.values());
-        parts.any(|part| !part.is_ordered && part.closed_at.is_none())
     }
 
     /// The periods for which all records were open.
@@ -185,10 +162,9 @@ impl Transactions {
             }
             let invalid = |reason| format!("{id} is committed at {revision}, but {reason}");
             let is_complete = state.parts.values().all(|part| part.vote.is_some());
-            for request in state.requests(*revision).map_err(invalid)? {
-                let (command, outcome) = self.outcome(&request, is_complete).map_err(invalid)?;
-                committed.push(Committed { command, outcome, at: *at });
-            }
+            let request = state.request(*revision).map_err(invalid)?;
+            let (command, outcome) = self.outcome(&request, is_complete).map_err(invalid)?;
+            committed.push(Committed { command, outcome, at: *at });
         }
         committed.sort_by_key(|committed| committed.at);
         Ok(committed)
@@ -207,7 +183,6 @@ impl Transactions {
 pub(crate) fn count_step(step: &TxnStep, counters: &mut Counters) {
     let is_blocked = step.record.as_ref().is_some_and(|record| record.is_blocked());
     match &step.entry {
-        Entry::Prepare(part) if !part.is_ordered() => counters.count(Counter::LockingPrepares),
         Entry::Prepare(part) if is_blocked && is_end(&part.operations) => counters.count(Counter::QueuedLeaseEnds),
         Entry::Prepare(_) if is_blocked => counters.count(Counter::QueuedPrepares),
         Entry::Finish(..) if is_blocked => counters.count(Counter::QueuedCommits),

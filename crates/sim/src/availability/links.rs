@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use base::NodeId;
 use base::time::micros;
-use base::{ClusterVersion, NodeId};
 use mvcc::{Command, Op};
 use node::LeaderPolicy;
 
@@ -42,7 +42,7 @@ impl BrokenLinks {
         let rounds = times.chain((from..until).step_by(INTERVAL_US as usize)).zip(0..);
         let operations = rounds.flat_map(|(at, round)| (0..config.nodes).flat_map(move |it| requests(at, round, it)));
         let operations = operations.collect();
-        Scenario::with(config, ClusterVersion::LATEST, SPREAD_FAULT_US..until, operations).map(Self)
+        Scenario::with(config, SPREAD_FAULT_US..until, operations).map(Self)
     }
 
     /// Up to five links that a seed chooses, each broken in one direction or in both.

@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{ClusterVersion, NodeId};
+use base::NodeId;
 
 use super::{MARGIN_US, Outage, SPREAD_FAULT_US, Scenario, passed, unavailable};
 use crate::config::Config;
@@ -16,13 +16,13 @@ use crate::report::{Failure, Report};
 use crate::workload::{Intent, PlannedOperation};
 use crate::world::START_US;
 
-/// Enough for transactions to run in batches.
+/// Enough for long queues of transactions.
 const CLIENTS: u64 = 96;
 /// Few, so that transactions conflict.
 const KEYS: u64 = 4;
 /// A slow network keeps the number of requests low.
 const DELAY_US: u64 = 15_000;
-/// Longer than a batch of transactions waits for its decision.
+/// Longer than an election takes.
 const LASTS_US: u64 = 2_500_000;
 /// The rate must have returned this long after the fault.
 const RECOVERY_US: u64 = 10_000_000;
@@ -45,7 +45,7 @@ impl Saturated {
     pub fn new(config: Config) -> Result<Self, Failure> {
         let config = Config { distributes_keys: true, ..config };
         let fault = SPREAD_FAULT_US..SPREAD_FAULT_US + LASTS_US;
-        let mut scenario = Scenario::with(config, ClusterVersion::LATEST, fault.clone(), Vec::new())?;
+        let mut scenario = Scenario::with(config, fault.clone(), Vec::new())?;
         let end = fault.end + RECOVERY_US + MEASURED_US + MARGIN_US;
         scenario.config.duration = Duration::from_micros(end);
         let times = (fault.start - 2 * MEASURED_US..end - DROPPED_US).step_by(DUE_US as usize).zip(0..);

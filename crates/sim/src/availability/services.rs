@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use base::time::micros;
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use mvcc::Reject;
 use txn::CommitProtocol;
 
@@ -86,8 +86,7 @@ impl Services {
         let put = Intent::Put { key: 0, padding: 0 };
         let mut clients = Clients::default();
         clients.repeat(NodeId(1), FAULT_US - MARGIN_US, FAULT_US, vec![put]);
-        // Below this version, no lease ends in a partition with a stalled transaction.
-        Scenario::with(config, ClusterVersion::UNLOCKED_LEASE_ENDS, FAULT_US..FAULT_US, clients.operations).map(Self)
+        Scenario::with(config, FAULT_US..FAULT_US, clients.operations).map(Self)
     }
 
     /// The longest time that a request at another member takes while a node is silent, whatever its result.

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 use mvcc::{Command, MemberStep, TopologyChange};
 use node::{Event, Request, Ticket, moves};
 use placement::admin::Cluster;
@@ -135,10 +135,8 @@ impl World<'_> {
         let now = self.now();
         let leader = self.machines[cluster!(self).leader(GroupId::META)?].id;
         let is_usable = |machine: &&Machine| {
-            let is_current = machine.process.as_ref().is_some_and(|process| {
-                process.topology.version == self.topology.version
-                    && process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::TOPOLOGY
-            });
+            let version = machine.process.as_ref().map(|process| process.topology.version);
+            let is_current = version == Some(self.topology.version) && machine.is_ready();
             let serves = self.operator.is_member(machine.id) && machine.is_working(now) && !machine.is_repairing();
             is_current && serves && self.network.are_connected(&[machine.id, leader])
         };

@@ -227,7 +227,7 @@ impl World<'_> {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         self.calls.serving.insert(ticket, Serving { holder: machine, origin, partitions: call.partitions.clone() });
         let holder = &self.machines[machine];
-        if !holder.has_data() || call.partitions.iter().any(|partition| holder.lacks(*partition)) {
+        if !holder.is_ready() || call.partitions.iter().any(|partition| holder.lacks(*partition)) {
             return self.finish_call(ticket, Err(HolderError::NotHere));
         }
         if call.service == Service::Split {

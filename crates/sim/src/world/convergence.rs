@@ -155,6 +155,9 @@ impl World<'_> {
                 return Some(format!("{} is at {} of {decided} of {group}", behind.id, behind.applied(group)));
             }
         }
+        if let Some(unraised) = self.unraised_group() {
+            return Some(unraised);
+        }
         let leases =
             |machine: &&Machine| mvcc::leases(&*machine.view(GroupId::META)).is_ok_and(|leases| !leases.is_empty());
         if let Some(machine) =

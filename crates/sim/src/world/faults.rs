@@ -226,6 +226,7 @@ impl World<'_> {
         let state = &mut self.machines[machine];
         let Some(process) = state.process.take() else { return };
         state.data_format = state.data_format.max(process.groups[GroupId::META].state.cluster_version());
+        self.upgrade.on_exit(state, now);
         let node = state.id;
         self.trace
             .note(now, 21 + u64::from(power), || format!("{node} {}", if power { "loses power" } else { "crashes" }));
@@ -317,8 +318,7 @@ impl World<'_> {
                 host.status,
                 MachineStatus::Spare | MachineStatus::Removed | MachineStatus::Lost | MachineStatus::Refused(_)
             ) || host.id == node
-                || (host.process.as_ref().is_some_and(|process| process.starts.is_some())
-                    && self.meetings.has_met_after((host.id, node), copy.life))
+                || (host.process.is_some() && self.meetings.has_met_after((host.id, node), copy.life))
         };
         let is_known = self.machines.iter().all(has_met);
         if !is_known || self.machines[index].process.is_none() {
@@ -335,17 +335,18 @@ impl World<'_> {
     pub(super) fn start(&mut self, machine: usize) {
         let now = self.now();
         let random = self.random.host.next_u64();
-        let state = &mut self.machines[machine];
-        if state.process.is_some() || !matches!(state.status, MachineStatus::Down) {
+        if self.machines[machine].status != MachineStatus::Down {
             return;
         }
+        self.install_release(machine);
+        let state = &mut self.machines[machine];
         state.life += 1;
         let node = state.id;
         match state.start(self.config, &self.plan.shape, now, random) {
             Ok(started) => {
                 self.trace.note(now, 23, || {
                     let torn = if started.torn.is_some() { ", truncates a torn tail" } else { "" };
-                    format!("{node} starts{torn}")
+                    format!("{node} starts, supports cluster version {}{torn}", state.release)
                 });
                 self.counters.add(Counter::TornTails, u64::from(started.torn.is_some()));
                 self.counters.add(Counter::Recoveries, u64::from(!started.fresh));

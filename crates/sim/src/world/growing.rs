@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use base::{ClusterVersion, GroupId, Index, LeaseId};
+use base::{GroupId, Index, LeaseId};
 use mvcc::{Change, SplitState};
 use node::procedure::decide_proposed_rule;
 use placement::{Division, Replacement, Role, Topology};
@@ -162,7 +162,7 @@ impl World<'_> {
         if self.topology.role(group) == Role::Retired {
             // The wait triples the length of a run, so only some have it.
             let awaits_removal = self.config.seed % 4 == 3 && self.config.defect.is_none() && group != GroupId::META;
-            if awaits_removal && groups[GroupId::META].state.cluster_version() >= ClusterVersion::KEY_RANGES {
+            if awaits_removal {
                 return Some("is not removed");
             }
             let mut rows = view.scan(Bound::Unbounded, Bound::Unbounded).flatten();

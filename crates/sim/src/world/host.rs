@@ -109,6 +109,7 @@ impl World<'_> {
                 .stop(machine, &if is_reverted { Fault::Refused(detail) } else { Fault::corrupt(place, detail) });
         }
         self.observe_members(machine);
+        self.check_proposals(machine, &effects);
         let mut is_paused = false;
         for effect in effects {
             if is_paused && matches!(effect, Effect::Send(_, PeerMessage::Transaction(_))) {
@@ -152,6 +153,7 @@ impl World<'_> {
         }
         self.observe(machine);
         self.maybe_end_repair(machine);
+        self.maybe_serve_held(machine);
         self.arm(machine);
     }
 

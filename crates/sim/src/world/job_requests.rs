@@ -1,6 +1,6 @@
 //! Connects the workers of a job to the nodes.
 
-use base::{ClusterVersion, GroupId, NodeId};
+use base::{GroupId, NodeId};
 
 use super::clients::{Call, Caller};
 use super::cluster::cluster;
@@ -31,11 +31,7 @@ impl World<'_> {
     pub(super) fn job_request(&mut self, ticket: u64, node: NodeId, request: ClientRequest) {
         let machine = self.index_of(node);
         let state = &self.machines[machine];
-        if !state.has_data() {
-            return self.reply_to_job(ticket, ClientReply::NotApplied);
-        }
-        let version = state.process.as_ref().map(|process| process.groups[GroupId::META].state.cluster_version());
-        if self.config.job.is_some_and(|job| job.is_queue) && version < Some(ClusterVersion::QUEUES) {
+        if !state.is_ready() {
             return self.reply_to_job(ticket, ClientReply::NotApplied);
         }
         let group = state.routes().group_of(&request).unwrap_or(GroupId::META);

@@ -103,7 +103,7 @@ impl World<'_> {
         self.counters.count(Counter::Delivered);
         // A member stops holding the cluster version back when it leaves group 0, even if it is still in a partition.
         if !self.machines[index].injected.removed {
-            let supported = check_version(&message, self.machines[index].understands(&self.plan.shape));
+            let supported = check_version(&message, self.machines[index].release);
             self.check(FailureKind::Agreement, supported.map_err(|detail| format!("{} {detail}", link.1)));
         }
         if let PeerMessage::Group(message) = &message {
@@ -252,11 +252,9 @@ impl World<'_> {
     /// its data stops.
     fn compare_starts(&mut self, host: usize, guest: usize) -> bool {
         let link = (self.machines[host].id, self.machines[guest].id);
-        let reported = self.machines[guest].process.as_ref().and_then(|process| process.starts.as_ref());
-        let Some(reported) = reported.map(|starts| starts.own().clone()) else { return true };
-        let host_starts = self.machines[host].process.as_mut().and_then(|process| process.starts.as_mut());
-        let Some(starts) = host_starts else { return true };
-        match starts.meet(link.1, &reported) {
+        let reported = self.machines[guest].process.as_ref().map(|process| process.starts.own().clone());
+        let (Some(reported), Some(process)) = (reported, &mut self.machines[host].process) else { return false };
+        match process.starts.meet(link.1, &reported) {
             Ok(None) => {
                 let (life, copied_in) = (self.machines[guest].life, self.machines[guest].copied_in);
                 let before = self.meetings.record_life(link, life);
@@ -433,7 +431,7 @@ impl World<'_> {
     }
 }
 
-/// Checks that a release can decode a message and apply the log entries in it.
+/// Checks that a release can apply the log entries in a message.
 fn check_version(message: &PeerMessage, supported: ClusterVersion) -> Result<(), String> {
     if supported == ClusterVersion::LATEST {
         return Ok(());
@@ -447,7 +445,7 @@ fn check_version(message: &PeerMessage, supported: ClusterVersion) -> Result<(),
         _ => &[],
     };
     let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
-    let needed = commands.map(|entry| mvcc::since(&entry.payload)).fold(ClusterVersion::FIRST, Ord::max);
+    let needed = commands.map(|entry| mvcc::since(&entry.payload)).fold(ClusterVersion::BASELINE, Ord::max);
     if needed <= supported {
         return Ok(());
     }
@@ -466,21 +464,21 @@ fn sent_again(message: &PeerMessage) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use base::{Ballot, GroupId, Index, ReplicaId, Revision};
+    use base::{Ballot, GroupId, Index, ReplicaId};
     use mvcc::Command;
 
     use super::*;
 
     #[test]
-    fn a_message_or_log_entry_above_the_version_of_its_receiver_fails_the_check() {
-        let (group, ballot, payload) = (GroupId::META, Ballot::ZERO, Command::ReserveRevisions(Revision(9)).encode());
+    fn a_log_entry_above_the_version_of_its_receiver_fails_the_check() {
+        let (group, ballot) = (GroupId::META, Ballot::ZERO);
+        let payload = Command::ClusterVersion(ClusterVersion::LATEST).encode();
         let entry = Entry { index: Index(1), stamp: ballot, origin: ballot, kind: EntryKind::Command, payload };
         let body = Body::FetchLogReply { from: Index(1), entries: vec![entry].into() };
         let (protocol, from, to) = (kernel::Protocol::Raft, ReplicaId(1), ReplicaId(2));
         let log = PeerMessage::Group(Message { protocol, group, from, to, ballot, body });
-        for message in [log] {
-            assert_eq!(check_version(&message, ClusterVersion::THIRD), Ok(()));
-            assert!(check_version(&message, ClusterVersion::SECOND).is_err(), "{message:?}");
-        }
+        assert_eq!(check_version(&log, ClusterVersion::LATEST), Ok(()));
+        assert!(check_version(&log, ClusterVersion::BASELINE).is_err());
+        assert_eq!(check_version(&PeerMessage::Ping, ClusterVersion::BASELINE), Ok(()));
     }
 }

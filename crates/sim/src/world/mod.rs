@@ -51,6 +51,7 @@ mod state_machines;
 mod tasks;
 pub(crate) mod testbed;
 mod users;
+mod versions;
 mod watch_partitions;
 pub(crate) mod watches;
 mod workers;
@@ -100,8 +101,10 @@ use monitor::Monitor;
 use operator::Operator;
 use procedure_host::Completion;
 use procedures::Procedures;
+use requests::HeldRequest;
 use tasks::Administrator;
 use users::Users;
+use versions::Upgrade;
 use watch_partitions::HubRequest;
 use watches::WatchStep;
 use workers::{JobStep, Work};
@@ -178,6 +181,8 @@ pub(crate) struct World<'a> {
     pub(crate) watches: WatchClients,
     /// The pending requests of watch hubs and their groups, by ticket.
     pub(crate) hub_requests: BTreeMap<u64, (HubRequest, Vec<GroupId>)>,
+    /// The requests that wait until their node is ready.
+    held: Vec<HeldRequest>,
     procedures: Procedures,
     calls: Calls,
     /// How many partition rules the run has tried to add.
@@ -190,6 +195,7 @@ pub(crate) struct World<'a> {
     users: Option<Users>,
     pub(crate) operator: Operator,
     administrator: Administrator,
+    upgrade: Upgrade,
     /// The newest topology that any node has applied.
     topology: Arc<Topology>,
     replicas: ReplicaLedger,
@@ -245,6 +251,7 @@ impl<'a> World<'a> {
             clients: Clients::new(&plan.operations, config),
             watches: WatchClients::new(config),
             hub_requests: BTreeMap::new(),
+            held: Vec::new(),
             procedures: Procedures::default(),
             calls: Calls::new(config),
             rules_started: 0,
@@ -253,6 +260,7 @@ impl<'a> World<'a> {
             users: config.has_users.then(|| Users::new(config.seed)),
             operator: Operator::new(config.nodes, plan.victims()),
             administrator: Administrator::default(),
+            upgrade: Upgrade::new(config.seed, plan.shape.is_upgrade),
             topology: Arc::new(config.founding()),
             replicas: ReplicaLedger::default(),
             grower: Grower::default(),
@@ -548,10 +556,10 @@ impl<'a> World<'a> {
         Some(Failure { at: None, kind: FailureKind::Vacuous, detail })
     }
 
-    /// Whether a machine is running and, in a managed cluster, accepts clients.
+    /// Whether a machine is ready and, in a managed cluster, accepts clients.
     pub(crate) fn is_serving(&self, machine: usize) -> bool {
         let state = &self.machines[machine];
-        state.has_data() && (!self.config.is_managed() || self.operator.is_member(state.id))
+        state.is_ready() && (!self.config.is_managed() || self.operator.is_member(state.id))
     }
 
     /// The running machines that have a replica of a group.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use kernel::Record;
-use mvcc::cross_partition::batch::BatchPart;
 use mvcc::{Command, Joined, ReadError, Reject};
 use txn::{Entry, OpenWrites, Txn};
 
@@ -46,9 +45,6 @@ impl World<'_> {
                 let result = if is_internal(&entry.payload) {
                     self.leases.record_internal(revision);
                     self.revisions.assign_internal(revision, position, ordered.as_ref())
-                } else if let Ok(batch) = BatchPart::decode(command.clone()) {
-                    self.counters.add(Counter::BatchPrepares, u64::from(batch.size > 1));
-                    self.revisions.assign_batch(revision, position, &batch)
                 } else {
                     self.revisions.assign(revision, position, ordered.as_ref(), &command)
                 };

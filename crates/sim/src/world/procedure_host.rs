@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use base::{ClusterVersion, Fault, GroupId, Instant, LeaseId, NodeId, Revision};
+use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Outcome, Reject, View};
 use node::consistency::Freshness;
@@ -310,7 +310,7 @@ impl Host for SimHost {
     }
 
     fn leaders_check_space(&self) -> bool {
-        self.reads.cluster_version.get() >= ClusterVersion::ORDERED_TRANSACTIONS
+        true
     }
 
     fn admit_remote(&self, _: &Bytes) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterVersion, Consistency, GroupId, Revision};
+use base::{Consistency, GroupId, Revision};
 use mvcc::partial::PAGE_BYTES_MAX;
 use mvcc::{ListCounts, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, View};
 use node::consistency::{Recency, Refresh};
@@ -35,10 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The part of a [`SimHost`] that reads use.
 #[derive(Default)]
 pub(super) struct ReadState {
-    /// Updated before each poll, like the next two.
+    /// Updated before each poll, like the next one.
     list_counts: RefCell<Arc<ListCounts>>,
     newest_rule: Cell<u32>,
-    pub(super) cluster_version: Cell<ClusterVersion>,
     /// An index into [`PAGE_BYTES`].
     page_size: Cell<usize>,
     /// Whether the procedure has sent a request to the node.
@@ -64,7 +63,6 @@ enum Note {
 impl ReadState {
     pub(super) fn observe(&self, process: &Process) {
         self.list_counts.replace(Arc::clone(&process.list_counts));
-        self.cluster_version.set(process.groups[GroupId::META].state.cluster_version());
         let rules = process.groups.iter().map(|(_, group)| group.state.rules().count());
         self.newest_rule.set(rules.max().unwrap_or_default());
     }
@@ -127,7 +125,7 @@ impl remote::Host for SimHost {
     }
 
     fn may_read_directly(&self) -> bool {
-        self.reads.cluster_version.get() >= ClusterVersion::DIRECT_READS && !self.is_importing()
+        !self.is_importing()
     }
 
     fn page_bytes(&self) -> usize {

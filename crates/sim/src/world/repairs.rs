@@ -64,7 +64,7 @@ impl World<'_> {
             members.iter().flat_map(|it| it.voters.iter().filter_map(|voter| it.nodes.get(voter).copied())).collect()
         };
         let own = applied(machine, |group| !damaged.keeps_marks || damaged.groups.contains(&group));
-        process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::REPAIRS
+        process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::BASELINE
             && !machine.injected.wiped
             && node::last_copy(&own, &vouched, voters).is_none()
     }

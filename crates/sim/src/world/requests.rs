@@ -17,6 +17,14 @@ use crate::plan::WARM_UP_US;
 use crate::random::between;
 use crate::report::FailureKind;
 
+/// A client's request at a node whose replica of group 0 is below the baseline version.
+pub(super) struct HeldRequest {
+    machine: usize,
+    ticket: u64,
+    client: u64,
+    request: ClientRequest,
+}
+
 impl World<'_> {
     /// Lets a client take its next action.
     pub(super) fn client(&mut self, client: u64) {
@@ -51,7 +59,6 @@ impl World<'_> {
             return self.send_reply(client, ticket, ClientReply::NotApplied);
         }
         self.clients.arrived(client, ticket, (node, state.life));
-        let life = state.life;
         let routes = state.routes();
         let holds_none = !routes.partitions().any(|partition| state.holds(partition));
         self.counters.add(Counter::RequestsWithoutReplicas, u64::from(holds_none));
@@ -63,6 +70,34 @@ impl World<'_> {
         if matches!(request, ClientRequest::Write(_)) && route.is_some() && is_current && !skips_group {
             self.monitor.attempted((node, group), self.schedule.now());
         }
+        if state.is_ready() || matches!(request, ClientRequest::Read(RangeRequest { serializable: true, .. })) {
+            self.serve(machine, ticket, client, request);
+        } else {
+            self.counters.count(Counter::RequestsHeld);
+            self.held.push(HeldRequest { machine, ticket, client, request });
+        }
+    }
+
+    /// Serves the requests that have waited for a node, once it is ready. A client that has timed out has cancelled its
+    /// request.
+    pub(super) fn maybe_serve_held(&mut self, machine: usize) {
+        if self.held.is_empty() || !self.machines[machine].is_ready() {
+            return;
+        }
+        for HeldRequest { ticket, client, request, .. } in self.take_held(machine) {
+            if self.clients.waits_for(client, ticket) {
+                self.serve(machine, ticket, client, request);
+            }
+        }
+    }
+
+    fn take_held(&mut self, machine: usize) -> Vec<HeldRequest> {
+        self.held.extract_if(.., |held| held.machine == machine).collect()
+    }
+
+    fn serve(&mut self, machine: usize, ticket: u64, client: u64, request: ClientRequest) {
+        let life = self.machines[machine].life;
+        let group = self.machines[machine].routes().group_of(&request).unwrap_or(GroupId::META);
         if let ClientRequest::Write(Command::Put(Put { key, .. })) | ClientRequest::Read(RangeRequest { key, .. }) =
             &request
             && let Some(process) = &mut self.machines[machine].process
@@ -249,6 +284,9 @@ impl World<'_> {
         self.break_watches(machine);
         self.procedures.abort(machine);
         self.break_remote_calls(machine);
+        for HeldRequest { ticket, client, .. } in self.take_held(machine) {
+            self.send_reply(client, ticket, ClientReply::Unknown);
+        }
         let gone: Vec<_> = self.clients.calls.extract_if(.., |_, call| call.machine == machine).collect();
         for (ticket, call) in gone {
             match call.caller {

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::{ClusterVersion, Fault, GroupId, Index};
+use base::{Fault, GroupId, Index};
 use mvcc::{Engine, EventKind, LeaseChange, OutcomeResult, SplitState, StateHash, TxnStep};
 use node::{Event, KeyStatus, Ticket};
 
 use super::describe::describe_step;
+use super::versions::check_applied;
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
@@ -102,6 +103,7 @@ impl World<'_> {
         let mut replies: Vec<(Ticket, ClientReply)> = Vec::new();
         while let Some(task) = commands.next() {
             let is_new = settled.is_new(number);
+            unsettled = unsettled.or(check_applied(&task.payload, apply.cluster_version()).err());
             let outcome = apply.command(&task.payload, is_new || task.reply.is_some())?;
             let changed = apply.take_lease_changes();
             let new_steps = apply.take_txn_steps();
@@ -169,7 +171,6 @@ impl World<'_> {
         }
         // Uses the last deletion on each lease, because clients delete its keys only before it ends.
         ends.into_iter().for_each(|(lease, revision)| settled.ended_at(lease, revision));
-        let understood = state.understands(&self.plan.shape);
         let unsettled = unsettled.map_or(Ok(()), |detail| Err(format!("{group} at {}: {detail}", state.id)));
         if members_changed {
             state.directory.load(&*store.view())?;
@@ -226,7 +227,7 @@ impl World<'_> {
             self.notify(machine, Event::reservation_of(group, &*store.view())?);
         }
         if version > version_before {
-            self.reach_cluster_version(machine, group, version, understood);
+            self.reach_cluster_version(machine, group, version);
         }
         if commands.len() == 0 {
             self.notify_lazily(machine, Event::Applied { group, index });
@@ -246,29 +247,6 @@ impl World<'_> {
                 self.check(FailureKind::Agreement, result);
             }
         }
-    }
-
-    /// Checks that a member supports the cluster version that it has reached.
-    fn reach_cluster_version(
-        &mut self,
-        machine: usize,
-        group: GroupId,
-        version: ClusterVersion,
-        understood: ClusterVersion,
-    ) {
-        self.counters.count(Counter::VersionsReached);
-        let is_upgrade = group == GroupId::META && self.plan.shape.upgrades_from.is_some();
-        if is_upgrade && version >= ClusterVersion::ORDERED_TRANSACTIONS && self.transactions.has_locking() {
-            self.counters.count(Counter::UpgradesInTransactions);
-        }
-        if version > understood {
-            let node = self.machines[machine].id;
-            return self.fail(
-                FailureKind::Agreement,
-                format!("{node} reaches cluster version {version}, but supports {understood}"),
-            );
-        }
-        self.notify_lazily(machine, Event::ClusterVersionReached { group, version });
     }
 
     /// Checks that all nodes have the same state at this index.

@@ -73,7 +73,7 @@ impl Testbed<'_> {
             log_retained_bytes: limits::LOG_RETAINED_BYTES,
             apply_backlog_max: limits::APPLY_BACKLOG_ENTRIES_MAX,
             replies_lost: 0,
-            upgrades_from: None,
+            is_upgrade: false,
             window: WINDOW,
             thresholds: Thresholds::production(),
             ..drawn.shape

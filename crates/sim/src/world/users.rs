@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use base::{ClusterVersion, GroupId, HistoryId, Prng};
+use base::{GroupId, HistoryId, Prng};
 use kernel::Record;
 use mvcc::{Auth, AuthChange, Command, OutcomeResult, ROOT, RangeRequest, ReplicationChange};
 use node::member::Member as _;
@@ -106,7 +106,7 @@ impl World<'_> {
         }
         let (action, machine) = (users.draw_action(), users.random.below(self.machines.len() as u64) as usize);
         let state = &self.machines[machine];
-        if !state.is_working(now) || state.is_repairing() || !self.operator.is_member(state.id) {
+        if !state.is_working(now) || !state.is_ready() || state.is_repairing() || !self.operator.is_member(state.id) {
             return;
         }
         users.next_action_at = now + between(&mut users.random, INTERVAL_US.0, INTERVAL_US.1);
@@ -158,24 +158,20 @@ impl World<'_> {
 async fn act(host: &SimHost, action: Action) -> Result<Finished, Error> {
     host.catch_up().await?;
     let root = SimWrite { host, sender: Sender::User(ROOT), delay: None };
-    let (auth, version) = (host.auth(), host.reads.cluster_version.get());
+    let auth = host.auth();
     let allow = || {
         let lift = root.is_fenced().then(|| Command::Replication(Box::new(ReplicationChange::Fence(None))));
         lift.into_iter().chain(missing_changes(&auth).map(Command::Auth)).collect()
     };
     let revoke = |change| (vec![Command::Auth(change)], Finished::Restriction(Counter::PermissionsRevoked));
     let (commands, finished) = match action {
-        _ if version < ClusterVersion::USERS => return Ok(Finished::Background),
-        Action::Fence if version >= ClusterVersion::REPLICATION => {
-            let fence = match version >= ClusterVersion::HISTORY_ID {
-                true => ReplicationChange::NumberedFence(STANDBY, HistoryId::new(STANDBY)),
-                false => ReplicationChange::Fence(Some(STANDBY)),
-            };
+        Action::Fence => {
+            let fence = ReplicationChange::NumberedFence(STANDBY, HistoryId::new(STANDBY));
             (vec![Command::Replication(Box::new(fence))], Finished::Restriction(Counter::FencesSet))
         }
         Action::Allow => (allow(), Finished::Background),
         _ if !auth.is_enabled() => (allow(), Finished::Background),
-        Action::Fence | Action::RevokeRole => revoke(AuthChange::UserRevoke(USER.into(), ROLE.into())),
+        Action::RevokeRole => revoke(AuthChange::UserRevoke(USER.into(), ROLE.into())),
         Action::RevokePermission(prefix) => {
             let revoked = permission(prefix);
             revoke(AuthChange::RoleRevoke(ROLE.into(), revoked.key, revoked.range_end))

@@ -160,7 +160,7 @@ impl World<'_> {
         let (operator, founders) = (&self.operator, self.config.nodes);
         let requests = self.watches.dial(client, now, |node, turn| operator.in_place_of(node, founders, turn));
         let machine = self.index_of(self.watches.node(client));
-        if !self.machines[machine].has_data() || self.operator.is_orphaned(&self.machines[machine]) {
+        if !self.machines[machine].is_ready() || self.operator.is_orphaned(&self.machines[machine]) {
             if let Some(stream) = self.watches.stream(client) {
                 self.after(200, WatchStep::Cut { client, stream });
             }

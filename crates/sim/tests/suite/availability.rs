@@ -6,8 +6,8 @@ use base::{Defect, NodeId};
 use node::LeaderPolicy;
 use placement::Factor;
 use sim::{
-    BrokenLinks, Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Releases, Saturated,
-    Scenario, Services, Shape, Verdict, Victim, Weather,
+    BrokenLinks, Config, Counter, FailureKind, Intent, Outage, Plan, PlannedOperation, Profile, Saturated, Scenario,
+    Services, Shape, Verdict, Victim, Weather,
 };
 use txn::CommitProtocol;
 
@@ -52,10 +52,7 @@ fn both_ways(pairs: impl IntoIterator<Item = (u64, u64)>) -> Vec<(NodeId, NodeId
 /// One partition is on the nodes 1, 3 and 5, and moves from 3 over 5 to 1.
 #[test]
 fn a_node_outside_the_core_set_does_not_delay_the_transactions_of_the_others() {
-    for releases in [Releases::LOCKING, Releases::CURRENT] {
-        let scenario = broken_links(Config { releases, ..placed() });
-        assert_eq!(scenario.check(&both_ways([(1, 3), (4, 5)])), Ok(()), "{releases:?}");
-    }
+    assert_eq!(broken_links(placed()).check(&both_ways([(1, 3), (4, 5)])), Ok(()));
 }
 
 fn check_up_to_three_broken_links(config: Config) {
@@ -83,12 +80,8 @@ fn a_single_leader_that_stays_at_a_broken_link_is_found() {
 }
 
 fn services(seed: u64, defect: Option<Defect>) -> Services {
-    services_of(Config { defect, ..Config::new(seed) })
-}
-
-fn services_of(config: Config) -> Services {
-    let seed = config.seed;
-    Services::new(config).unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
+    let services = Services::new(Config { defect, ..Config::new(seed) });
+    services.unwrap_or_else(|failure| panic!("seed {seed} fails without a fault: {failure}"))
 }
 
 #[test]
@@ -101,23 +94,15 @@ fn requests_that_wait_for_a_silent_node_are_found() {
 #[test]
 fn lost_partitions_stop_no_service_in_the_others() {
     for seed in 0..4 {
-        let releases = if seed == 0 { Releases::LOCKING } else { Releases::CURRENT };
-        let services = services_of(Config { releases, ..Config::new(seed) });
-        assert_eq!(services.check_lost_partition(), Ok(()), "seed {seed}");
+        assert_eq!(services(seed, None).check_lost_partition(), Ok(()), "seed {seed}");
     }
 }
 
 #[test]
-fn leases_and_compactions_that_wait_for_a_lost_partition_are_found() {
-    for (defect, releases, symptom) in [
-        // An ordered end waits only for the transactions on its own keys, and the stalled one has none of them.
-        (Defect::EndWaitsForStalled, Releases::LOCKING, "no timely response"),
-        (Defect::CompactionNeedsAll, Releases::CURRENT, "not compacted"),
-    ] {
-        let services = services_of(Config { defect: Some(defect), releases, ..Config::new(0) });
-        let failure = services.check_lost_partition().expect_err("the defect is found");
-        assert!(failure.kind == FailureKind::Availability && failure.detail.contains(symptom), "{failure}");
-    }
+fn compactions_that_wait_for_a_lost_partition_are_found() {
+    let failure =
+        services(0, Some(Defect::CompactionNeedsAll)).check_lost_partition().expect_err("the defect is found");
+    assert!(failure.kind == FailureKind::Availability && failure.detail.contains("not compacted"), "{failure}");
 }
 
 #[test]
@@ -249,16 +234,11 @@ mod soak {
     #[test]
     #[ignore = "soak"]
     fn the_rate_of_contended_transactions_returns_after_an_outage() {
-        for releases in [Releases::CURRENT, Releases::LOCKING] {
-            let rates = |outage, is_leader| {
-                let cluster = Saturated::new(Config { releases, ..Config::new(1) }.with_partitions(4)).unwrap();
-                cluster.rates(outage, is_leader).unwrap()
-            };
-            let (before, after) = rates(Outage::Paused, true);
-            assert!(5 * after >= 4 * before, "{releases:?}: {before}/s before a pause of the leader, then {after}/s");
-            let (before, after) = rates(Outage::Damaged, false);
-            assert!(5 * after >= 4 * before, "{releases:?}: {before}/s before damage on a follower, then {after}/s");
-        }
+        let cluster = Saturated::new(Config::new(1).with_partitions(4)).unwrap();
+        let (before, after) = cluster.rates(Outage::Paused, true).unwrap();
+        assert!(5 * after >= 4 * before, "{before}/s before a pause of the leader, then {after}/s");
+        let (before, after) = cluster.rates(Outage::Damaged, false).unwrap();
+        assert!(5 * after >= 4 * before, "{before}/s before damage on a follower, then {after}/s");
     }
 
     #[test]

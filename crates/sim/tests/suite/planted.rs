@@ -69,6 +69,17 @@ fn a_write_that_passes_the_fence_is_found() {
 }
 
 #[test]
+fn a_raise_that_locks_a_member_out_is_found() {
+    hunted(Defect::SilentMembersAgree, &[FailureKind::Agreement]);
+    hunted(Defect::UsedClusterRaised, &[FailureKind::Agreement]);
+}
+
+#[test]
+fn a_command_below_the_baseline_version_is_found() {
+    hunted(Defect::ServesBelowBaseline, &[FailureKind::Agreement]);
+}
+
+#[test]
 fn a_failing_run_shrinks_and_still_fails_in_the_same_way() {
     let mut configs = (0..60).map(|seed| config(seed, Profile::Crash, Some(Defect::ApplyTwice)));
     let is_agreement = |config: &Config| {
@@ -112,9 +123,8 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn forbidden_writes_after_an_election_and_in_a_batch_are_found() {
+    fn forbidden_writes_after_an_election_are_found() {
         hunted(Defect::OracleForgetsAuthIndex, &[FailureKind::Forbidden]);
-        hunted(Defect::BatchIgnoresAuthIndex, &[FailureKind::Forbidden]);
     }
 
     #[test]
@@ -237,12 +247,6 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn an_unsupported_cluster_version_is_found_when_members_reach_it() {
-        found(Defect::SilentMembersAgree, Profile::Crash, &[FailureKind::Agreement]);
-    }
-
-    #[test]
-    #[ignore = "soak"]
     fn a_lease_that_is_removed_before_its_keys_is_found() {
         hunted(Defect::RemovedTooSoon, &[FailureKind::Agreement, FailureKind::History]);
     }
@@ -348,7 +352,6 @@ mod soak {
     fn transactions_that_see_partial_writes_of_others_are_found() {
         hunted(Defect::ReadPastPrepared, &[FailureKind::Agreement]);
         hunted(Defect::KeysCompleteAll, &[FailureKind::Agreement]);
-        hunted(Defect::ReadLocksUntilVote, &[FailureKind::History]);
         hunted(Defect::RangeLocksFirstKey, &[FailureKind::Liveness, FailureKind::History]);
         let kinds = [FailureKind::Agreement, FailureKind::Availability, FailureKind::Liveness, FailureKind::History];
         hunted(Defect::LoneAbort, &kinds);

@@ -185,17 +185,37 @@ fn conflicting_transactions_queue_and_stay_serializable() {
         Counter::IncompleteVotes,
         Counter::EarlyFailures,
     ];
-    check_conflicts(Releases::CURRENT, &expected);
-}
-
-#[test]
-fn conflicting_transactions_stay_serializable_with_locks_and_batches() {
-    check_conflicts(Releases::LOCKING, &[Counter::LockingPrepares, Counter::BatchPrepares]);
+    check_conflicts(Releases::Current, &expected);
 }
 
 #[test]
 fn conflicting_transactions_stay_serializable_during_an_upgrade() {
-    check_conflicts(Releases::Upgraded, &[Counter::UpgradesInTransactions, Counter::QueuedPrepares]);
+    check_conflicts(Releases::Upgraded, &[Counter::ClustersRaised, Counter::Rollbacks, Counter::QueuedPrepares]);
+}
+
+/// The runs also check that the cluster is raised only with all members, and always once all have been upgraded.
+#[test]
+fn a_rolling_upgrade_survives_rollbacks_under_every_protocol() {
+    let mut counters = Counters::default();
+    for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
+        let config = Config { releases: Releases::Upgraded, protocol: *protocol, ..config(seed, Profile::Calm, 10) };
+        counters.merge(&passes(&config).counters);
+    }
+    met(&counters, &[Counter::ClustersRaised, Counter::Rollbacks]);
+}
+
+#[test]
+fn a_new_cluster_serves_at_the_latest_version_with_only_a_majority() {
+    for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
+        for partitions in [1, 2] {
+            let usual = config(seed, Profile::Calm, 2).with_partitions(partitions);
+            let config = Config { releases: Releases::Current, protocol: *protocol, ..usual };
+            let never_starts = |node| PlannedFault { at: 0, fault: Fault::Lose { node: NodeId(node) } };
+            let faults = (1..=config.nodes / 2).map(never_starts).collect();
+            let counters = passes(&Config { plan: Some(Plan { faults, ..sim::plan(&config) }), ..config }).counters;
+            met(&counters, &[Counter::RequestsHeld, Counter::Writes, Counter::Reads, Counter::ClustersRaised]);
+        }
+    }
 }
 
 #[test]
@@ -479,15 +499,14 @@ mod slow {
             let config = config(seed, Profile::Calm, 12).with_growth();
             let faults = goals.iter().map(|goal| PlannedFault { at: 3_000_000, fault: Fault::Grow(*goal) });
             let plan = Plan { faults: faults.collect(), ..sim::plan(&config) };
-            // Without its faults, an upgrade would never reach the cluster version that has ranges.
-            plan.shape.upgrades_from.is_none().then(|| passes(&Config { plan: Some(plan), ..config }).counters)
+            passes(&Config { plan: Some(plan), ..config }).counters
         };
         let manual =
             [Goal::SplitAt("k02"), Goal::SplitAt("bank/2"), Goal::SplitAt("lock/0/8"), Goal::Merge(0), Goal::Merge(1)];
-        met(&run(0, &manual).expect("seed 0 has no upgrade"), &[Counter::Merges]);
+        met(&run(0, &manual), &[Counter::Merges]);
         // Clients add partition rules, which abort splits, so some runs end with too few partitions for a merge.
         let expected = [Counter::AutomaticSplits, Counter::AutomaticMerges, Counter::GroupsRemoved];
-        let mut runs = (3..64).step_by(4).filter_map(|seed| run(seed, &[Goal::Auto]));
+        let mut runs = (3..64).step_by(4).map(|seed| run(seed, &[Goal::Auto]));
         assert!(
             runs.any(|counters| expected.iter().all(|counter| counters.get(*counter) > 0)),
             "no run has {expected:?}"

@@ -57,9 +57,9 @@ mod soak {
         let installs = [Counter::AppliesInInstalls, Counter::Repairs];
         let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
         let levels = [Counter::SessionReads, Counter::BoundedReads];
-        let transactions =
-            [Counter::BatchPrepares, Counter::QueuedPrepares, Counter::QueuedWrites, Counter::EarlyFailures];
+        let transactions = [Counter::QueuedPrepares, Counter::QueuedWrites, Counter::EarlyFailures];
         let placed = [Counter::AbsentTransactions, Counter::AbsentWatchEvents];
+        let upgrades = [Counter::ClustersRaised, Counter::Rollbacks, Counter::RequestsHeld];
         let users = [
             Counter::PermissionsRevoked,
             Counter::FencesSet,
@@ -67,7 +67,7 @@ mod soak {
             Counter::WritesOutdated,
             Counter::WritesForbidden,
         ];
-        for counter in [&faults[..], &installs, &calls, &levels, &transactions, &placed, &users].concat() {
+        for counter in [&faults[..], &installs, &calls, &levels, &transactions, &placed, &upgrades, &users].concat() {
             assert!(tally.counters.get(counter) > 0, "no run has {}", counter.name());
         }
         // Simulated clients stay within the limits that refuse a request. The property tests of `mvcc` exceed those.

@@ -10,7 +10,7 @@ use base::time::micros;
 use base::{NodeId, Revision};
 use mvcc::{Command, KeyValue, Op, Put, Txn};
 use placement::Factor;
-use sim::{Config, Releases, Testbed, TestbedClient};
+use sim::{Config, Testbed, TestbedClient};
 use txn::CommitProtocol;
 
 use super::workload::{Client, KEYS, Workload, key};
@@ -27,15 +27,14 @@ const PAUSE_US_MAX: u64 = 5000;
 pub(super) struct Cluster {
     pub(super) nodes: u64,
     pub(super) protocol: CommitProtocol,
-    pub(super) releases: Releases,
 }
 
 impl Cluster {
     /// Splits and fills a new cluster, turns on the delay, and runs a test.
     pub(super) fn run(self, test: &dyn Fn(&Testbed<'_>)) {
-        let Self { nodes, protocol, releases } = self;
-        println!("{nodes} nodes, {protocol}, {releases:?}");
-        let config = Config { nodes, releases, factor: Some(Factor::Three), commit: Some(protocol), ..Config::new(1) };
+        let Self { nodes, protocol } = self;
+        println!("{nodes} nodes, {protocol}");
+        let config = Config { nodes, factor: Some(Factor::Three), commit: Some(protocol), ..Config::new(1) };
         Testbed::with(config, HEARTBEAT, &|testbed| {
             let ranges = RANGES_PER_NODE * nodes;
             let bounds: Vec<_> = (1..ranges).map(|range| key(ranges, range)).collect();

@@ -1,11 +1,10 @@
 //! The rates and latencies of conflicting cross-partition transactions, with 50 ms between the nodes.
 //!
 //! `workload` has the requests, which include those of `cargo xtask bench distance --only contention`, and `load` runs
-//! them. Latencies are compared with those of plain puts in the same cluster. `batches` covers cluster version 5.
+//! them. Latencies are compared with those of plain puts in the same cluster.
 
 #![expect(clippy::print_stdout, reason = "the figures are shown with --nocapture")]
 
-mod batches;
 mod load;
 mod workload;
 
@@ -14,16 +13,16 @@ use std::time::Duration;
 use base::{LeaseId, NodeId};
 use load::{Cluster, ROUND_TRIP, measure, measure_beside};
 use mvcc::{Command, LeaseGrant, LeaseRevoke, Put};
-use sim::{Releases, Testbed};
+use sim::Testbed;
 use txn::CommitProtocol;
 use workload::{Client, HOT, Workload, key};
 
-const SIX_NODES: Cluster = Cluster { nodes: 6, protocol: CommitProtocol::Parallel, releases: Releases::CURRENT };
+const SIX_NODES: Cluster = Cluster { nodes: 6, protocol: CommitProtocol::Parallel };
 /// The round trips of a run that, with its warm-up, outlasts the timeout of a request.
 const LONG: u32 = 128;
 /// The round trips of a run that only measures a steady load.
 const SHORT: u32 = 32;
-/// Small transactions on the hot key, beside those that no batch accepts, on busy nodes.
+/// Small transactions on the hot key, beside those with ranges, on busy nodes.
 const MIXED: [load::Load; 3] = [(2, Workload::Hot), (12, Workload::HotWithRange), (64, Workload::Uniform)];
 
 #[test]
@@ -193,7 +192,6 @@ mod soak {
             println!("  {entries:.2} entries per transaction; the busiest node has {percent:.1} % of the peer bytes");
             at_most(entries, 13.5);
             at_most(percent, 22.0);
-            assert!(nodes(testbed).all(|node| testbed.transaction_counts(node).batched == 0));
         });
     }
 
