@@ -146,6 +146,13 @@ pub enum Intent {
         /// Which of its keys.
         key: u64,
     },
+    /// Like [`Self::Attach`], in a transaction that also puts another key.
+    AttachAndPut {
+        /// The key that is attached.
+        key: u64,
+        /// The other key.
+        other: u64,
+    },
     /// End the client's lease.
     Revoke,
     /// Wait for a lock on the client's lease, or on a new one with this time to live. A client that holds a lock writes

@@ -137,6 +137,18 @@ impl Services {
     /// # Errors
     /// A request fails or is late, no transaction stays open, or another check of the simulator fails.
     pub fn check_lost_partition(&self) -> Result<(), Failure> {
+        self.check_loss(false)
+    }
+
+    /// Like [`Self::check_lost_partition`], but a transaction with the lost partition also blocks the end of a lease.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn check_blocked_lease(&self) -> Result<(), Failure> {
+        self.check_loss(true)
+    }
+
+    fn check_loss(&self, blocks_lease: bool) -> Result<(), Failure> {
         let loss = self.choose_loss().ok_or_else(|| unavailable("no two nodes are suitable".to_owned()))?;
         let key = |partition, nth| self.keys_in(partition).nth(nth).expect("a loss is chosen by its keys");
         let (free, other) = (key(loss.stalled, 1), key(loss.healthy, 0));
@@ -144,13 +156,20 @@ impl Services {
         let (coordinator, mut clients) = (self.0.leaders[&loss.lost], Clients::default());
         let transaction = Intent::PutBoth { first: key(loss.stalled, 0), second: key(loss.lost, 0) };
         clients.add(coordinator, SECOND_US, [(FAULT_US + 10_000, transaction)]);
+        if blocks_lease {
+            let blocking = Intent::AttachAndPut { key: self.leased_key_in(loss.stalled), other: key(loss.lost, 0) };
+            let setup = [Intent::Grant { ttl_s: 10 }, in_stalled.clone(), in_healthy.clone()];
+            let setup = setup.map(|intent| (FAULT_US - MARGIN_US, intent));
+            let blocked = [blocking, Intent::Revoke].map(|intent| (FAULT_US + 10_000, intent));
+            clients.add(coordinator, SECOND_US / 4, setup.into_iter().chain(blocked));
+        }
         let mut revoke = |attached: [&Intent; 2], at| {
             let setup = [Intent::Grant { ttl_s: 10 }, attached[0].clone(), attached[1].clone()];
             let setup = setup.map(|intent| (FAULT_US - MARGIN_US, intent));
             clients.add(coordinator, CLIENT_TIMEOUT_US, setup.into_iter().chain([(at, Intent::Revoke)]))
         };
         let early = revoke([&in_stalled, &in_healthy], FAULT_US + SECOND_US / 2);
-        // Unlike a joint end, the end of this lease needs the whole partition.
+        // This lease has keys in one partition only, so its end is no joint one.
         let alone = revoke([&in_stalled, &in_stalled], FAULT_US + SECOND_US);
         // This lease remains closing, and must delay no other.
         revoke([&in_lost, &in_healthy], SETTLED_US + SECOND_US);
@@ -224,8 +243,12 @@ impl Services {
     }
 
     fn attach_in(&self, partition: GroupId) -> Intent {
+        Intent::Attach { key: self.leased_key_in(partition) }
+    }
+
+    fn leased_key_in(&self, partition: GroupId) -> u64 {
         let key = (0..u64::MAX).find(|key| self.0.partition_of(&format!("{LEASED}{key}/0")) == partition);
-        Intent::Attach { key: key.expect("directories are spread over all partitions") }
+        key.expect("directories are spread over all partitions")
     }
 
     fn play(&self, faults: Vec<Fault>, for_us: u64, mut clients: Clients) -> Result<Report, Failure> {

@@ -333,6 +333,12 @@ impl Clients {
                 let (key, value) = (format!("{LEASED}{key}/{client}"), self.value(client, 0));
                 ClientRequest::Write(Command::Put(Put { lease, ..put(key, value) }))
             }
+            Intent::AttachAndPut { key, other } => {
+                let Some(lease) = self.clients[client as usize].lease else { return self.grant(client, 5) };
+                let leased = Put { lease, ..put(format!("{LEASED}{key}/{client}"), self.value(client, 0)) };
+                let success = vec![Op::Put(leased), Op::Put(put(key_bytes(other), self.value(client, 0)))];
+                ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }))
+            }
             Intent::Revoke => match self.clients[client as usize].lease.take() {
                 Some(id) => ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id })),
                 None => self.grant(client, 2),

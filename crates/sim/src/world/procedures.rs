@@ -243,10 +243,8 @@ impl World<'_> {
                 self.transactions.on_command(sent, &command);
                 let in_turn = CommitProtocol::ALL[procedure as usize % CommitProtocol::ALL.len()];
                 let protocol = self.config.commit.unwrap_or(in_turn);
-                // In a timed run, the protocol is the server's default, which no request names.
-                let may_batch = self.config.commit.is_none() || self.config.is_timed;
                 let fails_early = mvcc::cross_partition::fails_early(&command);
-                Request::Transact(Box::new(Transact { protocol, may_batch, fails_early, parts }))
+                Request::Transact(Box::new(Transact { protocol, may_batch: false, fails_early, parts }))
             }
         };
         match &request {

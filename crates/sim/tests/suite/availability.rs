@@ -99,6 +99,13 @@ fn lost_partitions_stop_no_service_in_the_others() {
 }
 
 #[test]
+fn leases_that_wait_for_the_blocked_end_of_another_are_found() {
+    assert_eq!(services(0, None).check_blocked_lease(), Ok(()));
+    let failure = services(0, Some(Defect::EndWaitsForStalled)).check_blocked_lease().expect_err("the defect is found");
+    assert!(failure.kind == FailureKind::Availability && failure.detail.contains("no timely response"), "{failure}");
+}
+
+#[test]
 fn compactions_that_wait_for_a_lost_partition_are_found() {
     let failure =
         services(0, Some(Defect::CompactionNeedsAll)).check_lost_partition().expect_err("the defect is found");
