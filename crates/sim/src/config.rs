@@ -211,6 +211,8 @@ pub struct Config {
     pub commit: Option<CommitProtocol>,
     /// The releases of the members.
     pub releases: Releases,
+    /// Whether the members start from the logs of release 0.5. Set by [`Self::with_stored_logs`].
+    pub has_stored_logs: bool,
     /// The consensus protocol.
     pub protocol: Protocol,
     /// Which faults to choose from.
@@ -256,6 +258,7 @@ impl Config {
             is_timed: false,
             commit: None,
             releases: Releases::Drawn,
+            has_stored_logs: false,
             protocol: Protocol::Raft,
             profile: Profile::Swarm,
             duration: Duration::from_secs(30),
@@ -342,6 +345,13 @@ impl Config {
         Self { has_users: !self.imports && self.job.is_none(), ..self }
     }
 
+    /// Switches to members of the current release that start from logs at cluster version 5, in which transactions hold
+    /// locks. It has no effect with one partition, or on an import.
+    #[must_use]
+    pub fn with_stored_logs(self) -> Self {
+        Self { has_stored_logs: true, distributes_keys: true, releases: Releases::Current, ..self }
+    }
+
     /// Adds the producers and workers of a queue.
     #[must_use]
     pub fn with_queue(self) -> Self {
@@ -364,6 +374,11 @@ impl Config {
     /// Whether the cluster is founded with several partitions, and therefore with a revision oracle.
     pub(crate) fn is_partitioned(&self) -> bool {
         self.partitions != PartitionCount::ONE
+    }
+
+    /// Whether the founders have logs before their first start.
+    pub(crate) fn starts_from_logs(&self) -> bool {
+        self.has_stored_logs && self.is_partitioned() && !self.imports
     }
 
     /// Whether the cluster has several partitions at some time.

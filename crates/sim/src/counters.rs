@@ -135,6 +135,12 @@ counters! {
     SinglePartitionReads = "reads of one partition",
     /// Cross-partition transactions committed.
     CrossPartitionWrites = "transactions over partitions",
+    /// Transactions with locks whose commit the stored logs had decided.
+    StoredDecisions = "stored transactions that were decided",
+    /// The other ones that were committed.
+    StoredCommits = "stored transactions committed by recovery",
+    /// Those that were aborted, or of which no entry survived.
+    StoredAborts = "stored transactions aborted",
     /// Prepares that waited for earlier records in the state machine.
     QueuedPrepares = "prepares that waited in a queue",
     /// Committed records that waited for earlier ones before they wrote.

@@ -54,6 +54,7 @@ mod settled;
 mod shrink;
 mod soak;
 mod split_ledger;
+mod stored_logs;
 mod stores;
 mod timeline;
 mod trace;

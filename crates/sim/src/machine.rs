@@ -474,6 +474,23 @@ impl Machine {
         }
     }
 
+    /// Creates its data directory with these records in the log, and with an empty engine.
+    pub(crate) fn store_logs(
+        &mut self,
+        shape: &Shape,
+        incarnation: u64,
+        batch: &[(GroupId, Vec<Record>)],
+    ) -> Result<(), Fault> {
+        let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: true };
+        let (mut wal, _) = Wal::open(Arc::new(self.disk.clone()), identity(self.id, incarnation), options)?;
+        let lsn = wal.next_lsn();
+        wal.append(lsn, batch)?;
+        wal.sync()?;
+        self.ledger.issue(lsn, batch);
+        self.ledger.synced(lsn);
+        Identity { incarnation, is_ready: true, holdings: None }.write(&self.disk)
+    }
+
     /// Starts the process from what is on the disk. `random` seeds what the server draws at random.
     pub(crate) fn start(
         &mut self,
@@ -724,7 +741,7 @@ pub(crate) fn membership(nodes: u64) -> Arc<Membership> {
     founded_by((1..=nodes).map(NodeId).collect())
 }
 
-fn founded_by(nodes: Vec<NodeId>) -> Arc<Membership> {
+pub(crate) fn founded_by(nodes: Vec<NodeId>) -> Arc<Membership> {
     let members: Vec<Member> = nodes.into_iter().map(|node| Member { replica: ReplicaId(node.0), node }).collect();
     Arc::new(Membership::initial(&members))
 }

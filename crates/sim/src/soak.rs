@@ -41,6 +41,8 @@ const IMPORT_EVERY: u64 = 16;
 const GROWTH_EVERY: u64 = 6;
 /// One run in this many has users, unless it is an import.
 const USERS_EVERY: u64 = 4;
+/// One partitioned run in this many starts from stored logs.
+const STORED_LOGS_EVERY: u64 = 6;
 
 impl Config {
     /// The soak run for this seed. Protocols and profiles rotate, and the seed decides the rest. Half of the clusters
@@ -94,6 +96,8 @@ impl Config {
         };
         let config = usual.with_profile(profile).with_partitions(partitions);
         let config = if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config };
+        let has_stored_logs = partitions > 1 && !is_upgraded && stream(seed, 115).below(STORED_LOGS_EVERY) == 0;
+        let config = if has_stored_logs { config.with_stored_logs() } else { config };
         let mut placement = stream(seed, 70);
         if partitions == 1 {
             let is_elastic = profile != Profile::OverTheLimit && placement.below(40) == 0;

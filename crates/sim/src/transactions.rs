@@ -137,6 +137,11 @@ impl Transactions {
         self.states.values().any(|state| state.parts.get(&group).is_some_and(|part| part.closed_at.is_none()))
     }
 
+    /// Whether some partition has applied the commit of a transaction.
+    pub(crate) fn is_committed(&self, id: TxnId) -> bool {
+        self.states.get(&id).is_some_and(|state| matches!(state.end, Some((End::Committed { .. }, _))))
+    }
+
     /// The periods for which all records were open.
     pub(crate) fn locks(&self) -> Vec<Locked> {
         let mut locks = Vec::new();

@@ -48,6 +48,7 @@ mod requests;
 mod rules;
 mod split_faults;
 mod state_machines;
+mod stored_start;
 mod tasks;
 pub(crate) mod testbed;
 mod users;
@@ -85,6 +86,7 @@ use crate::routes::Routes;
 use crate::schedule::Schedule;
 use crate::settled::Settled;
 use crate::split_ledger::SplitLedger;
+use crate::stored_logs::StoredLogs;
 use crate::timeline::Timeline;
 use crate::trace::Trace;
 use crate::transactions::Transactions;
@@ -196,6 +198,8 @@ pub(crate) struct World<'a> {
     pub(crate) operator: Operator,
     administrator: Administrator,
     upgrade: Upgrade,
+    /// The logs that the founders started with. Most runs have none.
+    stored: StoredLogs,
     /// The newest topology that any node has applied.
     topology: Arc<Topology>,
     replicas: ReplicaLedger,
@@ -261,6 +265,7 @@ impl<'a> World<'a> {
             operator: Operator::new(config.nodes, plan.victims()),
             administrator: Administrator::default(),
             upgrade: Upgrade::new(config.seed, plan.shape.is_upgrade),
+            stored: StoredLogs::default(),
             topology: Arc::new(config.founding()),
             replicas: ReplicaLedger::default(),
             grower: Grower::default(),
@@ -301,6 +306,9 @@ impl<'a> World<'a> {
     }
 
     fn prepare(&mut self) {
+        if self.config.starts_from_logs() {
+            self.store_logs();
+        }
         for (number, planned) in self.plan.faults.iter().enumerate() {
             self.schedule.at(START_US + planned.at, SimEvent::Fault(number));
         }
@@ -490,6 +498,7 @@ impl<'a> World<'a> {
             self.check_job();
             self.check_placement();
             self.check_import();
+            self.check_stored_transactions();
         }
         if let Some(users) = &self.users {
             self.check(FailureKind::Forbidden, users.restrictions.check(&self.clients.history));

@@ -103,7 +103,8 @@ impl World<'_> {
         let mut replies: Vec<(Ticket, ClientReply)> = Vec::new();
         while let Some(task) = commands.next() {
             let is_new = settled.is_new(number);
-            unsettled = unsettled.or(check_applied(&task.payload, apply.cluster_version()).err());
+            let checked = check_applied(&task.payload, apply.cluster_version(), &self.stored);
+            unsettled = unsettled.or(checked.err());
             let outcome = apply.command(&task.payload, is_new || task.reply.is_some())?;
             let changed = apply.take_lease_changes();
             let new_steps = apply.take_txn_steps();

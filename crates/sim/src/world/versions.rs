@@ -21,6 +21,7 @@ use crate::counters::Counter;
 use crate::machine::Machine;
 use crate::random::{percent, stream};
 use crate::report::FailureKind;
+use crate::stored_logs::StoredLogs;
 
 /// The share of restarts that roll a member back, while that is possible.
 const ROLLBACK_PERCENT: u64 = 40;
@@ -123,7 +124,8 @@ impl World<'_> {
         let (leader, now) = (&self.machines[machine], self.now());
         let may_count = |member: &Machine| self.upgrade.may_count(member, leader, now);
         let is_absent = |node: &NodeId| !may_count(&self.machines[self.index_of(*node)]);
-        if let Some(absent) = members(leader, GroupId::META).find(is_absent) {
+        let absent = members(leader, GroupId::META).find(is_absent);
+        if let Some(absent) = absent {
             let detail = format!("{} raises the cluster version, but {absent} does not run its release", leader.id);
             return self.fail(FailureKind::Agreement, detail);
         }
@@ -174,8 +176,8 @@ impl World<'_> {
 }
 
 /// Checks a command that a group applies at this version.
-pub(super) fn check_applied(payload: &Bytes, version: ClusterVersion) -> Result<(), String> {
-    if version < ClusterVersion::BASELINE && raised_to(payload).is_none() {
+pub(super) fn check_applied(payload: &Bytes, version: ClusterVersion, stored: &StoredLogs) -> Result<(), String> {
+    if version < ClusterVersion::BASELINE && raised_to(payload).is_none() && !stored.contains(payload) {
         return Err(format!("a new command is applied at cluster version {version}: {payload:?}"));
     }
     Ok(())
@@ -206,8 +208,9 @@ mod tests {
     fn only_a_raise_may_be_applied_below_the_baseline() {
         let put = Command::Put(mvcc::Put::default()).encode();
         let raise = Command::ClusterVersion(ClusterVersion::BASELINE).encode();
-        assert_eq!(check_applied(&raise, ClusterVersion::FIRST), Ok(()));
-        assert_eq!(check_applied(&put, ClusterVersion::BASELINE), Ok(()));
-        assert!(check_applied(&put, ClusterVersion(ClusterVersion::BASELINE.0 - 1)).is_err());
+        let check = |payload, version| check_applied(payload, version, &StoredLogs::default());
+        assert_eq!(check(&raise, ClusterVersion::FIRST), Ok(()));
+        assert_eq!(check(&put, ClusterVersion::BASELINE), Ok(()));
+        assert!(check(&put, ClusterVersion(ClusterVersion::BASELINE.0 - 1)).is_err());
     }
 }

@@ -197,9 +197,13 @@ fn conflicting_transactions_stay_serializable_during_an_upgrade() {
 #[test]
 fn a_rolling_upgrade_survives_rollbacks_under_every_protocol() {
     let mut counters = Counters::default();
-    for (seed, protocol) in (0..).zip(kernel::Protocol::ALL) {
-        let config = Config { releases: Releases::Upgraded, protocol: *protocol, ..config(seed, Profile::Calm, 10) };
+    for (seed, protocol) in (0..16).zip(kernel::Protocol::ALL.iter().cycle()) {
+        let config = Config { releases: Releases::Upgraded, protocol: *protocol, ..config(seed, Profile::Calm, 6) };
         counters.merge(&passes(&config).counters);
+        // Every protocol runs once. Only some seeds roll a member back.
+        if seed + 1 >= kernel::Protocol::ALL.len() as u64 && counters.get(Counter::Rollbacks) > 0 {
+            break;
+        }
     }
     met(&counters, &[Counter::ClustersRaised, Counter::Rollbacks]);
 }
@@ -216,6 +220,23 @@ fn a_new_cluster_serves_at_the_latest_version_with_only_a_majority() {
             met(&counters, &[Counter::RequestsHeld, Counter::Writes, Counter::Reads, Counter::ClustersRaised]);
         }
     }
+}
+
+/// The runs also check that no transaction stays open, and that clients are served afterwards.
+#[test]
+fn transactions_with_locks_in_stored_logs_end_atomically() {
+    let mut counters = Counters::default();
+    let ends = [Counter::StoredDecisions, Counter::StoredCommits, Counter::StoredAborts];
+    for (seed, protocol) in (0..16).zip(kernel::Protocol::ALL.iter().cycle()) {
+        let profile = [Profile::Calm, Profile::Crash][seed as usize % 2];
+        let config = Config { protocol: *protocol, ..config(seed, profile, 4) };
+        counters.merge(&passes(&config.with_partitions(4).with_stored_logs()).counters);
+        if seed + 1 >= kernel::Protocol::ALL.len() as u64 && ends.iter().all(|end| counters.get(*end) > 0) {
+            break;
+        }
+    }
+    met(&counters, &ends);
+    met(&counters, &[Counter::CrossPartitionWrites, Counter::ClustersRaised]);
 }
 
 #[test]

@@ -59,7 +59,7 @@ mod soak {
         let levels = [Counter::SessionReads, Counter::BoundedReads];
         let transactions = [Counter::QueuedPrepares, Counter::QueuedWrites, Counter::EarlyFailures];
         let placed = [Counter::AbsentTransactions, Counter::AbsentWatchEvents];
-        let upgrades = [Counter::ClustersRaised, Counter::Rollbacks, Counter::RequestsHeld];
+        let upgrades = [Counter::ClustersRaised, Counter::Rollbacks, Counter::RequestsHeld, Counter::StoredDecisions];
         let users = [
             Counter::PermissionsRevoked,
             Counter::FencesSet,
