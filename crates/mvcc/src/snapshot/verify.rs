@@ -2,13 +2,14 @@
 //!
 //! Invariant: a member can start from rows that pass verification, in the form in which they are returned.
 
-use base::Fault;
+use base::{ClusterVersion, Fault};
 use bytes::Bytes;
 
 use crate::apply::machine::Machine;
 use crate::metadata::lease::leases;
 use crate::metadata::member::members;
 use crate::model::split::SplitState;
+use crate::store::cluster_version::cluster_version;
 use crate::store::engine::{Batch, Engine as _, MemEngine};
 use crate::store::group_prefix::Space;
 use crate::store::keys;
@@ -68,8 +69,15 @@ impl Verifier {
     pub fn finish(self) -> Result<(), Fault> {
         let engine = MemEngine::new();
         engine.write(self.loaded)?;
-        Machine::open(&engine)?;
         let view = engine.view();
+        if let Err(Fault::Refused(_)) = cluster_version(&*view) {
+            return Err(Fault::Refused(format!(
+                "the snapshot is from a cluster whose version is above {}, the highest that this release supports: use \
+                 the release that the cluster runs",
+                ClusterVersion::LATEST
+            )));
+        }
+        Machine::open(&engine)?;
         leases(&*view)?;
         members(&*view).map(drop)
     }

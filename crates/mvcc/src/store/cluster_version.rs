@@ -53,13 +53,6 @@ impl VersionHistory {
         Ok(is_new)
     }
 
-    /// This history with `max` in the place of every higher version.
-    pub(crate) fn capped(self, max: ClusterVersion) -> Self {
-        let mut versions: Vec<_> = self.0.into_iter().map(|(version, since)| (version.min(max), since)).collect();
-        versions.dedup_by_key(|(version, _)| *version);
-        Self(versions)
-    }
-
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         self.0.iter().for_each(|reached| reached.put(&mut out));
@@ -109,15 +102,5 @@ mod tests {
         for bytes in [&b"\x02"[..], b"\x01\x02", b"\x03\x02\x03\x02", b"\xff\xff\xff\xff\xff\x01\x02"] {
             assert!(VersionHistory::decode(Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }
-    }
-
-    #[test]
-    fn higher_versions_are_capped_from_their_first_revision_on() {
-        let history = |steps: &[(u32, i64)]| {
-            VersionHistory(steps.iter().map(|(version, since)| (ClusterVersion(*version), Revision(*since))).collect())
-        };
-        let capped = |max| history(&[(2, 10), (4, 20), (5, 30)]).capped(ClusterVersion(max));
-        assert_eq!(capped(3), history(&[(2, 10), (3, 20)]));
-        assert_eq!(capped(2), history(&[(2, 10)]));
     }
 }
