@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::sinew::v1 as pb;
-use base::{ClusterVersion, Consistency, HistoryId, Revision};
+use base::{Consistency, HistoryId, Revision};
 use mvcc::{Command, CopyProgress, OutcomeResult, Replication, ReplicationChange};
 use node::consistency::Recency;
 use node::read::ReadView;
 
-use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Writer, history_id, reaches_version};
+use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Writer, history_id};
 use crate::clock;
 use crate::errors::{self, Denial, Error};
 use crate::state::MemberState;
@@ -36,7 +36,7 @@ pub struct ReplicationEditor {
 }
 
 impl ReplicationEditor {
-    /// Waits until this member has applied every earlier change, and the history ID if the cluster is about to get one.
+    /// Waits until this member has applied every earlier change, and the history ID.
     pub async fn catch_up(&self) -> Result<(), Error> {
         self.node.read_point(OnLearner::Reject).await?;
         history_id::settled(&self.state).await.map(drop)
@@ -52,15 +52,9 @@ impl ReplicationEditor {
         }
         let unix_ms = clock::unix_ms().saturating_sub(lag_ms);
         let progress = CopyProgress { revision: Revision(revision), unix_ms, lag_ms_max };
-        let change = match (self.cluster_version().await? >= ClusterVersion::HISTORY_ID, archive.is_empty()) {
-            (true, true) => {
-                ReplicationChange::StandbyReport(progress, one_line(&failure), HistoryId::new(source_history_id))
-            }
-            (true, false) => ReplicationChange::BackupReport(archive, progress, one_line(&failure)),
-            // The command of version 4 would replace the progress.
-            (false, true) if revision <= 0 => return Ok(()),
-            (false, true) => ReplicationChange::Standby(progress),
-            (false, false) => ReplicationChange::Backup(archive, progress),
+        let change = match archive.is_empty() {
+            true => ReplicationChange::StandbyReport(progress, one_line(&failure), HistoryId::new(source_history_id)),
+            false => ReplicationChange::BackupReport(archive, progress, one_line(&failure)),
         };
         self.change(context, change, || {
             let most = Replication::BACKUPS_MAX;
@@ -71,7 +65,6 @@ impl ReplicationEditor {
 
     /// Removes the progress and the failure of a backup.
     pub async fn forget(&self, context: &Context, archive: String) -> Result<(), Error> {
-        self.cluster_version().await?;
         let missing = format!("sinew: there is no backup to {archive:?}; `sinew status` lists the backups");
         self.change(context, ReplicationChange::Forget(archive), || Error::not_found(missing)).await
     }
@@ -79,10 +72,7 @@ impl ReplicationEditor {
     /// Sets the fence, and returns its number. Afterwards no key changes any more.
     pub async fn set_fence(&self, context: &Context, standby: u64, history: Option<HistoryId>) -> Result<u64, Error> {
         self.refuse_on_standby()?;
-        let change = match self.cluster_version().await? >= ClusterVersion::HISTORY_ID {
-            true => ReplicationChange::NumberedFence(standby, history),
-            false => ReplicationChange::Fence(Some(standby)),
-        };
+        let change = ReplicationChange::NumberedFence(standby, history);
         let conflict = || Error::precondition("sinew: this cluster is fenced for another one; see `sinew status`");
         self.change(context, change, conflict).await?;
         // It is read before the wait, which says nothing about the leases that end before a later fence.
@@ -102,19 +92,13 @@ impl ReplicationEditor {
         number: Option<u64>,
     ) -> Result<u64, Error> {
         let lifted = || Error::precondition("sinew: the fence was lifted, so the target remains a standby");
-        let change = match self.cluster_version().await? >= ClusterVersion::HISTORY_ID {
-            true => ReplicationChange::NumberedCommit(standby, history, number),
-            false if number.is_some() => return Err(lifted()),
-            false => ReplicationChange::Commit(Some(standby)),
-        };
-        self.change(context, change, lifted).await?;
+        self.change(context, ReplicationChange::NumberedCommit(standby, history, number), lifted).await?;
         self.fence_number()
     }
 
     /// Lifts the fence, and returns the number that it had.
     pub async fn lift_fence(&self, context: &Context, is_forced: bool) -> Result<u64, Error> {
         self.refuse_on_standby()?;
-        self.cluster_version().await?;
         let committed = || {
             Error::precondition(
                 "sinew: the switch is committed, so the target may accept writes at any moment: repeat `sinew migrate \
@@ -145,19 +129,6 @@ impl ReplicationEditor {
             tokio::time::sleep(LEASE_ENDS_POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// The cluster version. Fails if it is too low for any of these changes.
-    async fn cluster_version(&self) -> Result<ClusterVersion, Error> {
-        let member_list = &self.state.member_list;
-        if !reaches_version(member_list, ClusterVersion::REPLICATION).await {
-            return Err(Error::precondition("sinew: this needs Sinew 0.4 on all members: finish the upgrade first"));
-        }
-        if member_list.cluster_version() < ClusterVersion::HISTORY_ID {
-            // The caller may have seen the next version at another member, and then relies on its checks.
-            self.node.read_point(OnLearner::Reject).await?;
-        }
-        Ok(member_list.cluster_version())
     }
 
     async fn change(
@@ -215,8 +186,7 @@ const fn accepts_old_data(recency: Recency) -> bool {
 /// The state that this member has applied.
 pub fn replication_status(state: &MemberState) -> Result<pb::ReplicationStatusResponse, Error> {
     let stored = Replication::load(&*state.stores.cluster())?;
-    let takes_reports = state.member_list.cluster_version() >= ClusterVersion::REPLICATION;
-    let standby_since = (state.stores.is_importing() && takes_reports).then_some(state.started_unix_ms);
+    let standby_since = state.stores.is_importing().then_some(state.started_unix_ms);
     Ok(describe(stored, standby_since, clock::unix_ms()))
 }
 
