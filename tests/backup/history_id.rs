@@ -1,14 +1,11 @@
-//! The history ID: when it changes, and how reports, the fence, `verify` and `events --follow` use it.
+//! The history ID: when it changes, and how reports, the fence and `events --follow` use it.
 
 use std::collections::BTreeSet;
 
-use api::etcdserverpb::alarm_request::AlarmAction;
-use api::etcdserverpb::{AlarmRequest, AlarmType};
 use api::sinew::v1::replication_client::ReplicationClient;
 use api::sinew::v1::{
     ClusterEvent, CopyProgress, FenceRequest, ForgetBackupRequest, ListEventsResponse, ReportProgressRequest,
 };
-use base::ClusterVersion;
 use fake_server::Reply;
 use prost::Message as _;
 use tonic::Code;
@@ -17,11 +14,10 @@ use crate::support::archive::endpoints;
 use crate::support::auth::{Admin, sign_in, with};
 use crate::support::client::{Client, put};
 use crate::support::cluster::Cluster;
-use crate::support::commands::{check, done, done_at, restore_words};
+use crate::support::commands::{done, done_at, restore_words};
 use crate::support::history_id::{history_id, replace_data, replication_status};
-use crate::support::migrate::{standby_of, start_follower, verify};
+use crate::support::migrate::{standby_of, start_follower};
 use crate::support::scenario::{eventually, run};
-use crate::support::versions::wait_for_format;
 
 const ONE_PARTITION: &[&str] = &["--partitions", "1"];
 
@@ -67,23 +63,14 @@ fn every_founding_restore_and_recovery_begins_a_history_and_a_split_does_not() {
 }
 
 #[test]
-fn a_cluster_gets_its_id_with_its_last_member_even_without_space_and_keeps_it_until_it_is_forced() {
+fn a_cluster_gets_its_id_with_a_majority_and_keeps_it_until_it_is_forced() {
     run(async {
         let mut cluster = Cluster::prepare(3, ONE_PARTITION);
         (0..2).for_each(|at| cluster.restart(at));
         let client = cluster.client(0);
-        assert_eq!(replication_status(&client).await.history_id, 0);
-        check(2, &verify(&cluster, &cluster), "--initial-cluster-token").await;
-        let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
-        // No member clears an alarm that is not its own.
-        let member_id = 0;
-        client.maintenance().alarm(AlarmRequest { action, member_id, alarm }).await.expect("an alarm");
-
+        let history = history_id(&client).await;
         cluster.restart(2);
         cluster.wait_ready().await;
-        wait_for_format(&cluster, ClusterVersion::LATEST).await;
-        let history = history_id(&client).await;
-        check(0, &format!("alarm list {}", endpoints(&cluster)), "NOSPACE").await;
         cluster.kill(cluster.leader().await);
         for at in cluster.running() {
             assert_eq!(history_id(&cluster.client(at)).await, history);
@@ -93,6 +80,22 @@ fn a_cluster_gets_its_id_with_its_last_member_even_without_space_and_keeps_it_un
         cluster.nodes[0].flags.push("--force-new-cluster".to_owned());
         cluster.restart(0);
         assert_ne!(history_id(&client).await, history);
+    });
+}
+
+#[test]
+fn a_restored_cluster_that_exceeds_its_quota_gets_its_id() {
+    run(async {
+        let mut cluster = Cluster::start(1).await;
+        for number in 0..4 {
+            put(&cluster.client(0), &number.to_string(), vec![7; 500_000]).await;
+        }
+        let file = save(&cluster);
+        cluster.nodes[0].flags.push("--quota-backend-bytes=1000000".to_owned());
+        replace_data(&mut cluster, Some(&file)).await;
+        history_id(&cluster.client(0)).await;
+        let refused = cluster.client(0).put("more", vec![7; 500_000]).await.expect_err("no space");
+        assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     });
 }
 

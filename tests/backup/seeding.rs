@@ -86,6 +86,23 @@ fn a_node_whose_restore_was_interrupted_follows_the_others_without_the_source() 
 }
 
 #[test]
+fn a_second_restore_of_one_archive_continues_above_the_first() {
+    run(async {
+        let mut revisions = Vec::new();
+        for id in 1..=2 {
+            let mut release = Release::new(1);
+            let _source = release.serve("archive --to-revision=3", id);
+            release.pods.start(&[0]);
+            release.pods.check_keys("a", &["a"]).await;
+            let written = release.pods.run(0, "put b v -w json").await;
+            let written: serde_json::Value = serde_json::from_str(&written).expect("JSON");
+            revisions.push(written["header"]["revision"].as_i64().expect("a revision"));
+        }
+        assert!(revisions[1] > revisions[0], "{revisions:?}");
+    });
+}
+
+#[test]
 fn only_the_restored_cluster_adopts_the_archive_and_only_once() {
     run(async {
         let (mut release, mut empty) = (Release::new(1), Pods::new(1));

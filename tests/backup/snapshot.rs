@@ -12,7 +12,7 @@ use tonic::Code;
 use crate::support::background::Ended;
 use crate::support::client::{Client, assert_next, prefix_request, revision};
 use crate::support::cluster::{Cluster, peer_url};
-use crate::support::commands::{restore_words, sinew};
+use crate::support::commands::{done_at, restore_words, sinew};
 use crate::support::environment::has_partitions;
 use crate::support::members::renew;
 use crate::support::scenario::{eventually, run, skip};
@@ -55,7 +55,7 @@ fn a_restored_cluster_has_the_data_at_a_higher_revision_and_grows() {
         let found = new.client(1).range(prefix_request("snapshot/")).await.expect("a range");
         let now = revision(found.header.as_ref());
         assert_eq!(found.count, 299);
-        assert_next(now, last + 1_000_000_000);
+        assert!(now >= last + 1_000_000_000, "revision {now} after {last}");
         assert!(found.kvs.iter().all(|pair| pair.value.len() == 5_000 && pair.mod_revision <= last));
         let put = new.client(2).put("snapshot/new", "v").await.expect("a put");
         assert_next(revision(put.header.as_ref()), now + 1);
@@ -122,7 +122,7 @@ impl Grants {
 
 /// The tokens of holders that came after the snapshot are the ones that a restore could hand out again.
 #[test]
-fn no_token_repeats_after_a_restore_unless_the_revision_bump_is_disabled() {
+fn no_token_repeats_after_a_restore_unless_a_promotion_keeps_the_revision() {
     run(async {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let file = folder.path().join("backup.snap");
@@ -162,13 +162,16 @@ fn no_token_repeats_after_a_restore_unless_the_revision_bump_is_disabled() {
         if has_partitions() {
             return skip("with partitions the clock begins a new window, so no revision is repeated");
         }
-        // A restore that is told to go on where the snapshot was taken does it, and the check sees it.
+        // A standby that is promoted at the revision of the snapshot repeats a token, and the check finds that.
         let (mut again, mut new) = (before, Cluster::prepare(1, &[]));
-        let near = [&restore_words(file, &new.nodes[0])[..], &["--bump-revision", "0", "--mark-compacted"]].concat();
-        assert_eq!(sinew(&near).status.code(), Some(0));
+        let standby = [&restore_words(file, &new.nodes[0])[..], &["--standby"]].concat();
+        assert_eq!(sinew(&standby).status.code(), Some(0));
         new.restart(0);
         new.wait_ready().await;
-        new.client(0).put("restored", "v").await.expect("a put");
+        done_at(&new, &["migrate", "--finish", "--force", "--bump-revision", "0"]);
+        for _ in 0..2 {
+            new.client(0).put("restored", "v").await.expect("a put");
+        }
         let (_, token) = again.take(&new.client(0)).await;
         assert_eq!(token, last, "the revision did not come again");
         let judged = again.judge();

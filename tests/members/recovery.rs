@@ -13,7 +13,7 @@ use crate::support::cluster::Cluster;
 use crate::support::files::copy;
 use crate::support::scenario::{eventually, run};
 
-/// By how much the revision grows.
+/// The least amount by which the revision grows.
 const BUMP: i64 = 1_000_000_000;
 
 fn recover(words: &[&str], data_dir: &Path) -> Ended {
@@ -43,10 +43,11 @@ async fn check(cluster: &Cluster, at: usize, count: i64, last: i64) -> i64 {
     })
     .await;
     assert_eq!(found.count, count);
-    assert_next(revision(found.header.as_ref()), last + BUMP);
+    let first = revision(found.header.as_ref());
+    assert!(first >= last + BUMP, "revision {first} after {last}");
     let put = client.put("after", "v").await.expect("a put");
     let written = revision(put.header.as_ref());
-    assert_next(written, last + BUMP + 1);
+    assert_next(written, first + 1);
     written
 }
 
@@ -99,9 +100,9 @@ fn survivor_keeps_everything(members: usize, protocol: &str, was_restarted: bool
             let done = recover(&[], &data_dir);
             assert_eq!(done.status.code(), Some(0), "{}", done.output);
             let start = done.output.split_once("at revision ").and_then(|(_, rest)| rest.split_once(':'));
-            assert_next(start.and_then(|(start, _)| start.parse().ok()).expect("the new revision"), last + BUMP);
+            let start: i64 = start.and_then(|(start, _)| start.parse().ok()).expect("the new revision");
             cluster.restart(left);
-            check(&cluster, left, 300, last).await;
+            assert_next(check(&cluster, left, 300, last).await, start + 1);
         }
         assert!(before.join("IDENTITY").exists() && !data_dir.join("before-recovery-2").exists());
 

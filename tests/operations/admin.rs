@@ -151,6 +151,14 @@ fn the_alarm_of_a_full_member_survives_kill_9() {
     });
 }
 
+/// Deletes the record of what a directory was restored from, so that members with different data form one cluster.
+fn forget_source(data_dir: &std::path::Path) {
+    let engine = storage::LsmEngine::open(data_dir.join("engine"), Default::default()).expect("an engine");
+    let rows = engine.groups().into_iter().map(|space| (space.placed(b"mrestore"), None)).collect();
+    mvcc::Engine::write(&engine, mvcc::Batch::joined([mvcc::Batch { rows }])).expect("a write");
+    engine.flush_all().expect("a flush");
+}
+
 /// Members that were started from these states: each is a list of values of one key.
 async fn members_apart(folder: &std::path::Path, states: &[&[&str]]) -> Cluster {
     let path = |state: &[&str]| folder.join(state.join("-")).to_str().expect("a path in UTF-8").to_owned();
@@ -167,6 +175,7 @@ async fn members_apart(folder: &std::path::Path, states: &[&[&str]]) -> Cluster 
         let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
         let flags = node.flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
         Cli::new(["snapshot", "restore", &path(state)]).args(flags).succeeds();
+        forget_source(&node.data_dir);
     }
     for at in 0..states.len() {
         cluster.restart(at);

@@ -141,6 +141,14 @@ fn every_member_reports_the_whole_store_whatever_it_holds() {
     });
 }
 
+/// Deletes the record of what a directory was restored from, so that members with different data form one cluster.
+fn forget_source(data_dir: &std::path::Path) {
+    let engine = storage::LsmEngine::open(data_dir.join("engine"), Default::default()).expect("an engine");
+    let rows = engine.groups().into_iter().map(|space| (space.placed(b"mrestore"), None)).collect();
+    mvcc::Engine::write(&engine, mvcc::Batch::joined([mvcc::Batch { rows }])).expect("a write");
+    engine.flush_all().expect("a flush");
+}
+
 #[test]
 fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
     run(async {
@@ -157,6 +165,7 @@ fn the_corruption_check_names_a_damaged_replica_and_its_partition() {
             let own = ["--name", "--data-dir", "--initial-cluster", "--initial-advertise-peer-urls"];
             let own = cluster.nodes[at].flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
             Cli::new(["snapshot", "restore", &path(value), flags[0], flags[1]]).args(own).succeeds();
+            forget_source(&cluster.nodes[at].data_dir);
             cluster.restart(at);
         }
         let client = cluster.client(0);

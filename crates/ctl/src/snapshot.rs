@@ -163,8 +163,8 @@ struct RestoreArgs {
     /// the same value [default: every member holds everything]
     #[arg(long, value_name = "FACTOR")]
     replication_factor: Option<Factor>,
-    /// Increase the revision by this amount. Choose a value greater than the number of revisions written since the
-    /// snapshot was taken. For a snapshot of Sinew, 0 is treated as 1 [default: 1000000000 for Sinew, 0 for etcd]
+    /// Increase the revision by this amount. For a snapshot of Sinew, 0 is treated as 1, and the clock usually raises
+    /// it further when the cluster first starts [default: 1000000000 for Sinew, 0 for etcd]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: Option<i64>,
     /// Mark the revisions of the old cluster as compacted (always done for a snapshot of Sinew, except with --standby)

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use base::limits::{KEY_BYTES_MAX, LEASE_TTL_S_MAX, REQUEST_BYTES_CEILING, REQUEST_BYTES_MAX};
-use base::{Fault, GroupId, LeaseId, Revision};
+use base::{Fault, GroupId, LeaseId, Revision, codec};
 use bytes::Bytes;
 use etcd_files::{Metadata, Source};
 use member::access::password::is_bcrypt;
@@ -35,13 +35,24 @@ pub(crate) struct Replay<'a, F> {
 }
 
 impl<F: Fn(&[u8]) -> GroupId> Replay<'_, F> {
-    /// Imports the leases, keys, users and roles, and advances the cursor to `revision`. Returns the warnings.
-    pub(crate) fn everything(&mut self, revision: Revision, progress: &dyn Progress) -> Result<Vec<String>, Fault> {
+    /// Imports the leases, keys, users and roles, and advances the cursor to `revision`. Returns a hash of them, and
+    /// the warnings.
+    pub(crate) fn everything(
+        &mut self,
+        revision: Revision,
+        progress: &dyn Progress,
+    ) -> Result<(u32, Vec<String>), Fault> {
         let metadata = self.source.metadata();
         self.leases(metadata.leases.iter().map(|lease| LeaseGrant { id: lease.id, ttl_s: lease.ttl_s }))?;
         self.execute(Import::Users(users(metadata)), "its users and roles")?;
         let mut findings = Findings::default();
+        let leases: Vec<_> = metadata.leases.iter().map(|lease| (lease.id, lease.ttl_s)).collect();
+        let settings = codec::encode(&(floor(self.source), metadata.auth.is_enabled, metadata.auth.revision));
+        let mut hash = mvcc::append_hash(0, &settings, &codec::encode(&leases));
         self.events(revision, progress, |event| {
+            let KeyValue { key, value, mod_revision, lease, .. } = &event.kv;
+            hash = mvcc::append_hash(hash, key, &codec::encode(&(*mod_revision, *lease)));
+            hash = mvcc::append_hash(hash, key, value);
             findings.take(event, metadata);
             true
         })?;
@@ -49,7 +60,7 @@ impl<F: Fn(&[u8]) -> GroupId> Replay<'_, F> {
         let missing: BTreeSet<LeaseId> = findings.orphans.values().copied().collect();
         self.leases(missing.into_iter().map(|id| LeaseGrant { id, ttl_s: LEASE_TTL_S_MAX }))?;
         let of_files = self.source.warnings().iter().map(ToString::to_string);
-        Ok(of_files.chain(findings.warnings()).chain(password_warnings(metadata)).collect())
+        Ok((hash, of_files.chain(findings.warnings()).chain(password_warnings(metadata)).collect()))
     }
 
     /// Imports the events that `is_wanted` accepts, and advances the cursor to `revision`.

@@ -20,9 +20,10 @@ use std::path::{Path, PathBuf};
 
 use base::{ClusterId, Fault, GroupId, NodeId, ReplicaId, Revision};
 use kernel::Membership;
-use member::clock::random;
+use member::clock::{random, unix_ms};
 use member::config::INITIAL_CLUSTER_TOKEN;
 use mvcc::MemberRecord;
+use mvcc::snapshot::restore::first_revision;
 use node::backup::{BUMP_REVISION, Backup};
 use placement::PartitionCount;
 use storage::{DataDir, FirstMembers, Identity, recovery_swap};
@@ -46,7 +47,7 @@ pub struct RecoverOptions<'a> {
     pub allows_missing: bool,
     /// Whether the recovery continues without what damage has taken from every directory. Otherwise it is refused.
     pub allows_loss: bool,
-    /// The amount added to the revision.
+    /// The least amount that is added to the revision.
     pub bump: i64,
     /// Whether to report the result only, and change nothing.
     pub dry_run: bool,
@@ -219,14 +220,14 @@ fn write(options: &RecoverOptions<'_>, survivors: &[Survivor], new_dir: &Path) -
         repartitioned: (founded != *replayed.founded()).then(|| founded.founding_count()),
         keys: state.keys,
         revision: state.revision,
-        continues_at: backup.origin.start(options.bump),
+        continues_at: first_revision(backup.origin.start(options.bump), unix_ms()),
         before: None,
         log_was_in: std::fs::read_link(options.data_dir.join("wal")).ok(),
     };
     match options.snapshot {
         _ if options.dry_run => {}
         Some(file) => write_snapshot(file, backup, 0, &Unobserved).map(drop)?,
-        None => write_data_dir(new_dir, &survivors[0], &replayed.members()?, &backup, options.bump)?,
+        None => write_data_dir(new_dir, &survivors[0], &replayed.members()?, &backup, recovered.continues_at)?,
     }
     Ok(recovered)
 }
@@ -255,7 +256,7 @@ fn write_data_dir(
     survivor: &Survivor,
     known: &[MemberRecord],
     backup: &Backup,
-    bump: i64,
+    start: Revision,
 ) -> Result<(), Fault> {
     let (node, name) = (survivor.identity.node, &survivor.identity.name);
     let named = survivor.first.iter().flat_map(|first| &first.members);
@@ -278,7 +279,6 @@ fn write_data_dir(
         },
         wal_dir: None,
     };
-    let start = backup.origin.start(bump);
     member.write_data_dir(new_dir, start, |stores| {
         stores.copy(Continuation::Compacted { from: backup.origin.revision }, |take| {
             for row in backup.rows.scan(Bound::Unbounded, Bound::Unbounded) {

@@ -1,11 +1,13 @@
 //! Creates the data directory of a member of a new cluster from a snapshot, or from etcd's data directory.
 //!
 //! Invariant: all members that are restored from one file with the same flags start from the same state, in the
-//! groups that they share. The directory appears complete or not at all.
+//! groups that they share. Each store records a hash of that state, which the cluster compares when it first starts.
+//! The directory appears complete or not at all.
 
 use std::path::{Path, PathBuf};
 
-use base::{Fault, NodeId, Revision, limits};
+use base::{Fault, NodeId, Revision, codec, limits};
+use bytes::Bytes;
 use etcd_files::Source;
 use kernel::Protocol;
 use member::clock::random;
@@ -13,6 +15,7 @@ use member::config::Config;
 use member::shared::member_list::MemberList;
 use member::startup::StartError;
 use member::startup::initial_membership;
+use mvcc::metadata::replication::restore::Restore as RestoreRow;
 use mvcc::{LimitSet, State};
 use node::backup::{BUMP_REVISION, Layout};
 use storage::disk::{io_fault, publish, sync_name};
@@ -42,8 +45,10 @@ pub struct RestoreOptions {
 pub struct Restored {
     /// The ID of the member.
     pub member: NodeId,
-    /// The revision at which the new cluster begins.
+    /// The revision of the restored stores.
     pub revision: Revision,
+    /// Whether the new cluster raises that revision by its clock when it first starts.
+    pub raises_revision: bool,
     /// What was not carried over, and what the operator must know before starting the member.
     pub warnings: Vec<String>,
 }
@@ -126,11 +131,21 @@ fn restore_as(
     let incarnation = reserved_incarnation.unwrap_or_else(random);
     let member = initial_member(config, &member_list, options.layout.clone(), incarnation);
     let restore = Restore { path: &input.path, options, start, progress };
-    let written = member.write_data_dir(&staging, start, |stores| match &input.format {
-        Format::Sinew(summary) => {
-            restore.copy(stores, Revision(summary.revision)).map(|()| limit_warnings(&summary.limits))
-        }
-        Format::Etcd(source) => restore.replay(stores, source),
+    let raises_revision = !options.is_standby && !input.is_from_etcd();
+    let written = member.write_data_dir(&staging, start, |stores| {
+        let (hash, warnings) = match &input.format {
+            Format::Sinew(summary) => {
+                (restore.copy(stores, Revision(summary.revision))?, limit_warnings(&summary.limits))
+            }
+            Format::Etcd(source) => restore.replay(stores, source)?,
+        };
+        let revision = raises_revision.then_some(start);
+        stores.record(RestoreRow {
+            source: restore.hash_with_flags(hash, raises_revision),
+            revision,
+            is_confirmed: false,
+        })?;
+        Ok(warnings)
     });
     let warnings = written.or_else(|fault| remove(&staging).and(Err(fault)))?;
     if target.exists() {
@@ -140,7 +155,7 @@ fn restore_as(
     } else {
         publish(&staging, target)?;
     }
-    Ok(Restored { member: member_list.me().id, revision: start, warnings })
+    Ok(Restored { member: member_list.me().id, revision: start, raises_revision, warnings })
 }
 
 /// A limit that was set during an incident would surprise the operator of the new cluster.
@@ -160,7 +175,7 @@ pub(crate) fn refuse_input_in(staging: &Path, input: &Path) -> Result<(), Fault>
     }
 }
 
-/// The revision at which the new cluster begins.
+/// The revision of the restored stores.
 fn start(input: &Input, options: &RestoreOptions) -> Result<Revision, StartError> {
     let origin = input.origin();
     if options.is_standby {
@@ -187,23 +202,32 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Copies the rows of one of Sinew's snapshots, which was saved at `revision`.
-    fn copy(&self, stores: &NewStores, revision: Revision) -> Result<(), Fault> {
+    /// Copies the rows of one of Sinew's snapshots, which was saved at `revision`. Returns a hash of those that are
+    /// kept.
+    fn copy(&self, stores: &NewStores, revision: Revision) -> Result<u32, Fault> {
         let is_standby = self.options.is_standby;
         let continuation =
             if is_standby { Continuation::Unchanged } else { Continuation::Compacted { from: revision } };
-        stores.copy(continuation, |each| read(self.path, ("Restoring", self.progress), each))?;
+        let mut hash = 0;
+        stores.copy(continuation, |each| {
+            read(self.path, ("Restoring", self.progress), |key, row| {
+                if !mvcc::is_dropped_on_restore(&key) {
+                    hash = mvcc::append_hash(hash, &key, &row);
+                }
+                each(key, row)
+            })
+        })?;
         if is_standby {
             stores.begin_import(self.floor(State::FRESH.compacted))?;
         }
-        Ok(())
+        Ok(hash)
     }
 
-    /// Imports one of etcd's files, and returns the warnings.
-    fn replay(&self, stores: &NewStores, source: &Source) -> Result<Vec<String>, Fault> {
+    /// Imports one of etcd's files, and returns a hash of its data and the warnings.
+    fn replay(&self, stores: &NewStores, source: &Source) -> Result<(u32, Vec<String>), Fault> {
         let import = stores.begin_import(self.floor(from_etcd::floor(source)))?;
         let mut replay = Replay { source, path: self.path, import };
-        let mut warnings = replay.everything(self.start, self.progress)?;
+        let (hash, mut warnings) = replay.everything(self.start, self.progress)?;
         if !self.options.is_standby {
             replay.finish()?;
         }
@@ -215,7 +239,13 @@ impl Restore<'_> {
                 limits::QUOTA_BYTES_DEFAULT
             ));
         }
-        Ok(warnings)
+        Ok((hash, warnings))
+    }
+
+    /// Continues the hash of the data with the effects of the flags. Peers compare the partitions when they connect.
+    fn hash_with_flags(&self, hash: u32, raises_revision: bool) -> u32 {
+        let is_compacted = raises_revision || self.options.marks_compacted;
+        mvcc::append_hash(hash, &Bytes::new(), &codec::encode(&(self.start, is_compacted, self.options.is_standby)))
     }
 
     /// The compaction floor of the new cluster, if the input has the floor `saved`.

@@ -11,6 +11,7 @@ use base::{Ballot, ClusterId, Fault, GroupId, Index, Lsn, NodeId, ReplicaId, Rev
 use bytes::Bytes;
 use kernel::{Mark, Member, Membership, Position, Protocol, Record};
 use member::store::groups;
+use mvcc::metadata::replication::restore::Restore;
 use mvcc::{Engine, GroupEngine, OfflineImport, Space};
 use node::backup::Layout;
 use placement::{PartitionId, Topology};
@@ -70,6 +71,7 @@ impl InitialMember {
         let stores = NewStores::open(data.engine(), marks, self.layout, start)?;
         let found = fill(&stores)?;
         stores.engine.flush_all()?;
+        data.raise_format(mvcc::cluster_version(&*stores.engine.view())?)?;
 
         // This comes late, because the cleanup after a failure removes only `staging`, not a log outside it.
         if let Some(path) = &self.wal_dir {
@@ -140,6 +142,11 @@ impl NewStores {
         let (cluster, _) = &self.groups[&GroupId::META];
         let place = |key: &[u8]| map.partition_of(key).group();
         OfflineImport::begin(cluster, partitions.collect(), place, floor, |group| self.mark_row(group))
+    }
+
+    /// Records in every store what it was restored from.
+    pub(crate) fn record(&self, restore: Restore) -> Result<(), Fault> {
+        self.groups.values().try_for_each(|(store, _)| store.write(restore.batch()))
     }
 
     /// The size of the stores, as the quota counts it.

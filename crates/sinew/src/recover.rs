@@ -65,8 +65,7 @@ pub(crate) struct RecoverArgs {
     /// Accept the loss of the keys and log entries that are damaged in all of the directories
     #[arg(long)]
     allow_missing_data: bool,
-    /// Increase the revision by this amount. Choose a value greater than the number of revisions that this member may
-    /// have missed. 0 is treated as 1
+    /// Increase the revision by at least this amount. The clock usually raises it further. 0 is treated as 1
     #[arg(long, value_name = "COUNT", default_value_t = BUMP_REVISION, value_parser = clap::value_parser!(i64).range(0..))]
     bump_revision: i64,
 }
@@ -103,7 +102,7 @@ fn report(options: &RecoverOptions<'_>, recovered: &Recovered) -> String {
             OLD_MEMBERS.to_owned(),
         ]),
         (None, None) => lines.extend([
-            format!("Nothing was changed. To go on with this alone, at revision {}:", recovered.continues_at),
+            format!("Nothing was changed. To go on with this alone, at revision {} or higher:", recovered.continues_at),
             command(options),
         ]),
     }

@@ -72,8 +72,8 @@ pub struct MigrateArgs {
     /// --unfence-source: do not contact the target
     #[arg(long)]
     force: bool,
-    /// With --force: increase the revision by this amount, and compact the history. Choose a value greater than the
-    /// number of revisions that were not copied; 0 keeps the revision and the history [default: 1000000000]
+    /// With --force: increase the revision by at least this amount, and compact the history. The clock usually raises
+    /// it further; 0 keeps the revision and the history [default: 1000000000]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(i64).range(0..=promote::BUMP_MAX))]
     bump_revision: Option<i64>,
     /// With --finish: do not download a snapshot of etcd 3.4 to look for changed passwords

@@ -2,14 +2,16 @@
 //!
 //! Invariant: unless the operator declines it, the target is opened only at a revision above those that the source may
 //! have issued, with everything below compacted. Fencing tokens then keep rising, and a watch that resumes at one of
-//! the source's revisions fails instead of skipping events. Repeating an interrupted command only raises the revision
-//! further.
+//! the source's revisions fails instead of skipping events. The revision also rises with the clock, so a second standby
+//! of the same source does not repeat it. Repeating an interrupted command only raises the revision further.
 
 use api::ErrorCode;
 use api::etcdserverpb::CompactionRequest;
 use api::sinew::v1::ImportChangesRequest;
+use base::Revision;
 use connect::Failure;
 use connect::server_error::ServerError;
+use mvcc::snapshot::restore::first_revision;
 
 use super::context::{self, Print};
 use super::finish::{ATTEMPTS_MAX, finish_at, finish_at_cursor, still_importing};
@@ -21,7 +23,7 @@ use crate::store::{Error, Store};
 /// The largest `--bump-revision`. An import accepts revisions up to twice as much.
 pub(super) const BUMP_MAX: i64 = 1 << 60;
 
-/// Finishes the import `bump` revisions above the imported one, and returns the revision at which it is finished.
+/// Finishes the import at least `bump` revisions above the imported one, and returns the revision at which it does.
 pub(super) async fn run(target: &Store, bump: i64, print: Print<'_>) -> Result<i64, Error> {
     let status = context::status(target).await?;
     if !status.importing {
@@ -62,7 +64,7 @@ async fn finish_above(target: &Store, bump: i64) -> Result<i64, Error> {
         if status.offset > 0 {
             return Err(incomplete(status.cursor + 1));
         }
-        let through = status.cursor.saturating_add(bump);
+        let through = first_revision(Revision(status.cursor.saturating_add(bump)), archive::time::now_ms()).0;
         let skip = ImportChangesRequest { after: status.cursor, offset: 0, through, events: Vec::new() };
         if target.call(skip).await?.cursor != through {
             continue;

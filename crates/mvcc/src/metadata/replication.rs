@@ -1,6 +1,9 @@
-//! The history ID, the progress of backups and of a standby, and the fence: one row in group 0.
+//! The history ID, the progress of backups and of a standby, and the fence: one row in group 0. [`restore`] has the
+//! state that precedes the history ID of a restored cluster.
 //!
 //! Invariant: the row describes this cluster and not its data, so no snapshot and no recovered cluster has it.
+
+pub mod restore;
 
 use std::collections::BTreeMap;
 
@@ -132,6 +135,7 @@ impl Replication {
                     && number.is_none_or(|number| number == self.fence_number)
                     && pin(&mut self.fenced_for_history, *history)
             }
+            ReplicationChange::Restored(..) => unreachable!("the state machine applies it to another row"),
         }
     }
 

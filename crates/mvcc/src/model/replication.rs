@@ -1,5 +1,5 @@
 //! The commands about copies of the cluster outside it: the history ID by which they recognize it, reports of backups
-//! and standbys, and the fence of a switch.
+//! and standbys, the fence of a switch, and the start of a restored cluster.
 //!
 //! Invariant: repeating a command has no further effect. `metadata::replication` stores the state.
 
@@ -44,6 +44,9 @@ pub enum ReplicationChange {
     NumberedFence(u64, Option<HistoryId>),
     /// Like a [`Self::Commit`], but refused if the fence has another history or another number than those given.
     NumberedCommit(u64, Option<HistoryId>, Option<u64>),
+    /// Stops every replica that was restored from another source than this one. The others raise their revision and
+    /// their compaction floor to the given revision, if there is one. Refused after the first, and after a history ID.
+    Restored(u32, Option<Revision>),
 }
 
 impl ReplicationChange {
@@ -58,6 +61,7 @@ impl ReplicationChange {
             | Self::StandbyReport(..)
             | Self::NumberedFence(..)
             | Self::NumberedCommit(..) => ClusterVersion::HISTORY_ID,
+            Self::Restored(..) => ClusterVersion(7),
         }
     }
 }
@@ -74,6 +78,7 @@ codec!(enum ReplicationChange {
     8 => StandbyReport(progress, failure, source),
     NUMBERED_FENCE => NumberedFence(standby, history),
     10 => NumberedCommit(standby, history, number),
+    11 => Restored(source, revision),
 });
 
 #[cfg(test)]
@@ -109,6 +114,7 @@ mod tests {
             (Change::StandbyReport(progress, "x".into(), Some(HISTORY)), 5, b"\x01\x19\x08\x06\x04\x05\x01x\x01\x09"),
             (Change::NumberedFence(7, Some(HISTORY)), 5, b"\x01\x19\x09\x07\x01\x09"),
             (Change::NumberedCommit(7, None, Some(2)), 5, b"\x01\x19\x0a\x07\0\x01\x02"),
+            (Change::Restored(7, Some(Revision(3))), 7, b"\x01\x19\x0b\x07\x01\x06"),
         ] {
             let is_fence = matches!(change, Change::Fence(_) | Change::NumberedFence(..));
             check(Command::Replication(Box::new(change)), version, golden, is_fence);

@@ -20,6 +20,28 @@ use crate::store::state::State;
 /// The default increase of the revision in a restore, a recovery or a forced promotion, as recommended by etcd.
 pub const BUMP_REVISION: i64 = 1_000_000_000;
 
+/// The start of 2026, when the clock stands for revision 0.
+const CLOCK_START_UNIX_MS: u64 = 1_767_225_600_000;
+/// More than a cluster uses, so that its revision stays behind the clock.
+const REVISIONS_PER_MS: u64 = 1000;
+/// A clock beyond this, in the year 2168, is wrong. Half of the integers that a 64-bit float can represent remain.
+const CLOCK_REVISION_MAX: i64 = 1 << 52;
+/// How much slower than the clock the first revision rises while the clock is within the margin of a restore.
+const MARGIN_SLOWDOWN: i64 = 10;
+
+/// The revision at which a restored, recovered or promoted cluster begins at the time `unix_ms`. It is at least
+/// `restored`, which includes the margin, and rises with the time, so that two restores of one snapshot differ.
+#[must_use]
+pub fn first_revision(restored: Revision, unix_ms: u64) -> Revision {
+    let clock = unix_ms.saturating_sub(CLOCK_START_UNIX_MS).saturating_mul(REVISIONS_PER_MS);
+    let Some(clock) = i64::try_from(clock).ok().filter(|clock| (1..=CLOCK_REVISION_MAX).contains(clock)) else {
+        return restored;
+    };
+    // If the source was itself restored a few minutes ago, the margin is ahead of the clock.
+    let elapsed = clock.saturating_sub(restored.0.saturating_sub(BUMP_REVISION)).max(0);
+    Revision(clock.max(restored.0.saturating_add(elapsed / MARGIN_SLOWDOWN)))
+}
+
 /// The value of a row in the new cluster, or `None` if the row is dropped: the old cluster's log position, members,
 /// alarms, partition rules, reserved revisions, topology, origin, import, splits, fence and token secret. `bump` is
 /// added to the revision.
@@ -86,6 +108,31 @@ pub fn is_about_users(row_key: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The first revision, some time after the start of 2026.
+    fn check(restored: i64, elapsed_ms: u64) -> i64 {
+        first_revision(Revision(restored), CLOCK_START_UNIX_MS + elapsed_ms).0
+    }
+
+    #[test]
+    fn the_first_revision_follows_the_clock_and_also_rises_within_the_margin() {
+        assert_eq!(check(7 + BUMP_REVISION, 86_400_000), 86_400_000_000);
+        // The source was restored after one day, and is restored again and again.
+        let restored = 86_400_000_000 + BUMP_REVISION;
+        let firsts = [0, 1, 1_000_000, 1_111_111, 1_111_112].map(|later_ms| check(restored, 86_400_000 + later_ms));
+        assert_eq!(firsts.map(|first| first - restored), [0, 100, 100_000_000, 111_111_100, 111_112_000]);
+    }
+
+    #[test]
+    fn a_wrong_clock_neither_lowers_nor_overflows_the_revision() {
+        let year_2170 = CLOCK_START_UNIX_MS + 144 * 31_557_600_000;
+        for restored in [2, 1 << 50, i64::MAX].map(Revision) {
+            for unix_ms in [0, CLOCK_START_UNIX_MS, year_2170, u64::MAX] {
+                assert_eq!(first_revision(restored, unix_ms), restored, "at {unix_ms}");
+            }
+        }
+        assert_eq!([check(1 << 50, 1), check(i64::MAX, 1)], [1 << 50, i64::MAX]);
+    }
 
     #[test]
     fn a_restore_bumps_the_revision_compacts_history_and_drops_the_members() {

@@ -10,7 +10,7 @@
 //! m | name                             state, mark, sweep (see `state`), leases granted and ended, cluster versions,
 //!                                      partition rules, quota reserve, auth, reserved revisions, topology, origin,
 //!                                      import (see `metadata::import`), retired groups, limits, copies, events,
-//!                                      commit records
+//!                                      commit records, restore
 //! p | name                             a role and its permissions (see `metadata::auth`)
 //! r | rev | sub                        an event at a revision, without values: read by watches and by the sweep
 //! s | key                              the number of keys in the bucket that starts here (see `read::key_counts`)
@@ -87,6 +87,8 @@ pub(crate) const REPLICATION: &[u8] = b"mcopies";
 pub(crate) const JOURNAL: &[u8] = b"mevents";
 /// The head of the commit records. Their keys begin with it (see `metadata::commit_records`).
 pub(crate) const COMMIT_RECORDS: &[u8] = b"mcommits";
+/// What the store was restored from (see `metadata::replication::restore`).
+pub(crate) const RESTORE: &[u8] = b"mrestore";
 /// Only in snapshot files: the description of the source cluster that a restore needs.
 pub(crate) const ORIGIN: &[u8] = b"morigin";
 /// How many leases were ever granted.
@@ -364,6 +366,7 @@ pub(crate) fn is_import(row_key: &[u8]) -> bool {
 /// Whether a row describes the operation of this cluster, so that no copy of its data may have it.
 pub(crate) fn is_operational(row_key: &[u8]) -> bool {
     row_key == REPLICATION
+        || row_key == RESTORE
         || row_key == LEASE_END_LIMIT
         || row_key.starts_with(JOURNAL)
         || row_key.starts_with(COMMIT_RECORDS)

@@ -27,6 +27,9 @@
 //! The first reservation may end below the windows of its leader. The next leader starts after it if it was committed,
 //! and after the windows if not. So from the moment it is proposed, its leader stays within both.
 //!
+//! A reservation that the oracle has not proposed itself counts as used up at once. That is how a restored cluster
+//! raises its revision.
+//!
 //! On a standby, no revision is issued or reserved; see `standby`. The end of the import counts as a reservation up to
 //! the cursor, so the next revision follows it without a gap.
 //!
@@ -229,6 +232,13 @@ impl Allocator {
         self.windows =
             Some(Windows { last: windows.last.max(index), reserved: windows.reserved.max(reserved), ..windows });
         self.reserved = self.reserved.max(reserved);
+        if let Some(until) = reserved
+            && self.extension != Some(index)
+            && let Some(windows) = self.own_windows().filter(|windows| windows.origin == origin)
+        {
+            let (given, _) = self.range(windows);
+            self.given = Some(given.max(until.0));
+        }
         self.extension = self.extension.filter(|extension| *extension > index);
     }
 
@@ -485,6 +495,21 @@ mod tests {
         assert_eq!(responses(&mut new), [], "the reservation is not decided");
         new.decided(Index(2001), B, Some(Revision(11)));
         assert_eq!(responses(&mut new), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
+    }
+
+    #[test]
+    fn a_reservation_of_another_proposer_is_skipped_and_lowers_nothing() {
+        let mut allocator = leading(1, 4, A, 1);
+        allocator.extending(Index(2), Extension::Reserve(Revision(5)));
+        allocator.decided(Index(2), A, Some(Revision(5)));
+        assert_eq!(allocate(&mut allocator, 1), Some(1));
+        allocator.decided(Index(3), A, Some(Revision(900)));
+        assert_eq!(allocator.wants_extension(true), Some(Extension::Reserve(Revision(904))));
+        allocator.extending(Index(4), Extension::Reserve(Revision(904)));
+        allocator.decided(Index(4), A, Some(Revision(904)));
+        assert_eq!(allocate(&mut allocator, 2), Some(900));
+        allocator.decided(Index(5), A, Some(Revision(900)));
+        assert_eq!(allocate(&mut allocator, 1), Some(902));
     }
 
     #[test]

@@ -33,8 +33,7 @@ use crate::serve;
 
 const OLDER_FILE: &str =
     "Warning: this snapshot is from an older release, and does not record partitions. If its cluster
-had several, restore it with --partitions and --partition-rule, and with a --bump-revision
-that reaches above the highest revision that any client has seen.";
+had several, restore it with --partitions and --partition-rule.";
 
 const STANDBY: &str =
     "The new cluster is a standby: it refuses writes. Start its members, then run `sinew migrate --from ENDPOINTS`.";
@@ -193,11 +192,14 @@ async fn restore(arguments: Restore<'_>, streams: &mut Streams<'_>) -> Result<()
     let restored = task::run(Leaves::Files, move |progress| {
         offline::restore(&config, &input, &options, progress).map_err(failure)
     });
-    let Restored { member, revision, warnings } = restored.await?;
+    let Restored { member, revision, raises_revision, warnings } = restored.await?;
 
     writeln!(streams.out, "Restored member {:x} at revision {revision} in {}", member.0, data_dir.display())?;
     if layout != Layout::default() || origin.layout != Layout::default() || may_have_had_partitions {
         writeln!(streams.err, "The new cluster has {}", layout.describe())?;
+    }
+    if raises_revision {
+        writeln!(streams.err, "The new cluster raises its revision further when it first starts")?;
     }
     if arguments.standby {
         writeln!(streams.err, "{STANDBY}")?;

@@ -35,6 +35,7 @@ mod merge;
 mod planted;
 mod prepared;
 mod refound;
+mod restore;
 mod split;
 mod staged_store;
 mod txn_participant;
@@ -64,6 +65,7 @@ use crate::model::command::{Command, LeaseStep};
 use crate::model::import::{Import, ImportChanges, ImportCursor};
 use crate::model::outcome::{Change, Outcome, OutcomeResult};
 use crate::model::reject::{ReadError, Reject};
+use crate::model::replication::ReplicationChange;
 use crate::model::response_budget::Budget;
 use crate::model::split::{MergeStep, SplitStep};
 use crate::model::validate::Limits;
@@ -551,9 +553,10 @@ impl Apply<'_> {
             }
             Command::ReserveRevisions(until) => reserved_revisions::reserve(&mut store.rows, *until)?,
             Command::Limit(change) => OutcomeResult::Limit(settings.change_limits(&mut store.rows, change)),
-            Command::Replication(change) => {
-                OutcomeResult::Replication(settings.change_replication(&mut store.rows, change)?)
-            }
+            Command::Replication(change) => OutcomeResult::Replication(match **change {
+                ReplicationChange::Restored(source, revision) => restore::confirm(store, source, revision)?,
+                _ => settings.change_replication(&mut store.rows, change)?,
+            }),
             Command::Journal(append) => OutcomeResult::Journal(Journal::append(&mut store.rows, append)?),
             Command::Auth(change) => {
                 settings.change_auth(&mut store.rows, change)?;
