@@ -121,15 +121,6 @@ impl Store {
         GroupEngine::new(Arc::clone(shared), self.rows.space).write(Batch { rows }).map_err(fault)
     }
 
-    /// Applies a command, and returns what it has changed about leases.
-    pub(crate) fn change_leases(&mut self, command: &Command) -> Result<Vec<mvcc::LeaseChange>, String> {
-        let mut apply = self.machine.begin(self.rows.view()).map_err(fault)?;
-        apply.execute(command, false).map_err(fault)?;
-        let changes = apply.take_lease_changes();
-        self.rows.write(apply.finish(Bytes::new()).0).map_err(fault)?;
-        Ok(changes)
-    }
-
     /// Whether the sweep has anything to do.
     pub(super) fn can_sweep(&self) -> bool {
         // The sweep itself reports the fault.

@@ -1,7 +1,7 @@
 //! Ordered transactions in the sources. They queue behind each other, and their outcomes arrive in any order.
 //!
 //! Invariant: a transaction commits only if the stored votes allow it, and then enters the history at its own revision.
-//! `crate::txn_queue` checks those votes, and `crate::txn` the commit protocols.
+//! `crate::txn` checks those votes, and the commit protocols.
 
 use std::collections::BTreeMap;
 

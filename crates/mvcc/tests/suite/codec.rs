@@ -202,6 +202,7 @@ fn a_command_needs_the_same_version_in_every_wrapper() {
     for (command, version) in [
         (crate::store::put("k", "v"), ClusterVersion::BASELINE),
         (Command::Replication(Box::new(mvcc::ReplicationChange::Fence(None))), ClusterVersion::BASELINE),
+        (Command::Replication(Box::new(mvcc::ReplicationChange::Restored(1, None))), ClusterVersion(7)),
         (raise(ClusterVersion::SECOND), ClusterVersion::BASELINE),
         (raise(ClusterVersion::LATEST), ClusterVersion::LATEST),
     ] {

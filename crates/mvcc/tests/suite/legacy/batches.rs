@@ -156,7 +156,8 @@ fn from_version_5_a_batch_skips_the_requests_that_would_replace_too_much() {
 fn batches_and_their_votes_have_these_bytes() {
     let part = BatchPart { size: 3, is_padded: false, requests: vec![(0, "p".into()), (2, "q".into())] };
     assert_eq!(part.encode().as_ref(), b"\x02\x03\0\x02\0\x01p\x02\x01q");
-    let padded = BatchPart::padded(part.encode());
+    let padded = BatchPart { is_padded: true, ..part.clone() }.encode();
+    assert_eq!(padded.as_ref(), b"\x02\x03\x01\x02\0\x01p\x02\x01q");
     assert_eq!([&part.encode(), &padded].map(|bytes| BatchPart::padding_of(bytes)), [0, 2]);
     assert!(BatchPart::decode(BatchPart { size: 2, ..part.clone() }.encode()).is_err(), "slot 2 of 2");
     assert!((0..padded.len()).all(|cut| BatchPart::decode(padded.slice(..cut)).is_err()));

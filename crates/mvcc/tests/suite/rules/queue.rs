@@ -1,4 +1,4 @@
-//! When the queued records of ordered transactions vote, and their size limits. `explore::txn_queue` checks the results
+//! When the queued records of ordered transactions vote, and their size limits. `explore::txn` checks the results
 //! of random ones against a single store.
 
 use std::assert_matches;

@@ -46,7 +46,7 @@ pub(crate) fn decide<'a>(votes: impl Iterator<Item = &'a Vote> + Clone) -> Optio
 pub struct BatchPart {
     /// The number of requests in the whole batch.
     pub size: u8,
-    /// The revision of this prepare is followed by the [padding](txn::Block).
+    /// The revision of this prepare is followed by `size - 1` unused ones, at which the requests may write.
     pub is_padded: bool,
     /// The slots of the requests with keys here, in ascending order, each with its encoded [`Part`].
     pub requests: Vec<(u8, Bytes)>,
@@ -73,25 +73,10 @@ impl BatchPart {
         Ok(Self { size, is_padded, requests })
     }
 
-    /// The size of the batch that these operations belong to, if they do.
-    #[must_use]
-    pub const fn size_of(operations: &[u8]) -> Option<u8> {
-        if let [BATCH, size, ..] = operations { Some(*size) } else { None }
-    }
-
     /// The number of unused revisions after the prepare of these operations.
     #[must_use]
     pub const fn padding_of(operations: &[u8]) -> u8 {
         if let [BATCH, size, 1, ..] = operations { size.saturating_sub(1) } else { 0 }
-    }
-
-    /// Sets [`Self::is_padded`] in encoded operations, if they are those of a batch.
-    #[must_use]
-    pub fn padded(operations: Bytes) -> Bytes {
-        match &operations[..] {
-            [BATCH, size, _, rest @ ..] => [&[BATCH, *size, 1], rest].concat().into(),
-            _ => operations,
-        }
     }
 }
 
@@ -120,8 +105,7 @@ impl Branches {
 
 impl Part {
     /// Whether it can be in a batch: it uses only the latest state of single keys, and none of them has to exist.
-    #[must_use]
-    pub fn is_batchable(&self) -> bool {
+    fn is_batchable(&self) -> bool {
         let is_simple = |op: &Op| match op {
             Op::Range(range) => range.range_end.is_empty() && range.revision.0 == 0,
             Op::Put(put) => !needs_existing(put),
