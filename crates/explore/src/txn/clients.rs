@@ -16,7 +16,7 @@ use txn::{
 };
 
 use super::leaders::Status;
-use super::requests::{GROUPS, START, index_of};
+use super::requests::{GROUPS, Old, START, index_of};
 use super::world::State;
 use super::{Config, Situation};
 use crate::shared::Shared;
@@ -94,10 +94,13 @@ impl State {
         // Only forgetting depends on it, so other searches do without the additional states.
         let begin = floors.fold(if config.budget.forgets > 0 { self.revision } else { START }, Revision::max);
         let protocol = if request.parts.len() == 1 { CommitProtocol::Parallel } else { config.protocol };
-        let txn = match aborted {
+        let mut txn = match aborted {
             Some(id) => self.txns[&id].again(TxnId { number: id.number + 1, ..id }, begin),
             None => Txn::new(id_of(number), begin, request.parts.keys().copied(), protocol, &GROUPS).map_err(fault)?,
         };
+        if let Some(Old { decider: Some(group), .. }) = request.old {
+            txn = txn.decided_in(group);
+        }
         if request_of(txn.id) != number {
             return Err(format!("Q9: request {number} restarts for ever"));
         }

@@ -86,7 +86,7 @@ fn check_batch(group: GroupId, log: &[(Shared<Replica>, Logged)], expected: &Sto
 /// With `have_leases_ended`, group 0 shows that the lost entries have ended the partition's lease.
 fn check_refound(state: &mut State, replica: &Replica, have_leases_ended: bool) -> Result<(), String> {
     state.see(replica.open().any(|record| record.is_blocked()), Situation::RefoundedBlocked);
-    let mut commands = vec![Command::ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS)];
+    let mut commands = vec![Command::ClusterVersion(ClusterVersion::LATEST)];
     if have_leases_ended {
         commands.extend([7, 8, 9].map(|id| Command::LeaseGrant(LeaseGrant { id: LeaseId(id), ttl_s: 60 })));
     }

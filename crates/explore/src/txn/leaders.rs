@@ -154,15 +154,11 @@ impl State {
         self.react(partition, Vec::new());
     }
 
-    pub(super) fn on_request(&mut self, partition: usize, from: NodeId, mut message: Message) {
-        if let Message::Propose(group, Entry::Prepare(part)) = &message {
+    pub(super) fn on_request(&mut self, partition: usize, from: NodeId, message: Message) {
+        if let Message::Propose(_, Entry::Prepare(part)) = &message {
             let open = self.leaders[partition].replica.open().next().map(|record| record.position().is_some());
             self.see(open == Some(true) && !part.is_ordered(), Situation::LocksMeetQueue);
             self.see(open == Some(false) && part.is_ordered(), Situation::QueueMeetsLocks);
-            // A leader vetoes every prepare with locks. That returns the vote if the transaction has one.
-            if !part.is_ordered() && !self.leaders[partition].participant.has_ordered() {
-                message = Message::Propose(*group, Entry::Veto(part.txn.clone()));
-            }
         }
         let leader = &mut *self.leaders[partition];
         let mut effects = Vec::new();
@@ -206,7 +202,6 @@ impl State {
                 Effect::ExpectRevision(id) => self.leaders[partition].inbox.push_back(Grant::Flush(id)),
                 Effect::Append(entry) => self.leaders[partition].append_entry(entry),
                 Effect::Send(to, message) => self.send(LEADER, to, message),
-                Effect::Write(..) => unreachable!("the model appends stamped work itself"),
             }
         }
     }

@@ -131,7 +131,7 @@ impl Replica {
 
 /// A store with the first keys and the leases of these partitions.
 pub(super) fn initial_store(groups: &[GroupId]) -> Store {
-    let mut commands = vec![Command::ClusterVersion(ClusterVersion::ORDERED_TRANSACTIONS)];
+    let mut commands = vec![Command::ClusterVersion(ClusterVersion::LATEST)];
     for &group in groups {
         commands.push(Command::LeaseStep(LeaseStep::Copy(vec![copy_in(group)])));
         commands.push(stamped(Command::Put(attach(KEYS[index_of(group)][0], "0")), Revision(group.0 as i64 + 1)));

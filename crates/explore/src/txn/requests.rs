@@ -33,6 +33,8 @@ pub(super) struct Old {
     /// The participants that have prepared in this order, unless another transaction had their locks.
     pub(super) prepared: Vec<GroupId>,
     pub(super) coordinator: OldCoordinator,
+    /// The only acceptor, if the protocol does not choose them. For a batch, that may be a group without a part.
+    pub(super) decider: Option<GroupId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +115,7 @@ impl Generator<'_> {
             prepared.reverse();
         }
         let gone = OldCoordinator::Gone { later_entries: self.pick(&[0, 1, 2, 3, 4]) };
-        Old { prepared, coordinator: self.pick(&[OldCoordinator::Running, gone]) }
+        Old { prepared, coordinator: self.pick(&[OldCoordinator::Running, gone]), decider: None }
     }
 
     fn txn(&mut self, depth: u8) -> Txn {

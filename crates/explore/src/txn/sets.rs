@@ -199,6 +199,13 @@ impl Searches {
             };
             self.add(sizes, beside(&format!("old-both-{entries}"), gone(&[0, 1], entries), recovery, goals));
         }
+        if self.protocol == CommitProtocol::TwoPhase {
+            for (entries, goals) in [(0, &[S::LocksAbort]), (1, &[S::LocksCommit])] {
+                let mut apart = gone(&[0, 1], entries);
+                apart.old = apart.old.map(|old| Old { decider: Some(GROUPS[2]), ..old });
+                self.add(SMALL, beside(&format!("old-apart-{entries}"), apart, recovery, goals));
+            }
+        }
         let running = |prepared| old(swap(), prepared, OldCoordinator::Running);
         self.add(SMALL, beside("old-running-both", running(&[0, 1]), none, &[S::LocksCommit, S::WaitsForLocks]));
         self.add(GROWING, beside("old-running-second", running(&[1]), none, &[S::LocksAbort, S::LocksMeetQueue]));
@@ -251,7 +258,7 @@ fn search(name: &str, requests: &[Request], budget: Budget, goals: &[S]) -> Conf
 /// The request as a transaction with locks that has prepared in these partitions.
 fn old(request: Request, prepared: &[usize], coordinator: OldCoordinator) -> Request {
     let prepared = prepared.iter().map(|partition| GROUPS[*partition]).collect();
-    Request { old: Some(Old { prepared, coordinator }), ..request }
+    Request { old: Some(Old { prepared, coordinator, decider: None }), ..request }
 }
 
 fn blind() -> Request {

@@ -153,7 +153,6 @@ fn defects_of_the_ends_of_leases_are_found() {
 fn defects_beside_old_records_with_locks_are_found() {
     check_found(&[
         (Defect::ReadLocksUntilVote, Parallel, "old-leader", "Q2:"),
-        (Defect::UnlockedAtAppend, Parallel, "old-election", "P5:"),
         (Defect::EndOvertakesRevisions, Parallel, "old-leader", "P5:"),
         (Defect::EndAfterOldestRequest, Parallel, "old-leader", "P5:"),
         (Defect::LocksNotRebuilt, Parallel, "old-both-0", "P5:"),
