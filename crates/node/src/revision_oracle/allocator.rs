@@ -11,8 +11,8 @@
 //!   revisions                            [ 1 to 100 ]                                      [ 101 to 200 ]
 //! ```
 //!
-//! Below [`base::ClusterVersion::RESERVED_REVISIONS`], some members cannot decode that entry. Until the first
-//! reservation, each index therefore stands for a *window* of revisions, whatever its entry does.
+//! Release 0.2 issued revisions without reserving them. Until the first reservation, each index therefore stands for a
+//! *window* of revisions, whatever its entry does.
 //!
 //! ```text
 //!   log of group 0     5=a:epoch start   6=a   7=b:epoch start   8=b        (index=leader)
@@ -21,8 +21,8 @@
 //! ```
 //!
 //! A leader issues from the window of its epoch start through those of its own committed entries. An older leader's
-//! entry has no effect after a newer epoch start, so no window belongs to two leaders. A leader that needs more appends
-//! a no-op. The rest of its last window is never used, so revisions may have gaps.
+//! entry has no effect after a newer epoch start, so no window belongs to two leaders. The rest of its last window is
+//! never used, so revisions may have gaps.
 //!
 //! The first reservation may end below the windows of its leader. The next leader starts after it if it was committed,
 //! and after the windows if not. So from the moment it is proposed, its leader stays within both.
@@ -58,15 +58,6 @@ use standby::Standby;
 pub const WINDOW: u64 = 1 << 16;
 /// The most revisions in one response.
 pub const ALLOCATION_MAX: u64 = WINDOW;
-
-/// An entry of group 0 that lets the oracle issue more revisions.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Extension {
-    /// An entry without effect, for the window of its index.
-    Window,
-    /// A reservation of the revisions up to this one.
-    Reserve(Revision),
-}
 
 /// A request for revisions.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -368,28 +359,21 @@ impl Allocator {
         orders
     }
 
-    /// The entry that is to be appended to group 0, if any: half a window is kept in stock. `may_reserve`: all members
-    /// understand reservations.
-    pub(super) fn wants_extension(&self, may_reserve: bool) -> Option<Extension> {
+    /// The revision up to which group 0 is to reserve revisions, if it needs more: half a window is kept in stock.
+    pub(super) fn wants_extension(&self) -> Option<Revision> {
         let windows = self.own_windows().filter(|_| self.extension.is_none() && !self.is_standby())?;
         let waiting = self.confirmed.iter().map(Request::count).sum::<u64>() + self.meetings.revisions_needed();
         let (given, end) = self.range(windows);
         let is_short = u64::try_from(end.saturating_sub(given)).unwrap_or(0) < waiting.max(self.window / 2);
-        let reserve = Extension::Reserve(Revision(given.saturating_add_unsigned(waiting.max(self.window))));
-        match self.reserved {
-            Some(_) => is_short.then_some(reserve),
-            // At once: until then, every entry of the log adds a window to the gap at the next election.
-            None if may_reserve => Some(reserve),
-            None => is_short.then_some(Extension::Window),
-        }
+        // The first is due at once: until then, every entry of the log adds a window to the gap at the next election.
+        let is_due = is_short || self.reserved.is_none();
+        is_due.then_some(Revision(given.saturating_add_unsigned(waiting.max(self.window))))
     }
 
-    /// That entry is in the log of this leader.
-    pub fn extending(&mut self, index: Index, extension: Extension) {
+    /// That reservation is in the log of this leader.
+    pub fn extending(&mut self, index: Index, until: Revision) {
         assert!(self.extension.is_none(), "the extension at {index} is proposed while {:?} is pending", self.extension);
-        if let Extension::Reserve(until) = extension {
-            self.proposed = Some(until);
-        }
+        self.proposed = Some(until);
         if planted(Defect::WindowNotDurable) {
             self.extend_before_commit(index);
         }
@@ -449,14 +433,21 @@ mod tests {
     #[test]
     fn a_window_is_bounded_and_the_next_entry_extends_it() {
         let mut clock = leading(1, 4, A, 1);
-        assert_eq!(clock.wants_extension(false), None);
         assert_eq!(allocate(&mut clock, 3), Some(1));
-        assert_eq!(clock.wants_extension(false), Some(Extension::Window), "less than half a window is left");
-        clock.extending(Index(2), Extension::Window);
-        assert_eq!(clock.wants_extension(false), None);
         assert_eq!(allocate(&mut clock, 2), None, "one is left");
         clock.decided(Index(2), A, None);
         assert_eq!(responses(&mut clock), [(NodeId(3), Message::Time { number: 7, before: Revision(4) })]);
+    }
+
+    #[test]
+    fn the_next_reservation_is_proposed_once_less_than_half_is_left() {
+        let mut clock = leading(1, 4, A, 1);
+        clock.extending(Index(2), Revision(5));
+        clock.decided(Index(2), A, Some(Revision(5)));
+        assert_eq!((allocate(&mut clock, 2), clock.wants_extension()), (Some(1), None));
+        assert_eq!((allocate(&mut clock, 1), clock.wants_extension()), (Some(3), Some(Revision(8))));
+        clock.extending(Index(3), Revision(8));
+        assert_eq!(clock.wants_extension(), None);
     }
 
     #[test]
@@ -476,22 +467,22 @@ mod tests {
     fn after_a_reservation_the_gap_at_an_election_does_not_grow_with_the_log() {
         let mut old = leading(1, 4, A, 1);
         (2..1000).for_each(|index| old.decided(Index(index), A, None));
-        assert_eq!(old.wants_extension(true), Some(Extension::Reserve(Revision(5))));
-        old.extending(Index(1000), Extension::Reserve(Revision(5)));
+        assert_eq!(old.wants_extension(), Some(Revision(5)));
+        old.extending(Index(1000), Revision(5));
         assert_eq!(
             [allocate(&mut old, 4), allocate(&mut old, 1)],
             [Some(1), None],
             "its windows end with the reservation"
         );
 
-        // The next leader knows the reservation from its state, and has not reached the cluster version yet.
+        // The next leader knows the reservation from its state.
         let mut new = Allocator::new(Revision(1), 4);
         new.loaded(Some(Revision(5)), None);
         new.decided(Index(2000), B, None);
         new.lead(Some(Leadership { ballot: B, is_active: true }));
         assert_eq!([allocate(&mut new, 0), allocate(&mut new, 6)], [Some(5), None]);
-        assert_eq!(new.wants_extension(false), Some(Extension::Reserve(Revision(11))));
-        new.extending(Index(2001), Extension::Reserve(Revision(11)));
+        assert_eq!(new.wants_extension(), Some(Revision(11)));
+        new.extending(Index(2001), Revision(11));
         assert_eq!(responses(&mut new), [], "the reservation is not decided");
         new.decided(Index(2001), B, Some(Revision(11)));
         assert_eq!(responses(&mut new), [(NodeId(3), Message::Time { number: 7, before: Revision(5) })]);
@@ -500,12 +491,12 @@ mod tests {
     #[test]
     fn a_reservation_of_another_proposer_is_skipped_and_lowers_nothing() {
         let mut allocator = leading(1, 4, A, 1);
-        allocator.extending(Index(2), Extension::Reserve(Revision(5)));
+        allocator.extending(Index(2), Revision(5));
         allocator.decided(Index(2), A, Some(Revision(5)));
         assert_eq!(allocate(&mut allocator, 1), Some(1));
         allocator.decided(Index(3), A, Some(Revision(900)));
-        assert_eq!(allocator.wants_extension(true), Some(Extension::Reserve(Revision(904))));
-        allocator.extending(Index(4), Extension::Reserve(Revision(904)));
+        assert_eq!(allocator.wants_extension(), Some(Revision(904)));
+        allocator.extending(Index(4), Revision(904));
         allocator.decided(Index(4), A, Some(Revision(904)));
         assert_eq!(allocate(&mut allocator, 2), Some(900));
         allocator.decided(Index(5), A, Some(Revision(900)));
@@ -518,7 +509,7 @@ mod tests {
         clock.loaded(None, Some(Revision(900)));
         clock.follow_log(Index(7), Index(7));
         assert_eq!([allocate(&mut clock, 0), allocate(&mut clock, 1)], [Some(900), None]);
-        assert_eq!(clock.wants_extension(true), None);
+        assert_eq!(clock.wants_extension(), None);
 
         clock.follow_log(Index(8), Index(7));
         assert_eq!(allocate(&mut clock, 0), None, "another member may have acknowledged entry 8");
@@ -528,8 +519,8 @@ mod tests {
 
         assert_eq!(allocate(&mut clock, 2), None);
         clock.loaded(Some(Revision(950)), None);
-        assert_eq!(clock.wants_extension(true), Some(Extension::Reserve(Revision(954))));
-        clock.extending(Index(10), Extension::Reserve(Revision(954)));
+        assert_eq!(clock.wants_extension(), Some(Revision(954)));
+        clock.extending(Index(10), Revision(954));
         clock.decided(Index(10), A, Some(Revision(954)));
         assert_eq!(responses(&mut clock), [(NodeId(3), Message::Time { number: 7, before: Revision(950) })]);
     }
@@ -551,14 +542,14 @@ mod tests {
         let mut allocator = leading(1, 4, A, 1);
         allocator.decided(Index(2), A, Some(Revision(i64::MIN)));
         assert_eq!(allocate(&mut allocator, 1), None);
-        assert_matches!(allocator.wants_extension(true), Some(Extension::Reserve(_)));
+        assert_matches!(allocator.wants_extension(), Some(_));
     }
 
     #[test]
     #[should_panic(expected = "is pending")]
     fn only_one_extension_is_proposed_at_a_time() {
         let mut allocator = leading(1, 4, A, 1);
-        allocator.extending(Index(2), Extension::Window);
-        allocator.extending(Index(3), Extension::Window);
+        allocator.extending(Index(2), Revision(5));
+        allocator.extending(Index(3), Revision(5));
     }
 }

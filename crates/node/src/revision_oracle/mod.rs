@@ -49,7 +49,7 @@ pub use crate::protocol::{
 use crate::protocol::{KnownGrants, UNNAMED};
 use allocator::Request;
 pub(crate) use allocator::end_of_window;
-pub use allocator::{ALLOCATION_MAX, Allocator, Extension, WINDOW};
+pub use allocator::{ALLOCATION_MAX, Allocator, WINDOW};
 pub(crate) use auth::AuthIndex;
 pub use auth::{Authorization, authorized_at, split_authorized};
 pub use frontier::Frontier;
@@ -416,15 +416,12 @@ impl<W, R> RevisionOracle<W, R> {
     /// The revision up to which group 0 is to reserve revisions, if it needs more, for [`RevisionOracle::extending`].
     #[must_use]
     pub fn wants_extension(&self) -> Option<Revision> {
-        match self.allocator.wants_extension(true)? {
-            Extension::Reserve(until) => Some(until),
-            Extension::Window => unreachable!("an allocator that may reserve revisions adds no window"),
-        }
+        self.allocator.wants_extension()
     }
 
     /// That reservation is in the log of this leader.
     pub fn extending(&mut self, index: Index, until: Revision) {
-        self.allocator.extending(index, Extension::Reserve(until));
+        self.allocator.extending(index, until);
     }
 
     /// Emits the actions that the preceding calls made possible.
