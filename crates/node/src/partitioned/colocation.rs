@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Index, Instant, NodeId, ReplicaId};
-use kernel::{Membership, Status};
+use kernel::{Membership, Role, Status};
 
 use crate::config::{LeaderPolicy, NodeConfig};
 use crate::group::{Group, Groups};
@@ -47,7 +47,9 @@ impl Colocation {
         let is_member = |node| members.nodes.values().any(|member| *member == node);
         // After a restart only the membership shows the removal, because no leader contacts a removed replica.
         let is_removed = meta.replica.is_removed() || leader.is_none() && !is_member(me);
-        let led = |group: &Group| group.leading().map(|_| group.id);
+        // A removed node may never apply the raise of group 0 that its partitions need to become ready.
+        let role = |group: &Group| if is_removed { group.replica.role() } else { group.role() };
+        let led = |group: &Group| (role(group) == Role::Leader).then_some(group.id);
         let spreads = turn.config.spreads_leaders();
         let led: Vec<GroupId> = match (spreads || leader == Some(me)) && !is_removed {
             true => self.diverged.iter().filter_map(|id| led(turn.groups.get(*id)?)).collect(),
