@@ -10,8 +10,8 @@
 //!  client ◄─ outcome     ──finish───► apply: writes at that revision
 //! ```
 //!
-//! Conflicting transactions queue in the state machine, by revision. The logs of earlier releases also have transactions
-//! that took locks. They are applied and finished, but never begun; see [`Isolation`].
+//! Conflicting transactions queue in the state machine, by revision. The logs of earlier releases also have
+//! transactions that took locks. They are applied and finished, but never begun; see [`Isolation`].
 //!
 //! - `transaction`: identifiers, ages, participants, and the three commit protocols.
 //! - `coordinator`: drives its own transaction to commit or abort, or recovers another coordinator's.

@@ -426,7 +426,12 @@ impl<W> Participant<W> {
         let is_legacy = self.is_legacy;
         let due =
             self.ends.extract_if(.., |(_, awaited)| !(is_legacy && legacy::delays_end(requests.as_ref(), awaited)));
-        effects.extend(due.map(|(end, _)| Effect::Append(end)));
+        for (end, _) in due.collect::<Vec<_>>() {
+            if planted(Defect::UnlockedAtAppend) {
+                self.unlock_at_append(&end);
+            }
+            effects.push(Effect::Append(end));
+        }
     }
 
     /// Admits the requests that need not wait. Returns the number of requests that started waiting.

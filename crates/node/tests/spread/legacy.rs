@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use base::{GroupId, LeaseId, NodeId, Revision};
 use kernel::Protocol;
-use mvcc::cross_partition::batch::BatchPart;
 use mvcc::cross_partition::{Part, decide, split};
+use mvcc::legacy::batch::BatchPart;
 use mvcc::{Command, Engine as _, LeaseRevoke, TxnRecords};
 use node::{Event, PeerMessage, Request, Response, TxnProgress, TxnQuery};
 use txn::{Attempt, CommitProtocol, Entry, Footprint, Isolation, Message, Outcome, Prepare, Txn, TxnId};
