@@ -50,17 +50,19 @@ pub enum ReplicationChange {
 }
 
 impl ReplicationChange {
-    /// The lowest cluster version whose members can apply it.
+    /// The lowest cluster version at which a leader may append it.
     pub(crate) const fn since(&self) -> ClusterVersion {
         match self {
-            Self::Backup(..) | Self::Forget(_) | Self::Standby(_) | Self::Fence(_) | Self::Commit(_) => {
-                ClusterVersion::REPLICATION
-            }
-            Self::History(_)
+            Self::Backup(..)
+            | Self::Forget(_)
+            | Self::Standby(_)
+            | Self::Fence(_)
+            | Self::Commit(_)
+            | Self::History(_)
             | Self::BackupReport(..)
             | Self::StandbyReport(..)
             | Self::NumberedFence(..)
-            | Self::NumberedCommit(..) => ClusterVersion::HISTORY_ID,
+            | Self::NumberedCommit(..) => ClusterVersion::BASELINE,
             Self::Restored(..) => ClusterVersion(7),
         }
     }
@@ -103,17 +105,17 @@ mod tests {
         use ReplicationChange as Change;
         let progress = CopyProgress { revision: Revision(3), unix_ms: 4, lag_ms_max: 5 };
         for (change, version, golden) in [
-            (Change::Backup("a".into(), progress), 4, &b"\x01\x19\x01\x01a\x06\x04\x05"[..]),
-            (Change::Forget("a".into()), 4, b"\x01\x19\x02\x01a"),
-            (Change::Standby(progress), 4, b"\x01\x19\x03\x06\x04\x05"),
-            (Change::Fence(Some(7)), 4, b"\x01\x19\x04\x01\x07"),
-            (Change::Fence(None), 4, b"\x01\x19\x04\0"),
-            (Change::Commit(Some(7)), 4, b"\x01\x19\x05\x01\x07"),
-            (Change::History(HISTORY), 5, b"\x01\x19\x06\x09"),
-            (Change::BackupReport("a".into(), progress, "x".into()), 5, b"\x01\x19\x07\x01a\x06\x04\x05\x01x"),
-            (Change::StandbyReport(progress, "x".into(), Some(HISTORY)), 5, b"\x01\x19\x08\x06\x04\x05\x01x\x01\x09"),
-            (Change::NumberedFence(7, Some(HISTORY)), 5, b"\x01\x19\x09\x07\x01\x09"),
-            (Change::NumberedCommit(7, None, Some(2)), 5, b"\x01\x19\x0a\x07\0\x01\x02"),
+            (Change::Backup("a".into(), progress), 6, &b"\x01\x19\x01\x01a\x06\x04\x05"[..]),
+            (Change::Forget("a".into()), 6, b"\x01\x19\x02\x01a"),
+            (Change::Standby(progress), 6, b"\x01\x19\x03\x06\x04\x05"),
+            (Change::Fence(Some(7)), 6, b"\x01\x19\x04\x01\x07"),
+            (Change::Fence(None), 6, b"\x01\x19\x04\0"),
+            (Change::Commit(Some(7)), 6, b"\x01\x19\x05\x01\x07"),
+            (Change::History(HISTORY), 6, b"\x01\x19\x06\x09"),
+            (Change::BackupReport("a".into(), progress, "x".into()), 6, b"\x01\x19\x07\x01a\x06\x04\x05\x01x"),
+            (Change::StandbyReport(progress, "x".into(), Some(HISTORY)), 6, b"\x01\x19\x08\x06\x04\x05\x01x\x01\x09"),
+            (Change::NumberedFence(7, Some(HISTORY)), 6, b"\x01\x19\x09\x07\x01\x09"),
+            (Change::NumberedCommit(7, None, Some(2)), 6, b"\x01\x19\x0a\x07\0\x01\x02"),
             (Change::Restored(7, Some(Revision(3))), 7, b"\x01\x19\x0b\x07\x01\x06"),
         ] {
             let is_fence = matches!(change, Change::Fence(_) | Change::NumberedFence(..));
@@ -124,6 +126,6 @@ mod tests {
     #[test]
     fn a_recovery_has_these_bytes() {
         let change = TopologyChange { version: 7, topology: "t".into(), founders: Vec::new(), step: None };
-        check(Command::Recovery(Box::new(change), HISTORY), 5, b"\x01\x1b\x07\x01t\0\0\x09", false);
+        check(Command::Recovery(Box::new(change), HISTORY), 6, b"\x01\x1b\x07\x01t\0\0\x09", false);
     }
 }

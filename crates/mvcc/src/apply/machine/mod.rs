@@ -48,9 +48,9 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, Fault, Revision, Threshold, limits};
 use bytes::Bytes;
 
-use crate::apply::cross_partition::batch::BatchPart;
 use crate::apply::cross_partition::footprint;
 use crate::apply::import_plan::LastWritten;
+use crate::apply::legacy::batch::BatchPart;
 use crate::metadata::auth::Auth;
 use crate::metadata::commit_records;
 use crate::metadata::import::ImportState;
@@ -284,8 +284,8 @@ impl Apply<'_> {
     }
 
     /// The revisions of the stamped commands since the last call, whether or not they wrote anything, and the
-    /// [padding](txn::Block) after them. An ordered transaction is issued one for each participant, and uses the last.
-    /// Each participant reports its own, so all are reported only when all have prepared.
+    /// padding of an old batch. An ordered transaction is issued one for each participant, and uses the last. Each
+    /// participant reports its own, so all are reported only when all have prepared.
     pub fn take_revisions(&mut self) -> Vec<Revision> {
         std::mem::take(&mut self.revisions)
     }
