@@ -33,6 +33,7 @@ pub(super) async fn run(state: Arc<MemberState>, writer: Arc<Writer>, mut stop: 
 }
 
 async fn commit(state: &MemberState, writer: &Writer) -> Result<(), Error> {
+    state.member_list.wait_for_baseline().await;
     while history_id::applied(state)?.is_none() {
         let is_leader = state.node_status.look(|status| status.leader) == Some(state.me);
         if is_leader {

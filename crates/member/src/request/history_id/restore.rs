@@ -8,8 +8,10 @@ use base::{Fault, Revision};
 use mvcc::metadata::replication::restore::Restore;
 use mvcc::snapshot::restore::first_revision;
 use mvcc::{Command, Compact, Replication, ReplicationChange};
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::POLL_INTERVAL;
 use crate::clock;
 use crate::errors::Error;
 use crate::request::{Context, OnLearner, Writer};
@@ -27,13 +29,29 @@ pub(crate) enum Progress {
 }
 
 impl MemberState {
-    /// Whether requests of clients must wait, because the cluster was restored and has not completed its first start.
-    /// The calls between members must not wait, since that start needs them.
-    ///
-    /// It reads a few rows. Once a member has the state of group 0 and this is false, the caller need not check again.
+    /// Whether clients and duties must wait, because the cluster was restored and has not completed its first start.
+    /// That start itself uses the node client, the writer and the holders, which therefore cannot wait.
     pub fn is_restoring(&self) -> bool {
+        let was_ready = self.readiness.borrow().is_reached();
         // Requests report a damaged store themselves, and its repair must not wait.
-        matches!(progress(self), Ok(Progress::Pending | Progress::Diverged(_)))
+        !was_ready && matches!(progress(self), Ok(Progress::Pending | Progress::Diverged(_)))
+    }
+
+    /// Waits until this member is no longer [restoring](Self::is_restoring).
+    pub(crate) async fn wait_for_restore(&self) {
+        while self.is_restoring() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Holds a request until this member is no longer [restoring](Self::is_restoring), or the request times out.
+    pub async fn admit_after_restore(&self) -> Result<(), Error> {
+        timeout(self.config.request_timeout(), self.wait_for_restore()).await.map_err(|_| {
+            Error::unavailable(
+                "sinew: the restored cluster has not completed its first start, which needs a majority of the members \
+                 and of the replicas of each partition: retry",
+            )
+        })
     }
 }
 
