@@ -27,11 +27,6 @@ pub(crate) async fn wait_for_format(cluster: &Cluster, version: ClusterVersion) 
     eventually("all members reach the cluster version", || async { check_format(cluster, version) }).await;
 }
 
-/// Waits until all members have the latest version.
-pub(crate) async fn wait_for_ordered_transactions(cluster: &Cluster) {
-    wait_for_format(cluster, ClusterVersion::LATEST).await;
-}
-
 /// Waits for the last format of the program under test, which may be an earlier release.
 pub(crate) async fn wait_for_last_format(cluster: &Cluster) {
     let printed = done(&["version"]);

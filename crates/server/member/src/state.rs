@@ -4,6 +4,7 @@
 //! state may hold the state or a service, because that cycle would keep the engine open after a shutdown.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::etcdserverpb::ResponseHeader;
 use base::{Fault, GroupId, NodeId, Revision};
@@ -71,9 +72,16 @@ pub struct MemberState {
     pub started: std::time::Instant,
     /// The member's startup progress.
     pub readiness: watch::Sender<Readiness>,
+    /// Whether `readiness` is reached. Every request reads this, so it needs no lock.
+    pub was_ready: AtomicBool,
 }
 
 impl MemberState {
+    /// Whether the member has completed its startup.
+    pub fn was_ready(&self) -> bool {
+        self.was_ready.load(Ordering::Acquire)
+    }
+
     /// The header of a response at this revision.
     pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         Some(ResponseHeader {

@@ -196,6 +196,7 @@ impl Server {
             clients: Arc::default(),
             hot_prefixes: Arc::default(),
             readiness: watch::Sender::default(),
+            was_ready: AtomicBool::new(false),
             certificates: Arc::clone(certificates),
             incarnation: opened.data.identity().incarnation,
             started_unix_ms: member::clock::unix_ms(),

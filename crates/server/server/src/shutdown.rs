@@ -14,7 +14,6 @@ use crate::{Control, Server, repair};
 
 /// How long a stopping leader waits for its successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Server {
     /// Transfers leadership, lets open requests finish, stops all threads. Blocks until everything is closed.
@@ -87,10 +86,6 @@ impl Server {
         };
         let led = leaders.iter().filter(|(group, leader)| *group != GroupId::META && *leader == Some(me));
         self.transfer(led.map(|(group, _)| (*group, successor(*group).filter(|next| *next != me))), until);
-        // The clients of other members would not learn the outcomes of these batches.
-        while node_status.transactions().is_some_and(|counts| counts.has_batches) && Instant::now() < until {
-            std::thread::sleep(POLL_INTERVAL);
-        }
     }
 
     /// Transfers the leadership of each group to the given node, or else to its best follower, and waits no longer than

@@ -267,6 +267,30 @@ impl Services {
         }
     }
 
+    /// Delays a call, under its own conditions, until the restored cluster has completed its first start.
+    fn dispatch_after_restore(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        request: Request<RequestBody>,
+        call: Option<Call>,
+    ) -> ResponseFuture {
+        Box::pin(async move {
+            let options = CallOptions::read(request.headers());
+            let is_unary = call.as_ref().is_some_and(Call::is_unary);
+            let serving = async {
+                if let Err(refusal) = self.state.admit_after_restore().await {
+                    return counted::response(call, tonic::Status::from(refusal).into_http());
+                }
+                let Ok(response) = Arc::clone(&self).dispatch(connection, request, call).await;
+                response
+            };
+            Ok(match options {
+                None => serving.await,
+                Some(options) => options.serve(Some(&self.leader_wait), is_unary, Box::pin(serving)).await,
+            })
+        })
+    }
+
     /// Serves one of the most frequent calls.
     fn unary<M, R>(
         self: Arc<Self>,

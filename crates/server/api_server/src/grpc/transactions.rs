@@ -255,7 +255,7 @@ fn part(view: TxnPartView, me: NodeId) -> pb::TransactionPart {
         waiting: at_leader.waiting.into_iter().map(show_id).collect(),
         waiting_omitted: at_leader.waiting_omitted as u64,
         waiting_writes: at_leader.waiting_writes as u64,
-        locked_us: steps.locked.map(micros),
+        locked_us: steps.admitted.map(micros),
         stamped_us: steps.stamped.map(micros),
         prepared_us: steps.prepared.map(micros),
         finished_us: steps.finished.map(micros),

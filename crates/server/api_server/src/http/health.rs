@@ -175,6 +175,9 @@ impl Health {
             Check::DataCorruption | Check::SerializableRead => {
                 self.state.stores.held_state().map(drop).map_err(|fault| fault.to_string())
             }
+            Check::LinearizableRead if self.state.is_restoring() => {
+                Err(String::from("the restored cluster has not completed its first start"))
+            }
             Check::LinearizableRead => match tokio::time::timeout(PROBE_TIMEOUT, self.read()).await {
                 Ok(Ok(())) if let count @ 1.. = self.state.node_status.lagging().len() => {
                     Err(format!("this member stays behind the leader in {count} partitions"))
@@ -222,7 +225,7 @@ impl Health {
 
 impl Probe for Health {
     fn has_started(&self) -> bool {
-        self.state.readiness.borrow().is_reached()
+        self.state.was_ready()
     }
 
     fn history(&self) -> Option<HistoryId> {

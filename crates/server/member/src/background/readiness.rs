@@ -7,6 +7,7 @@
 //! Under a numeric replication factor, a partition that has lost its majority does not keep a member from starting.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base::GroupId;
@@ -52,6 +53,7 @@ impl Startup {
                 },
                 _ = stop.changed() => return,
             };
+            self.state.was_ready.store(now.is_reached(), Ordering::Release);
             self.state.readiness.send_if_modified(|known| std::mem::replace(known, now) != now);
             if now.is_reached() {
                 return;

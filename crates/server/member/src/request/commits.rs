@@ -38,7 +38,7 @@ struct Ticket {
 codec!(struct Ticket { history, since, rules });
 
 impl Commits {
-    /// The current revision, and a ticket once the cluster has a history ID. It needs only group 0.
+    /// The current revision, and a ticket. It needs only group 0.
     pub async fn ticket(&self, context: &Context) -> Result<(Revision, Option<Bytes>), Error> {
         self.authorizer.allow(context, || vec![Need::User]).await?;
         self.node.read_point(OnLearner::Reject).await?;

@@ -108,9 +108,6 @@ pub(crate) use views::Views;
 pub use write::Writer;
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use base::ClusterVersion;
 
 use crate::clock::random;
 use crate::errors::{self, Error};
@@ -118,7 +115,6 @@ use crate::peer::remote::Connections;
 use crate::shared::call_timing;
 use crate::shared::fair_queue::FairQueue;
 use crate::shared::mailbox::Mailbox;
-use crate::shared::member_list::MemberList;
 use crate::shared::quota::Reserve;
 use crate::state::MemberState;
 use ack::AckLinks;
@@ -128,11 +124,6 @@ use insight::LastStored;
 use lease_ids::LeaseIds;
 use throttle::Throttle;
 use write_limits::WriteLimits;
-
-/// How long a newly started cluster may take to agree on its version. It is below the default command timeout, so that
-/// the user sees the reason for a refusal.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(4);
-const VERSION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The parts of the request path that exist once per member, and that all client threads share.
 pub struct Shared {
@@ -316,14 +307,4 @@ pub async fn run_to_completion<T: Send + 'static>(
 ) -> Result<T, Error> {
     // The task fails only when the node stops, and then its progress is unknown.
     tokio::spawn(call_timing::propagate(work)).await.unwrap_or_else(|_| Err(errors::stopped_while_deciding()))
-}
-
-/// Whether the cluster has this version, or reaches it in the time that a newly started one needs.
-pub async fn reaches_version(member_list: &MemberList, version: ClusterVersion) -> bool {
-    let reached = async {
-        while member_list.cluster_version() < version {
-            tokio::time::sleep(VERSION_POLL_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(VERSION_TIMEOUT, reached).await.is_ok()
 }

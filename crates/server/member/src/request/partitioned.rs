@@ -100,7 +100,7 @@ impl Host for ServerHost<'_> {
     ) -> impl Future<Output = Result<Decision, Error>> {
         let protocol = self.commit_protocol.unwrap_or(self.member.state.config.commit_protocol);
         let fails_early = mvcc::cross_partition::fails_early(command);
-        self.member.node.transact(Transact { protocol, may_batch: false, fails_early, parts })
+        self.member.node.transact(Transact { protocol, fails_early, parts })
     }
 
     fn lease(&self, lease: LeaseId, request: LeaseRequestKind) -> impl Future<Output = Result<bool, Error>> {

@@ -69,9 +69,8 @@ impl Writer {
 
     /// Executes a command, and waits for the acknowledgements that the client chose.
     async fn execute(&self, context: &Context, command: &Command) -> Result<(Revision, OutcomeResult), Error> {
-        // A write that a holder proposes would bypass the node client, which waits for the baseline.
-        if !self.state.member_list.is_at_baseline() && self.state.locator.is_enabled() {
-            Box::pin(self.node.read_point(OnLearner::Reject)).await?;
+        if !self.state.member_list.is_at_baseline() {
+            Box::pin(self.wait_for_start(context)).await?;
         }
         let (host, write) = (self.partitioned.host_for(context), ServerWrite { writer: self, context });
         let Outcome { revision, result } = authorize_and_write(&host, &write, command).await?;
@@ -90,6 +89,13 @@ impl Writer {
             Box::pin(self.acks.wait_for_all_members(revision)).await?;
         }
         Ok((revision, result))
+    }
+
+    /// Waits for the baseline version. A write that a holder proposes would bypass the node client, which does that.
+    async fn wait_for_start(&self, context: &Context) -> Result<(), Error> {
+        self.node.read_point(OnLearner::Reject).await?;
+        // A member that has started without data learns only now whether its cluster was restored.
+        if matches!(context.sender, Sender::Member) { Ok(()) } else { self.state.admit_after_restore().await }
     }
 }
 
