@@ -31,7 +31,7 @@ fn flags_that_release_0_1_ignored_only_warn() {
 fn a_certificate_can_be_the_public_key_for_tokens() {
     run(async {
         // An RSA certificate, and its PKCS#8 key with the label of PKCS#1.
-        let pair = xtask::root().join("crates/tls/tests/certificates/mislabelled.pem");
+        let pair = xtask::root().join("crates/client/tls/tests/certificates/mislabelled.pem");
         let jwt = format!("--auth-token=jwt,sign-method=RS256,pub-key={0},priv-key={0}", pair.display());
         let cluster = Cluster::start_with(1, &[&jwt, "--bcrypt-cost=4"]).await;
         let client = cluster.client(0);

@@ -23,8 +23,8 @@ fn a_symptom_that_the_product_does_not_print_is_found() {
     let code = "// comment\nfn name() { say(\"disk {id} is \\\n    full\") } // remark\n\
                 #[cfg(test)]\nfn f() { \"unit\" }";
     let texts = [
-        ("crates/member/src/lib.rs", code),
-        ("crates/sinew_client/src/lib.rs", "\"matched\""),
+        ("crates/server/member/src/lib.rs", code),
+        ("crates/client/sinew_client/src/lib.rs", "\"matched\""),
         ("xtask/src/lib.rs", "\"tool\""),
     ];
     let texts = texts.map(|(path, text)| (PathBuf::from(path), text.to_owned()));

@@ -1,4 +1,4 @@
-//! `cargo xtask codegen`: generates `crates/sinew_api/src/gen/`, the descriptors of the Python package and the
+//! `cargo xtask codegen`: generates `crates/client/sinew_api/src/gen/`, the descriptors of the Python package and the
 //! reference of Sinew's own API from `proto/**`.
 //!
 //! The output is committed, so that building Sinew needs neither protoc nor a generator. Invariant: the committed files
@@ -64,7 +64,7 @@ const RENAMED_FIELDS: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientUR
 /// # Errors
 /// A proto file that does not compile, a file that cannot be written, or with `check` a file that differs.
 pub fn run(check: bool) -> Result<(), String> {
-    let directory = root().join("crates/sinew_api/src/gen");
+    let directory = root().join("crates/client/sinew_api/src/gen");
     let descriptors = compile(&PROTOS)?;
     let others = [
         (root().join(reference::PAGE), reference::render(&descriptors).into_bytes()),
@@ -133,7 +133,7 @@ fn compare(directory: &Path, wanted: &BTreeMap<String, Vec<u8>>) -> Result<(), S
     if stale.is_empty() {
         return Ok(());
     }
-    Err(format!("crates/sinew_api/src/gen is out of date with proto/ ({}); run cargo xtask codegen", stale.join(", ")))
+    Err(format!("crates/client/sinew_api/src/gen is out of date with proto/ ({}); run cargo xtask codegen", stale.join(", ")))
 }
 
 /// Fails with advice if the file at `path` is missing or differs.

@@ -16,7 +16,7 @@ use crate::say;
 pub(super) const NAME: &str = "console";
 
 pub(crate) const PACKAGES: Tool = Tool::new(NAME, &[Packages::NpmProject(TESTS)]);
-pub(crate) const PAGES: &str = "crates/api_server/console";
+pub(crate) const PAGES: &str = "crates/server/api_server/console";
 pub(crate) const TESTS: &str = "tests/console";
 /// The script of `cargo xtask bench console`, which uses the support code of the tests.
 pub(crate) const BENCHMARK: &str = "xtask/src/bench/console_cost.js";

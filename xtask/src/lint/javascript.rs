@@ -15,7 +15,7 @@ const EXTENSIONS: [&str; 6] = ["js", "mjs", "cjs", "ts", "mts", "cts"];
 const SETTINGS: [&str; 4] = ["package.json", "eslint.config.js", "tsconfig.json", "tsconfig.scripts.json"];
 
 const PLANTED: &[(&str, &str)] = &[
-    ("crates/api_server/console/page.js", "export const show = (text)=>(document.body.innerHTML = text);\n"),
+    ("crates/server/api_server/console/page.js", "export const show = (text)=>(document.body.innerHTML = text);\n"),
     ("new/script.mjs", "export const isLong = Math.PI.length==1;\n"),
 ];
 

@@ -12,7 +12,7 @@ const ATTESTING: &[&str] = &["storage", "sim", "explore"];
 /// Every call of `attest` outside the crates that own a disk.
 #[must_use]
 pub fn check(file: &SourceFile) -> Vec<Violation> {
-    let defined_here = file.path.ends_with("crates/base/src/synced.rs");
+    let defined_here = file.path.ends_with("crates/core/base/src/synced.rs");
     if defined_here || ATTESTING.contains(&file.crate_name()) {
         return Vec::new();
     }
@@ -35,11 +35,11 @@ mod tests {
     fn attesting_outside_the_storage_layer_is_refused() {
         let call = "fn a() {\n    let proof = Synced::attest(3);\n}\n";
         let lines = |path: &str, text: &str| check(&SourceFile::new(path, text)).len();
-        assert_eq!(lines("crates/server/src/a.rs", call), 1);
-        assert_eq!(lines("crates/kernel/src/a.rs", "let f = Synced::<u8>::attest;"), 1);
-        assert_eq!(lines("crates/storage/src/a.rs", call), 0);
-        assert_eq!(lines("crates/sim/src/a.rs", call), 0);
-        assert_eq!(lines("crates/kernel/tests/a.rs", call), 0);
-        assert_eq!(lines("crates/server/src/a.rs", "mod attest; // Synced::attest is not called here\n"), 0);
+        assert_eq!(lines("crates/server/server/src/a.rs", call), 1);
+        assert_eq!(lines("crates/core/kernel/src/a.rs", "let f = Synced::<u8>::attest;"), 1);
+        assert_eq!(lines("crates/server/storage/src/a.rs", call), 0);
+        assert_eq!(lines("crates/verify/sim/src/a.rs", call), 0);
+        assert_eq!(lines("crates/core/kernel/tests/a.rs", call), 0);
+        assert_eq!(lines("crates/server/server/src/a.rs", "mod attest; // Synced::attest is not called here\n"), 0);
     }
 }

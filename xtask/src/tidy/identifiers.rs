@@ -90,7 +90,7 @@ mod tests {
             "const PATIENCE: Duration = SECOND;",
             "fn level(&self) -> ClusterVersion {}",
         ] {
-            assert_eq!(lines("crates/node/src/a.rs", &format!("fn a() {{}}\n{planted}\n")), [2], "{planted}");
+            assert_eq!(lines("crates/core/node/src/a.rs", &format!("fn a() {{}}\n{planted}\n")), [2], "{planted}");
         }
     }
 
@@ -102,8 +102,8 @@ mod tests {
             "fn read(level: Consistency) {}",
             "status.leader_answered",
         ] {
-            assert!(lines("crates/node/src/a.rs", accepted).is_empty(), "{accepted}");
+            assert!(lines("crates/core/node/src/a.rs", accepted).is_empty(), "{accepted}");
         }
-        assert!(lines("crates/sinew_api/src/gen/a.rs", "struct Answer;").is_empty());
+        assert!(lines("crates/client/sinew_api/src/gen/a.rs", "struct Answer;").is_empty());
     }
 }

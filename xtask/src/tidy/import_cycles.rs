@@ -157,14 +157,14 @@ mod tests {
 
     /// The cycles of a crate whose files below `src` are given with their text.
     fn found(files: &[(&str, &str)]) -> Vec<String> {
-        let file = |(path, text): &(&str, &str)| SourceFile::new(format!("crates/base/src/{path}"), *text);
+        let file = |(path, text): &(&str, &str)| SourceFile::new(format!("crates/core/base/src/{path}"), *text);
         let files: Vec<SourceFile> = files.iter().map(file).collect();
         check(&files).into_iter().map(|violation| violation.message).collect()
     }
 
     #[test]
     fn a_cycle_is_found_in_every_form_of_import() {
-        let cycle = "import cycle: a → b → a (crates/base/src/a.rs:2, crates/base/src/b/c.rs:1)";
+        let cycle = "import cycle: a → b → a (crates/core/base/src/a.rs:2, crates/core/base/src/b/c.rs:1)";
         for back in ["use crate::a::A;", "use super::super::a::A;", "use crate::{a, d};", "fn f() { crate::a::g() }"] {
             assert_eq!(found(&[("a.rs", "//! A.\nuse super::b;"), ("b/c.rs", back)]), [cycle], "{back}");
         }

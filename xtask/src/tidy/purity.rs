@@ -75,7 +75,7 @@ mod tests {
             "use std::fs as files;",
             "use std::fs::{self, File};",
         ] {
-            assert!(!lines("crates/node/src/a.rs", line).is_empty(), "{line} was let through");
+            assert!(!lines("crates/core/node/src/a.rs", line).is_empty(), "{line} was let through");
         }
     }
 
@@ -83,15 +83,15 @@ mod tests {
     fn apis_allowed_in_the_core_are_accepted() {
         let fine = "use std::time::Duration;\nuse std::{fmt, collections::BTreeMap};\n// std::fs in words\n\
             let rand = 1; self::rand::x();\n";
-        assert!(lines("crates/kernel/src/a.rs", fine).is_empty());
+        assert!(lines("crates/core/kernel/src/a.rs", fine).is_empty());
     }
 
     #[test]
     fn tests_and_crates_above_the_purity_line_are_exempt() {
         let text = "use std::fs;\n";
-        assert!(lines("crates/storage/src/a.rs", text).is_empty());
-        assert!(lines("crates/kernel/tests/a.rs", text).is_empty());
-        assert!(lines("crates/kernel/src/a.rs", "#[cfg(test)]\nmod tests {\n use std::fs;\n}\n").is_empty());
-        assert_eq!(lines("crates/kernel/src/a.rs", text), [1]);
+        assert!(lines("crates/server/storage/src/a.rs", text).is_empty());
+        assert!(lines("crates/core/kernel/tests/a.rs", text).is_empty());
+        assert!(lines("crates/core/kernel/src/a.rs", "#[cfg(test)]\nmod tests {\n use std::fs;\n}\n").is_empty());
+        assert_eq!(lines("crates/core/kernel/src/a.rs", text), [1]);
     }
 }

@@ -1,1 +1,1 @@
-../../../examples/rust/cache.rs
+../../../../examples/rust/cache.rs

@@ -1,1 +1,1 @@
-../../../examples/rust/elected_service.rs
+../../../../examples/rust/elected_service.rs

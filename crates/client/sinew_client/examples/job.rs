@@ -1,1 +1,1 @@
-../../../examples/rust/job.rs
+../../../../examples/rust/job.rs

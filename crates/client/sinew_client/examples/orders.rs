@@ -1,1 +1,1 @@
-../../../examples/rust/orders.rs
+../../../../examples/rust/orders.rs

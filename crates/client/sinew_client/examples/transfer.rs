@@ -1,1 +1,1 @@
-../../../examples/rust/transfer.rs
+../../../../examples/rust/transfer.rs

@@ -43,7 +43,7 @@ pub(super) fn of_binary(root: &Path) -> Vec<Literal> {
 
 /// The literals of `code`, as if it were part of the server.
 pub(super) fn planted(code: &str) -> Vec<Literal> {
-    of_file(&SourceFile::new("crates/server/src/planted.rs", code))
+    of_file(&SourceFile::new("crates/server/server/src/planted.rs", code))
 }
 
 /// Checks that the table in `file` lists exactly the names that are `used`.

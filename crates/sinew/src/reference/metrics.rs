@@ -15,7 +15,7 @@ Histogram buckets double from 62 µs to 8.192 s. The labels `To`, `From`, `Local
 member IDs. The series for a peer, an error code or the latency of a method appears when it is first used.
 The [glossary](../glossary.md) defines group 0 and managed clusters.
 ";
-const SAMPLES: &str = "crates/member/src/metrics/samples.rs";
+const SAMPLES: &str = "crates/server/member/src/metrics/samples.rs";
 
 /// The name, type, labels and help of a metric.
 type Row = [String; 4];

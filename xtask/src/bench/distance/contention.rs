@@ -1,7 +1,7 @@
 //! Transactions on two keys in different ranges, through the JSON gateway. The clients are spread over all nodes.
 //!
 //! Failed requests are part of the result, so that the table can show a collapse. The simulator's tests in
-//! `crates/sim/tests/suite/contention` run the same workloads in virtual time.
+//! `crates/verify/sim/tests/suite/contention` run the same workloads in virtual time.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::thread;

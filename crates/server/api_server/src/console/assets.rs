@@ -1,4 +1,4 @@
-//! The files of `crates/api_server/console`, embedded in the binary.
+//! The files of `crates/server/api_server/console`, embedded in the binary.
 
 use bytes::Bytes;
 use http::header::{HeaderValue, LOCATION};

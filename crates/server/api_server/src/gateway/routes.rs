@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_the_paths_of_etcd() {
-        let manual = include_str!("../../../../docs/http.md");
+        let manual = include_str!("../../../../../docs/http.md");
         for path in Method::ALL.iter().flat_map(|method| method.json_paths()) {
             let (directory, name) = path.rsplit_once('/').unwrap_or((path, path));
             let (directory, name) = (format!("| `/v3/{directory}"), format!("{name}`"));

@@ -167,7 +167,7 @@ fn v2_keys_are_reported_from_the_v2_store_and_from_the_log() {
 
 #[test]
 fn other_files_are_not_taken_for_etcds() {
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/0.2");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/data/0.2");
     for path in [released.join("snapshot"), released.join("data"), released.join("data/LOCK")] {
         assert_eq!(recognize(&path).unwrap(), None);
         assert_matches!(Source::open(&path, &UNCHECKED).unwrap_err().problem(), Problem::NotEtcd);

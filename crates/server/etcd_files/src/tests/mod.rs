@@ -26,7 +26,7 @@ const UNCHECKED: Options = Options { skip_hash_check: true, wal_dir: None };
 
 /// Unpacks the files that a real etcd has made.
 fn fixtures(version: &str) -> TempDir {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/data/etcd/{version}.tar.gz"));
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../../tests/data/etcd/{version}.tar.gz"));
     let dir = tempfile::tempdir().unwrap();
     tar::Archive::new(flate2::read::GzDecoder::new(File::open(archive).unwrap())).unpack(dir.path()).unwrap();
     dir

@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a_certificate_serves_as_the_public_key_and_labels_do_not_matter() {
-        let both = include_bytes!("../../../tls/tests/certificates/mislabelled.pem").to_vec();
+        let both = include_bytes!("../../../../client/tls/tests/certificates/mislabelled.pem").to_vec();
         let signer = Jwt::new("RS256", TTL, Some(both.clone()), Some(both.clone())).expect("a pair");
         let reader = Jwt::new("RS256", TTL, None, Some(both)).expect("a certificate");
         assert_eq!(reader.verify(&signer.sign(&identity()).expect("signed")), Some(identity()));

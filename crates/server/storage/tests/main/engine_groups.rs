@@ -296,7 +296,7 @@ fn after_kill_nine_in_an_installation_every_group_has_the_state_of_its_mark() {
 fn a_tree_of_release_0_1_takes_in_other_groups() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let root = dir.path().join("engine");
-    let left = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/0.1/data/engine");
+    let left = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/data/0.1/data/engine");
     copy_engine(&left, &root).expect("copy");
     let engine = Arc::new(open_latest(&root, TINY).expect("open"));
     let (own, kept) = (rows(&*engine.view()), persisted(&engine, 0));

@@ -14,7 +14,7 @@ use super::Report;
 use super::tests::{member, report};
 use crate::nodes::Listing;
 
-const RULES: &str = include_str!("../../../../deploy/prometheus/sinew.rules.yaml");
+const RULES: &str = include_str!("../../../../../deploy/prometheus/sinew.rules.yaml");
 const VARIANTS: usize = 29;
 
 /// A change that causes one finding, a part of its text for people, and its whole line in the full report.

@@ -197,7 +197,7 @@ fn a_history_has_these_lines() {
 
 #[test]
 fn the_page_of_the_format_shows_these_lines() {
-    let page = include_str!("../../../../docs/formats/history.md");
+    let page = include_str!("../../../../../docs/formats/history.md");
     for (_, line) in golden() {
         assert!(page.contains(line), "not in docs/formats/history.md: {line}");
     }
