@@ -133,7 +133,10 @@ fn compare(directory: &Path, wanted: &BTreeMap<String, Vec<u8>>) -> Result<(), S
     if stale.is_empty() {
         return Ok(());
     }
-    Err(format!("crates/client/sinew_api/src/gen is out of date with proto/ ({}); run cargo xtask codegen", stale.join(", ")))
+    Err(format!(
+        "crates/client/sinew_api/src/gen is out of date with proto/ ({}); run cargo xtask codegen",
+        stale.join(", ")
+    ))
 }
 
 /// Fails with advice if the file at `path` is missing or differs.

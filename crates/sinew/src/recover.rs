@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use base::GroupId;
 use clap::Args;
 use connect::{Failure, private_files, terminal};
-use node::backup::BUMP_REVISION;
 use offline::{RecoverOptions, Recovered, RecoverySource};
+use procedures::backup::BUMP_REVISION;
 
 /// Instructions printed after a recovery.
 const NEXT_STEPS: &str = "

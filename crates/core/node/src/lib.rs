@@ -24,11 +24,8 @@
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //! | [`moves`] | the steps of a move outside the planner, which the model checker shares |
 //!
-//! The other modules are independent of [`Node`], and the hosts call them directly: [`read`] opens the state for a
-//! read, [`procedure`] runs requests that take several steps, [`routing`] finds the partitions of a request, [`remote`]
-//! calls the members that hold them, [`consistency`] decides how recent the state of a read must be, [`recipe`] is the
-//! queue behind locks and elections, [`backup`] carries the partition layout and the revisions over to a restored
-//! cluster, and [`split`] copies a partition into those that replace it. They reach their host through [`member`].
+//! [`consistency`] is independent of [`Node`], and decides how recent the state of a read must be. Requests that take
+//! several steps are in the crate `procedures`.
 //!
 //! `budget` sets the rate of background work, and `failover` starts elections when a peer's process has stopped. The
 //! hosts call `measure` to sample data and load for the planner, and `refound` to recover a lost partition.
@@ -39,9 +36,7 @@
 //! A new capability is a variant of `Event`, `Request` or `Effect` in `protocol`, which `node` dispatches. The server
 //! makes its typed calls in `member::request::node_client`.
 
-pub mod backup;
 pub mod budget;
-mod call;
 mod cluster_version;
 mod config;
 pub mod consistency;
@@ -52,23 +47,16 @@ mod group;
 mod leaders;
 mod lease;
 pub mod measure;
-pub mod member;
 pub mod moves;
 mod node;
 mod partitioned;
 mod peer_liveness;
-pub mod procedure;
 pub mod protocol;
-pub mod read;
-pub mod recipe;
 pub mod refound;
-pub mod remote;
 mod replicas;
 mod requests;
 pub mod revision_oracle;
-pub mod routing;
 mod snapshot;
-pub mod split;
 mod turn;
 
 pub use config::{GroupStart, LeaderPolicy, NodeConfig, PartitionConfig};

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use mvcc::{AddedRule, AddedRules, Joined, KeySummary, RuleFate, Saved, Splitter, View};
 use placement::{Auto, BadRules, Factor, PartitionCount, PartitionId, PartitionMap, Partitioning, Rule, Topology};
 
-use crate::revision_oracle::end_of_window;
 use crate::routing::Routing;
+use node::revision_oracle::end_of_window;
 
 pub use mvcc::BUMP_REVISION;
 

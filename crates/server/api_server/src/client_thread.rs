@@ -27,7 +27,7 @@ use crate::client_port::service::Service;
 use crate::console::{self, Console};
 use crate::grpc::member_calls::MemberCalls;
 use crate::http::{Audience, Endpoints};
-use crate::jobs::reaper;
+use job_service::reaper;
 
 /// What one client thread needs.
 #[expect(missing_docs, reason = "each field is a handle, which its type describes")]

@@ -7,8 +7,7 @@
 //! | `console` | the web console: its files, and the read-only requests of its pages |
 //! | [`gateway`] | the JSON gateway: transcodes HTTP and WebSocket requests to gRPC calls |
 //! | [`http`](mod@self::http) | plain HTTP: health, version and metrics |
-//! | [`grpc`] | one file for each gRPC service but those of `jobs`: converts wire types and delegates |
-//! | `jobs` | the `Jobs` and `Queues` services: adds tasks, assigns them to workers, and does the housekeeping |
+//! | [`grpc`] | one file for each gRPC service but those of `job_service`: converts wire types and delegates |
 //! | `pieces` | cuts a large response, so that its memory is freed while it is sent |
 //! | `recorder` | an hour of this member's counters and busiest clients, and its last slow calls |
 //!
@@ -22,6 +21,5 @@ mod fuzz_tests;
 pub mod gateway;
 pub mod grpc;
 pub mod http;
-pub(crate) mod jobs;
 pub(crate) mod pieces;
 pub(crate) mod recorder;

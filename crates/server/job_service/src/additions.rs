@@ -20,9 +20,9 @@ use prost::Message as _;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep_until};
 
-use super::client::Client;
-use super::queue_access::{QueueAccess, READ_WRITE, admit, refused};
-use super::range;
+use crate::client::Client;
+use crate::queue_access::{QueueAccess, READ_WRITE, admit, refused};
+use crate::range;
 
 /// An addition starts a new sample after this long.
 const SAMPLE_TTL: Duration = Duration::from_secs(1);
@@ -33,14 +33,14 @@ const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 const SAMPLES_MAX: usize = 1024;
 
 /// Serves the additions of one client thread.
-pub(crate) struct Additions {
-    pub(super) access: Arc<QueueAccess>,
+pub struct Additions {
+    pub(crate) access: Arc<QueueAccess>,
     samples: Mutex<BTreeMap<String, Arc<Sample>>>,
 }
 
 /// The definitions on which the steps of one request rely.
 #[derive(Default)]
-pub(crate) struct Expanded(Vec<Arc<Queue>>);
+pub struct Expanded(Vec<Arc<Queue>>);
 
 /// One read of a queue, which may not have happened yet.
 struct Sample {
@@ -59,12 +59,12 @@ struct Queue {
 }
 
 impl Additions {
-    pub(crate) fn new(path: &RequestPath) -> Self {
+    pub fn new(path: &RequestPath) -> Self {
         Self { access: Arc::new(QueueAccess::new(path)), samples: Mutex::default() }
     }
 
     /// Replaces each addition among `ops` in place. After an error, the request must not be executed.
-    pub(crate) async fn expand(&self, context: &Context, ops: &mut [Op]) -> Result<Expanded, Error> {
+    pub async fn expand(&self, context: &Context, ops: &mut [Op]) -> Result<Expanded, Error> {
         if !ops.iter().any(is_addition) {
             return Ok(Expanded::default());
         }
@@ -73,7 +73,7 @@ impl Additions {
     }
 
     /// The error to report for an expanded request that has failed with `error`.
-    pub(crate) async fn explain(&self, expanded: &Expanded, error: Error) -> Error {
+    pub async fn explain(&self, expanded: &Expanded, error: Error) -> Error {
         if !matches!(error, Error::Rejected(Reject::KeyNotFound)) {
             return error;
         }
@@ -81,7 +81,7 @@ impl Additions {
     }
 
     /// Makes the next addition read this queue again.
-    pub(super) fn forget(&self, name: &str) {
+    pub(crate) fn forget(&self, name: &str) {
         self.samples.lock().remove(name);
     }
 
@@ -222,7 +222,7 @@ impl Queue {
     }
 }
 
-pub(super) fn is_addition(op: &Op) -> bool {
+pub(crate) fn is_addition(op: &Op) -> bool {
     matches!(op, Op::Put(put) if addition::is_addition(put))
 }
 

@@ -14,10 +14,10 @@ use mvcc::{
 };
 use node::LeaseTimes;
 
-use super::space::{Space, Usage};
+use crate::space::{Space, Usage};
 
 /// The parts of a member that jobs use.
-pub(super) struct Backend {
+pub(crate) struct Backend {
     state: Arc<MemberState>,
     kv: Arc<Kv>,
     writer: Arc<Writer>,
@@ -27,7 +27,7 @@ pub(super) struct Backend {
 }
 
 impl Backend {
-    pub(super) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             state: Arc::clone(&path.state),
             kv: Arc::clone(&path.kv),
@@ -40,23 +40,23 @@ impl Backend {
 }
 
 /// Runs requests with the permissions of one caller.
-pub(super) struct Client {
+pub(crate) struct Client {
     backend: Arc<Backend>,
     context: Context,
 }
 
 impl Client {
-    pub(super) fn new(backend: Arc<Backend>, context: Context) -> Self {
+    pub(crate) fn new(backend: Arc<Backend>, context: Context) -> Self {
         // Otherwise workers could never drain a queue that has exceeded its quota.
         Self { backend, context: context.with_exempt_keys(keys::is_queue_state) }
     }
 
-    pub(super) async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
+    pub(crate) async fn txn(&self, txn: Txn) -> Result<(Revision, TxnResult), Error> {
         self.backend.kv.txn(&self.context, txn).await
     }
 
     /// Runs a transaction only if all `fences` hold.
-    pub(super) async fn fenced_txn(&self, txn: Txn, fences: &Fences) -> Result<(Revision, TxnResult), Error> {
+    pub(crate) async fn fenced_txn(&self, txn: Txn, fences: &Fences) -> Result<(Revision, TxnResult), Error> {
         if fences.is_empty() {
             self.txn(txn).await
         } else {
@@ -65,18 +65,18 @@ impl Client {
     }
 
     /// Checks that the caller has these permissions.
-    pub(super) async fn authorize(&self, needs: Vec<Need>) -> Result<(), Error> {
+    pub(crate) async fn authorize(&self, needs: Vec<Need>) -> Result<(), Error> {
         self.backend.authorizer.allow(&self.context, || needs).await.map(drop)
     }
 
     /// A client that needs no permission.
-    pub(super) fn privileged(&self) -> Self {
+    pub(crate) fn privileged(&self) -> Self {
         Self::new(Arc::clone(&self.backend), Context::MEMBER)
     }
 
     /// Reads the local replicas as they are, without a permission check; `None` if this member lacks one of them, or
     /// if one is sealed.
-    pub(super) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
+    pub(crate) fn range_unchecked(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, Error> {
         let stores = &self.backend.state.stores;
         match stores.open(&stores.routing.get().reach(&request.key, &request.range_end, request.revision), None) {
             Err(StoreError::NotHere(_) | StoreError::Moved) => Ok(None),
@@ -88,7 +88,7 @@ impl Client {
     }
 
     /// Makes serializable reads recent enough to show every change for which a [`Wait`] was woken.
-    pub(super) fn after_wait(&self, mut reads: Txn) -> Txn {
+    pub(crate) fn after_wait(&self, mut reads: Txn) -> Txn {
         if self.backend.state.key_waits.has_feed() {
             for op in &mut reads.success {
                 if let Op::Range(range) = op {
@@ -100,55 +100,55 @@ impl Client {
     }
 
     /// Subscribes to changes of keys.
-    pub(super) fn wait_for(&self, on: On) -> Result<Wait, Error> {
+    pub(crate) fn wait_for(&self, on: On) -> Result<Wait, Error> {
         self.backend.state.key_waits.register(on)
     }
 
     /// Whether a [`Wait`] may be woken late.
-    pub(super) fn has_unavailable_partition(&self) -> bool {
+    pub(crate) fn has_unavailable_partition(&self) -> bool {
         self.backend.state.locator.has_unavailable_partition()
     }
 
-    pub(super) fn next_lease_id(&self) -> LeaseId {
+    pub(crate) fn next_lease_id(&self) -> LeaseId {
         self.backend.leases.next_id()
     }
 
     /// Grants a lease without counting it in the metrics of client leases.
-    pub(super) async fn grant(&self, ttl_s: i64) -> Result<LeaseId, Error> {
+    pub(crate) async fn grant(&self, ttl_s: i64) -> Result<LeaseId, Error> {
         let (id, ttl_s) = (self.next_lease_id(), self.backend.leases.granted_ttl_s(ttl_s));
         self.backend.writer.write(&self.context, &Command::LeaseGrant(LeaseGrant { id, ttl_s })).await.map(|_| id)
     }
 
-    pub(super) async fn renew(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
+    pub(crate) async fn renew(&self, id: LeaseId) -> Result<Option<LeaseTimes>, Error> {
         self.backend.leases.renew(&self.context, id).await
     }
 
     /// Revokes a lease from [`Self::grant`].
-    pub(super) async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
+    pub(crate) async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
         self.backend.writer.write(&self.context, &Command::LeaseRevoke(LeaseRevoke { id })).await.map(drop)
     }
 
     /// The caller's user name, if it is authenticated.
-    pub(super) fn user(&self) -> Result<Option<String>, Error> {
+    pub(crate) fn user(&self) -> Result<Option<String>, Error> {
         Ok(self.backend.authorizer.identity(&self.context)?.map(|identity| identity.user))
     }
 
     /// Users and roles as this member has applied them.
-    pub(super) fn auth(&self) -> Arc<Auth> {
+    pub(crate) fn auth(&self) -> Arc<Auth> {
         self.backend.state.access.state.get().1
     }
 
     /// The id of this member.
-    pub(super) fn member(&self) -> NodeId {
+    pub(crate) fn member(&self) -> NodeId {
         self.backend.state.me
     }
 
-    pub(super) fn leader(&self) -> Option<NodeId> {
+    pub(crate) fn leader(&self) -> Option<NodeId> {
         self.backend.state.node_status.look(|status| status.leader)
     }
 
     /// Why the jobs of this cluster run on another one, if it is a standby or fenced.
-    pub(super) fn refusal(&self) -> Option<Error> {
+    pub(crate) fn refusal(&self) -> Option<Error> {
         let state = &self.backend.state;
         if state.access.state.is_fenced() {
             return Some(state.access.state.fence_error());
@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// See [`Space::usage`].
-    pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
+    pub(crate) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
         self.backend.space.usage(record).await
     }
 }

@@ -12,8 +12,8 @@ use member::errors::{self, Error};
 use member::shared::key_waits::{On, Wait};
 use mvcc::{Op, OpResult, RangeRequest};
 
-use super::client::Client;
-use super::{pages, range};
+use crate::client::Client;
+use crate::{pages, range};
 
 /// The number of changed definitions per read.
 const READ_KEYS_MAX: usize = 16;
@@ -21,7 +21,7 @@ const READ_KEYS_MAX: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a [`Follower`] has found.
-pub(super) enum Update {
+pub(crate) enum Update {
     /// All earlier updates are void. One for each job and schedule follows.
     Reset,
     /// The definition of the job with this name; `None` if it was deleted.
@@ -32,7 +32,7 @@ pub(super) enum Update {
 
 type Visitor<'a> = &'a mut (dyn FnMut(Update) + Send);
 
-pub(super) struct Follower {
+pub(crate) struct Follower {
     wait: Wait,
     /// Whether the caller has received all changes but those that `wait` holds.
     is_complete: bool,
@@ -41,17 +41,17 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub(super) fn new(client: &Client) -> Result<Self, Error> {
+    pub(crate) fn new(client: &Client) -> Result<Self, Error> {
         Ok(Self { wait: client.wait_for(On::Prefix(keys::definitions()))?, is_complete: false, poll_at: None })
     }
 
     /// Makes the next refresh read everything.
-    pub(super) const fn reset(&mut self) {
+    pub(crate) const fn reset(&mut self) {
         self.is_complete = false;
     }
 
     /// Reports what has changed since the last call. If a call fails or is cancelled, the next one reads everything.
-    pub(super) async fn refresh(&mut self, client: &Client, visit: Visitor<'_>) -> Result<(), Error> {
+    pub(crate) async fn refresh(&mut self, client: &Client, visit: Visitor<'_>) -> Result<(), Error> {
         let is_degraded = client.has_unavailable_partition();
         let is_poll_due = self.poll_at.take_if(|at| *at <= Instant::now()).is_some();
         let was_complete = std::mem::take(&mut self.is_complete);
@@ -108,14 +108,14 @@ async fn read_changed(client: &Client, changed: BTreeSet<Bytes>, visit: Visitor<
 /// Whether there is any job or schedule. A member with a replica of the definitions reads one key of it in each round.
 /// Any other reads from a holder once, and again only after a definition has changed.
 #[derive(Default)]
-pub(super) struct Definitions {
+pub(crate) struct Definitions {
     wait: Option<Wait>,
     /// What the last read from a holder has found, unless it is outdated.
     exist: Option<bool>,
 }
 
 impl Definitions {
-    pub(super) async fn exist(&mut self, client: &Client) -> Result<bool, Error> {
+    pub(crate) async fn exist(&mut self, client: &Client) -> Result<bool, Error> {
         let any = RangeRequest { keys_only: true, ..txn::first_of(keys::definitions(), 1) };
         if let Some(found) = client.range_unchecked(&any)? {
             *self = Self::default();

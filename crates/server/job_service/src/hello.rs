@@ -14,9 +14,9 @@ use jobs::{JobRecord, keys, schedule};
 use member::errors::{Denial, Error};
 use member::shared::key_waits::On;
 
-use super::client::Client;
-use super::scheduled_jobs::ScheduledJobs;
-use super::{find, get, lookup};
+use crate::client::Client;
+use crate::scheduled_jobs::ScheduledJobs;
+use crate::{find, get, lookup};
 
 /// The maximum number of runs in one read. Each may have a result of a megabyte.
 const READ_RUNS_MAX: usize = 32;
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SCHEDULE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Finds the jobs with these comma-separated names, or the jobs of the schedule with this name.
-pub(super) async fn jobs(client: &Client, index: &ScheduledJobs, names: &str) -> Result<Vec<JobRecord>, Error> {
+pub(crate) async fn jobs(client: &Client, index: &ScheduledJobs, names: &str) -> Result<Vec<JobRecord>, Error> {
     let mut jobs = Vec::new();
     for name in names.split(',').collect::<BTreeSet<_>>() {
         match find(client, name).await {
@@ -66,7 +66,7 @@ async fn scheduled(client: &Client, index: &ScheduledJobs, name: &str) -> Result
 }
 
 /// Reads the status of these runs, each of which belongs to one of `jobs`.
-pub(super) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb::Run]) -> Result<RunStatuses, Error> {
+pub(crate) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb::Run]) -> Result<RunStatuses, Error> {
     let mut run_statuses: RunStatuses =
         held.iter().map(|run| ((run.task, Revision(run.token)), RunStatus::Lost)).collect();
     for record in jobs {
@@ -82,7 +82,7 @@ pub(super) async fn run_statuses(client: &Client, jobs: &[JobRecord], held: &[pb
 }
 
 /// Whether a result counts that this member cannot commit. Waits while the run is held, see [`RunStatus::counts`].
-pub(super) async fn counts(client: &Client, jobs: &[JobRecord], run: pb::Run) -> Result<bool, Error> {
+pub(crate) async fn counts(client: &Client, jobs: &[JobRecord], run: pb::Run) -> Result<bool, Error> {
     loop {
         if let Some(counts) = run_statuses(client, jobs, &[run]).await?.values().find_map(RunStatus::counts) {
             return Ok(counts);

@@ -11,7 +11,7 @@ use jobs::keys::{self, Group};
 use jobs::reaper::{self, Jobs};
 use member::shared::key_waits::{On, Wait};
 
-use super::client::Client;
+use crate::client::Client;
 
 /// The most lanes and dependencies that are watched. Locks share the member's limit on waits. Further jobs are scanned
 /// in every round.
@@ -20,7 +20,7 @@ const WAITS_MAX: usize = 16_384;
 const RESCAN_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct IdleJobs {
+pub(crate) struct IdleJobs {
     watched: BTreeMap<String, Watched>,
     waits: usize,
 }
@@ -34,7 +34,7 @@ struct Watched {
 
 impl IdleJobs {
     /// Forgets the jobs whose definitions have changed, and chooses the one to scan again.
-    pub(super) fn begin_round(&mut self, jobs: &Jobs) {
+    pub(crate) fn begin_round(&mut self, jobs: &Jobs) {
         self.watched.retain(|name, watched| jobs.get(name).is_some_and(|record| record.changed == watched.changed));
         self.waits = self.watched.values().map(|watched| watched.waits.len()).sum();
         if let Some(oldest) = self.watched.values_mut().map(|it| &mut it.idle_since).filter(|it| it.is_some()).min() {
@@ -43,7 +43,7 @@ impl IdleJobs {
     }
 
     /// Whether a job is still idle. Starts to watch a new one.
-    pub(super) fn check(&mut self, client: &Client, record: &JobRecord) -> bool {
+    pub(crate) fn check(&mut self, client: &Client, record: &JobRecord) -> bool {
         if let Some(watched) = self.watched.get_mut(&record.name) {
             if watched.waits.iter().filter(|wait| wait.take_changed()).count() > 0 {
                 watched.idle_since = None;
@@ -66,7 +66,7 @@ impl IdleJobs {
     }
 
     /// A scan has found neither a step to take nor a running task.
-    pub(super) fn on_idle(&mut self, record: &JobRecord) {
+    pub(crate) fn on_idle(&mut self, record: &JobRecord) {
         if let Some(watched) = self.watched.get_mut(&record.name) {
             watched.idle_since = Some(Instant::now());
         }

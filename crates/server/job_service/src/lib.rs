@@ -34,7 +34,7 @@ mod member_clocks;
 mod queue_access;
 mod queue_gauges;
 mod queue_service;
-pub(crate) mod reaper;
+pub mod reaper;
 mod responses;
 mod scheduled_jobs;
 mod schedules;
@@ -44,9 +44,9 @@ mod space;
 mod submit;
 mod worker_pool;
 
-pub(crate) use additions::Additions;
-pub(crate) use queue_service::QueuesService;
-pub(crate) use service::JobsService;
+pub use additions::{Additions, Expanded};
+pub use queue_service::QueuesService;
+pub use service::JobsService;
 
 use base::Revision;
 use bytes::Bytes;

@@ -15,8 +15,8 @@ use member::errors::{Denial, Error};
 use mvcc::{KeyValue, RangeRequest, Reject, Right, Span, User};
 use tracing::{info, warn};
 
-use super::client::Client;
-use super::{get, lookup, range};
+use crate::client::Client;
+use crate::{get, lookup, range};
 
 /// The maximum size of a scheduled task. The task file was checked when the schedule was created.
 const TASK_BYTES_MAX: usize = 1_000_000;
@@ -24,7 +24,7 @@ const TASK_BYTES_MAX: usize = 1_000_000;
 const SCHEDULES_ROLE: &str = "sinew-schedules";
 
 /// Loads a scheduled job, resuming where an earlier leader stopped.
-pub(super) async fn load(client: &Client, name: &str, time: Clock) -> Result<(), Error> {
+pub(crate) async fn load(client: &Client, name: &str, time: Clock) -> Result<(), Error> {
     let Some(mut record) = lookup(client, name).await? else { return Ok(()) };
     let (JobState::Loading, Some(schedule)) = (record.job.state, record.job.schedule.clone()) else { return Ok(()) };
     let step = match write(client, &record, &schedule).await {

@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const JUMP_MS_MAX: u64 = 1000;
 
 /// The time that most members agree on.
-pub(super) struct MemberClocks {
+pub(crate) struct MemberClocks {
     state: Arc<MemberState>,
     peers: Arc<Peers>,
     last: Mutex<Comparison>,
@@ -57,7 +57,7 @@ impl Comparison {
 }
 
 impl MemberClocks {
-    pub(super) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             state: Arc::clone(&path.state),
             peers: Arc::clone(&path.peers),
@@ -67,7 +67,7 @@ impl MemberClocks {
     }
 
     /// The agreed time, refreshed periodically; `None` until enough members have responded.
-    pub(super) async fn current(&self) -> Option<Clock> {
+    pub(crate) async fn current(&self) -> Option<Clock> {
         let _comparing = self.comparing.lock().await;
         let last = *self.last.lock();
         if last.is_alone || last.is_outdated() {
@@ -77,13 +77,13 @@ impl MemberClocks {
     }
 
     /// The agreed time in Unix milliseconds, or the local time until enough members have responded.
-    pub(super) async fn now_ms(&self) -> u64 {
+    pub(crate) async fn now_ms(&self) -> u64 {
         self.current().await;
         self.last.lock().now_ms()
     }
 
     /// Like [`Self::now_ms`], but repeats an outdated comparison in the background instead of waiting for it.
-    pub(super) fn cached_now_ms(self: &Arc<Self>) -> u64 {
+    pub(crate) fn cached_now_ms(self: &Arc<Self>) -> u64 {
         let last = *self.last.lock();
         if last.is_outdated()
             && let Ok(comparing) = Arc::clone(&self.comparing).try_lock_owned()

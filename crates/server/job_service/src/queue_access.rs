@@ -14,22 +14,22 @@ use member::request::{Context, RequestPath};
 use mvcc::{Need, Right, Span};
 use tokio::sync::OnceCell;
 
-use super::client::{Backend, Client};
-use super::member_clocks::MemberClocks;
-use super::{lookup, responses};
+use crate::client::{Backend, Client};
+use crate::member_clocks::MemberClocks;
+use crate::{lookup, responses};
 
-pub(super) const READ: &[Right] = &[Right::Read];
-pub(super) const READ_WRITE: &[Right] = &[Right::Read, Right::Write];
+pub(crate) const READ: &[Right] = &[Right::Read];
+pub(crate) const READ_WRITE: &[Right] = &[Right::Read, Right::Write];
 
 /// Reads queues.
-pub(super) struct QueueAccess {
+pub(crate) struct QueueAccess {
     backend: Arc<Backend>,
     clocks: Arc<MemberClocks>,
     first_comparison: OnceCell<()>,
 }
 
 impl QueueAccess {
-    pub(super) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             backend: Arc::new(Backend::new(path)),
             clocks: Arc::new(MemberClocks::new(path)),
@@ -37,12 +37,12 @@ impl QueueAccess {
         }
     }
 
-    pub(super) fn client(&self, context: Context) -> Client {
+    pub(crate) fn client(&self, context: Context) -> Client {
         Client::new(Arc::clone(&self.backend), context)
     }
 
     /// The cluster's time. Only the first call waits for other members, so that a silent one does not stall producers.
-    pub(super) async fn now_ms(&self) -> u64 {
+    pub(crate) async fn now_ms(&self) -> u64 {
         let compare = || async {
             self.clocks.current().await;
         };
@@ -51,7 +51,7 @@ impl QueueAccess {
     }
 
     /// Reads the definition of a queue, which may be in the process of removal.
-    pub(super) async fn find(&self, name: &str) -> Result<JobRecord, Error> {
+    pub(crate) async fn find(&self, name: &str) -> Result<JobRecord, Error> {
         let found = lookup(&self.client(Context::MEMBER), name).await?;
         let record = found.ok_or_else(|| Error::not_found(format!("there is no queue {name:?}: create it first")))?;
         if !record.job.is_queue() {
@@ -61,7 +61,7 @@ impl QueueAccess {
     }
 
     /// Counts the tasks of a queue.
-    pub(super) async fn backlog(&self, client: &Client, record: &JobRecord) -> Result<pb::QueueBacklog, Error> {
+    pub(crate) async fn backlog(&self, client: &Client, record: &JobRecord) -> Result<pb::QueueBacklog, Error> {
         let now_ms = self.now_ms().await;
         let (_, result) = client.txn(backlog::request(record, now_ms)).await?;
         let Backlog { ready, delayed, running, failed, oldest_age_ms } = backlog::read(record, result, now_ms);
@@ -71,7 +71,7 @@ impl QueueAccess {
 }
 
 /// Checks the name of a queue, and the caller's rights for its lanes.
-pub(super) async fn admit(client: &Client, name: &str, rights: &[Right]) -> Result<(), Error> {
+pub(crate) async fn admit(client: &Client, name: &str, rights: &[Right]) -> Result<(), Error> {
     keys::check_name(name).map_err(Error::invalid)?;
     let prefix = keys::queue_prefix(name);
     let lanes = Span::new(&prefix, &txn::end_of(&prefix));
@@ -79,7 +79,7 @@ pub(super) async fn admit(client: &Client, name: &str, rights: &[Right]) -> Resu
     client.authorize(needs).await
 }
 
-pub(super) fn refused(refusal: Refusal) -> Error {
+pub(crate) fn refused(refusal: Refusal) -> Error {
     match refusal {
         Refusal::Invalid(reason) => Error::invalid(reason),
         Refusal::Precondition(reason) => Error::precondition(reason),

@@ -13,7 +13,7 @@ use member::request::{Context, RequestPath};
 use member::state::MemberState;
 use tokio::task::JoinSet;
 
-use super::queue_access::QueueAccess;
+use crate::queue_access::QueueAccess;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Only the first queues by name have series.
@@ -21,7 +21,7 @@ const QUEUES_MAX: usize = 256;
 /// The number of concurrent counts. Those in an unavailable partition each wait for a timeout.
 const COUNTS_MAX: usize = 16;
 
-pub(super) struct QueueGauges {
+pub(crate) struct QueueGauges {
     state: Arc<MemberState>,
     access: Arc<QueueAccess>,
     /// At most one task, so that counting does not delay the reaper.
@@ -30,7 +30,7 @@ pub(super) struct QueueGauges {
 }
 
 impl QueueGauges {
-    pub(super) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self {
             state: Arc::clone(&path.state),
             access: Arc::new(QueueAccess::new(path)),
@@ -40,7 +40,7 @@ impl QueueGauges {
     }
 
     /// Starts a count if one is due. `unfinished` is `None` if the reaper follows no jobs.
-    pub(super) fn on_round(&mut self, unfinished: Option<&Jobs>) {
+    pub(crate) fn on_round(&mut self, unfinished: Option<&Jobs>) {
         // Users write definitions, and an invalid name could break the format of the metrics.
         let records = unfinished.into_iter().flat_map(|jobs| jobs.values());
         let queues = records.filter(|record| record.job.is_queue() && keys::check_name(&record.name).is_ok());

@@ -19,10 +19,10 @@ use mvcc::{RangeRequest, Right};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use super::additions::Additions;
-use super::client::Client;
-use super::queue_access::{QueueAccess, READ, READ_WRITE, admit, refused};
-use super::{data_loss, lookup, pages, range};
+use crate::additions::Additions;
+use crate::client::Client;
+use crate::queue_access::{QueueAccess, READ, READ_WRITE, admit, refused};
+use crate::{data_loss, lookup, pages, range};
 
 /// How often a guarded step is attempted. A damaged task never passes its guard.
 const ATTEMPTS_MAX: usize = 16;
@@ -31,7 +31,7 @@ const PAGE_TASKS_MAX: usize = 32;
 const PAGE_BYTES: usize = 1024 * 1024;
 
 /// Serves `sinew.v1.Queues`.
-pub(crate) struct QueuesService {
+pub struct QueuesService {
     authorizer: Arc<Authorizer>,
     additions: Arc<Additions>,
 }
@@ -43,12 +43,12 @@ enum Change {
 }
 
 impl QueuesService {
-    pub(crate) fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
+    pub fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         Self { authorizer: Arc::clone(&path.authorizer), additions: Arc::clone(additions) }
     }
 
     /// The backlogs of all queues, read with the permissions of `context`.
-    pub(crate) async fn list_for(&self, context: Context) -> Result<Vec<pb::QueueBacklog>, Error> {
+    pub async fn list_for(&self, context: Context) -> Result<Vec<pb::QueueBacklog>, Error> {
         let client = self.access().client(context);
         let mut records = Vec::new();
         pages(&client, reaper::list(), &mut |_, kv| {

@@ -23,14 +23,14 @@ use mvcc::{KeyValue, RangeRequest, Reject};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::client::{Backend, Client};
-use super::definitions::{Definitions, Follower, Update};
-use super::idle_jobs::IdleJobs;
-use super::load::load;
-use super::member_clocks::MemberClocks;
-use super::queue_gauges::QueueGauges;
-use super::schedules::Schedules;
-use super::{data_loss, get, is_permanent, lookup, range};
+use crate::client::{Backend, Client};
+use crate::definitions::{Definitions, Follower, Update};
+use crate::idle_jobs::IdleJobs;
+use crate::load::load;
+use crate::member_clocks::MemberClocks;
+use crate::queue_gauges::QueueGauges;
+use crate::schedules::Schedules;
+use crate::{data_loss, get, is_permanent, lookup, range};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ const REPAIRS_MAX: usize = 16;
 const LOGGED_PROBLEMS_MAX: usize = 10;
 
 /// Returns the task that does the housekeeping until `stop` changes.
-pub(crate) fn task(path: &RequestPath, mut stop: watch::Receiver<bool>) -> impl Future<Output = ()> + use<> {
+pub fn task(path: &RequestPath, mut stop: watch::Receiver<bool>) -> impl Future<Output = ()> + use<> {
     let reaper = Reaper {
         client: Client::new(Arc::new(Backend::new(path)), Context::MEMBER),
         clocks: MemberClocks::new(path),

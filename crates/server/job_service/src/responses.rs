@@ -12,16 +12,16 @@ use member::shared::key_waits::On;
 use mvcc::{KeyValue, OpResult, RangeRequest};
 use tokio::sync::mpsc;
 
-use super::client::Client;
-use super::{data_loss, find, page, pages};
+use crate::client::Client;
+use crate::{data_loss, find, page, pages};
 
 /// The number of results per read. Each may be a megabyte in size.
 const PAGE: usize = 32;
 /// The maximum number of results buffered for a slow client.
-pub(super) const RESULTS_MAX: usize = 2 * PAGE;
+pub(crate) const RESULTS_MAX: usize = 2 * PAGE;
 
 /// The progress of a job.
-pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
+pub(crate) async fn progress(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
     let record = find(client, name).await?;
     let mut reads = count::request(&record.lane_keys());
     reads.success.push(txn::get(keys::job(&record.name)));
@@ -35,7 +35,7 @@ pub(super) async fn progress(client: &Client, name: &str) -> Result<pb::Progress
 }
 
 /// Waits until a job has ended, and returns its final progress.
-pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
+pub(crate) async fn end(client: &Client, name: &str) -> Result<pb::ProgressResponse, Error> {
     // Registered before the job is read, so that no change is missed.
     let wait = client.wait_for(On::Key(keys::job(name)))?;
     loop {
@@ -49,7 +49,7 @@ pub(super) async fn end(client: &Client, name: &str) -> Result<pb::ProgressRespo
 }
 
 /// Fails a request that only a job with a last task can serve.
-pub(super) fn refuse_queue(record: &JobRecord, advice: &str) -> Result<(), Error> {
+pub(crate) fn refuse_queue(record: &JobRecord, advice: &str) -> Result<(), Error> {
     if record.job.is_queue() {
         return Err(Error::precondition(format!("{:?} is a queue, which never ends: {advice}", record.name)));
     }
@@ -57,7 +57,7 @@ pub(super) fn refuse_queue(record: &JobRecord, advice: &str) -> Result<(), Error
 }
 
 /// The progress of all jobs.
-pub(super) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
+pub(crate) async fn list(client: &Client) -> Result<Vec<pb::ProgressResponse>, Error> {
     // An ended job has its counts in its definition. Of any other, only the name is of use.
     let mut listed = Vec::new();
     let mut bytes_left = member::memory::response_bytes_max();
@@ -111,13 +111,13 @@ fn report(record: &JobRecord, revision: Revision, counts: Counts) -> pb::Progres
 }
 
 /// The state of a job as it is stored.
-pub(super) fn state(record: &JobRecord) -> String {
+pub(crate) fn state(record: &JobRecord) -> String {
     let text = serde_json::to_value(record.job.state).ok().and_then(|state| Some(state.as_str()?.to_owned()));
     text.expect("a job state serializes as a string")
 }
 
 /// Streams the results of a job's tasks, or their errors if `failed`, until the client disconnects.
-pub(super) async fn send_results(
+pub(crate) async fn send_results(
     client: &Client,
     record: &JobRecord,
     failed: bool,

@@ -12,15 +12,15 @@ use jobs::schedule;
 use member::errors::Error;
 use tokio::sync::Mutex;
 
-use super::client::Client;
-use super::definitions::{Follower, Update};
+use crate::client::Client;
+use crate::definitions::{Follower, Update};
 
 /// An unused index is dropped after this time, because following changes adds a little work to every write.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 /// Shared by the workers of one client thread.
 #[derive(Clone)]
-pub(super) struct ScheduledJobs {
+pub(crate) struct ScheduledJobs {
     root: Arc<Client>,
     index: Arc<Mutex<Option<Index>>>,
 }
@@ -33,12 +33,12 @@ struct Index {
 }
 
 impl ScheduledJobs {
-    pub(super) fn new(root: Client) -> Self {
+    pub(crate) fn new(root: Client) -> Self {
         Self { root: Arc::new(root), index: Arc::default() }
     }
 
     /// The names of the schedule's jobs that need workers, the oldest first.
-    pub(super) async fn of(&self, name: &str) -> Result<Vec<String>, Error> {
+    pub(crate) async fn of(&self, name: &str) -> Result<Vec<String>, Error> {
         let shared = self.clone();
         let name = name.to_owned();
         // A worker that disconnects must not cancel the refresh, which would then have to read everything again.

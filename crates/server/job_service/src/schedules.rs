@@ -10,14 +10,14 @@ use member::clock;
 use member::errors::{self, Error};
 use mvcc::OpResult;
 
-use super::client::Client;
-use super::lookup;
+use crate::client::Client;
+use crate::lookup;
 
 /// If the time goes back by more than this, all schedules are evaluated.
 const CLOCK_JITTER_MS: u64 = 5_000;
 
 #[derive(Default)]
-pub(super) struct Schedules {
+pub(crate) struct Schedules {
     agenda: Agenda<()>,
     /// What the last evaluation of each schedule has found.
     problems: BTreeMap<String, String>,
@@ -25,20 +25,20 @@ pub(super) struct Schedules {
 }
 
 impl Schedules {
-    pub(super) fn on_change(&mut self, name: &str) {
+    pub(crate) fn on_change(&mut self, name: &str) {
         self.agenda.insert(name, 0, ());
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.agenda.is_empty()
     }
 
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         self.problems.iter().map(|(name, problem)| format!("schedule {name}: {problem}")).collect()
     }
 
     /// Evaluates the schedules that are due.
-    pub(super) async fn round(&mut self, client: &Client, time: Clock) {
+    pub(crate) async fn round(&mut self, client: &Client, time: Clock) {
         let now_ms = time.now_ms(clock::now());
         let is_set_back = now_ms.saturating_add(CLOCK_JITTER_MS) < self.last_round_ms;
         self.last_round_ms = now_ms;

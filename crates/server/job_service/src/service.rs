@@ -21,13 +21,13 @@ use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::additions::{Additions, is_addition};
-use super::client::{Backend, Client};
-use super::member_clocks::MemberClocks;
-use super::scheduled_jobs::ScheduledJobs;
-use super::submit::submit;
-use super::worker_pool::{Event, WorkerPoolHost};
-use super::{find, hello, responses};
+use crate::additions::{Additions, is_addition};
+use crate::client::{Backend, Client};
+use crate::member_clocks::MemberClocks;
+use crate::scheduled_jobs::ScheduledJobs;
+use crate::submit::submit;
+use crate::worker_pool::{Event, WorkerPoolHost};
+use crate::{find, hello, responses};
 
 /// The maximum number of runs in a hello: those in progress, and as many whose report got no response.
 const HELD_MAX: usize = 2 * CAPACITY_MAX;
@@ -47,7 +47,7 @@ struct PoolKey {
 type Pools = Mutex<Vec<(PoolKey, mpsc::UnboundedSender<Event>)>>;
 
 /// Serves `sinew.v1.Jobs`.
-pub(crate) struct JobsService {
+pub struct JobsService {
     authorizer: Arc<Authorizer>,
     backend: Arc<Backend>,
     pools: Arc<Pools>,
@@ -58,7 +58,7 @@ pub(crate) struct JobsService {
 }
 
 impl JobsService {
-    pub(crate) fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
+    pub fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         let backend = Arc::new(Backend::new(path));
         Self {
             authorizer: Arc::clone(&path.authorizer),
@@ -72,7 +72,7 @@ impl JobsService {
     }
 
     /// The progress of all jobs, read with the permissions of `context`.
-    pub(crate) async fn list_for(&self, context: Context) -> Result<Vec<pb::ProgressResponse>, Error> {
+    pub async fn list_for(&self, context: Context) -> Result<Vec<pb::ProgressResponse>, Error> {
         responses::list(&Client::new(Arc::clone(&self.backend), context)).await
     }
 

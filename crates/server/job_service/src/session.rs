@@ -10,13 +10,13 @@ use member::errors::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::client::Client;
+use crate::client::Client;
 
 /// How long a failed member keeps its tasks.
 const TTL_S: i64 = 10;
 
 /// Grants a lease, and attaches the session key to it. Returns the session id.
-pub(super) async fn open(client: &Client, lane: &LaneKeys) -> Result<String, Error> {
+pub(crate) async fn open(client: &Client, lane: &LaneKeys) -> Result<String, Error> {
     let id = client.grant(TTL_S).await?;
     let name = format!("{:x}", id.0);
     let member = format!("{:x}", client.member().0);
@@ -26,7 +26,7 @@ pub(super) async fn open(client: &Client, lane: &LaneKeys) -> Result<String, Err
 }
 
 /// Renews the session with the newest worker's token, until the lease is gone or renewals fail for a whole TTL.
-pub(super) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) {
+pub(crate) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) {
     let Some(id) = lease(&session) else { return };
     let ttl = Duration::from_secs(TTL_S.unsigned_abs());
     let mut renewed = Instant::now();
@@ -44,7 +44,7 @@ pub(super) async fn keep(newest: watch::Receiver<Arc<Client>>, session: String) 
 }
 
 /// Revokes the session's lease.
-pub(super) async fn close(client: &Client, session: &str) {
+pub(crate) async fn close(client: &Client, session: &str) {
     let Some(id) = lease(session) else { return };
     if let Err(status) = client.revoke(id).await {
         tracing::debug!(%status, "cannot revoke the session of a worker pool; it will expire");

@@ -12,10 +12,10 @@ use member::state::MemberState;
 
 /// The size of one member's state, and its limit.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Usage {
-    pub(super) stored_bytes: u64,
+pub(crate) struct Usage {
+    pub(crate) stored_bytes: u64,
     /// 0 if there is no quota.
-    pub(super) quota_bytes: u64,
+    pub(crate) quota_bytes: u64,
 }
 
 impl Usage {
@@ -30,19 +30,19 @@ impl Usage {
 }
 
 /// Finds out how full the members are.
-pub(super) struct Space {
+pub(crate) struct Space {
     state: Arc<MemberState>,
     peers: Arc<Peers>,
 }
 
 impl Space {
-    pub(super) fn new(path: &RequestPath) -> Self {
+    pub(crate) fn new(path: &RequestPath) -> Self {
         Self { state: Arc::clone(&path.state), peers: Arc::clone(&path.peers) }
     }
 
     /// The usage of the fullest member that holds a lane of the job and responds. If all members hold everything, this
     /// member stands for all.
-    pub(super) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
+    pub(crate) async fn usage(&self, record: &JobRecord) -> Result<Usage, Error> {
         let local = Usage::new(self.state.stores.stored_bytes(), self.state.quota.quota_for_etcd());
         let Some(table) = self.state.stores.placement() else { return Ok(local) };
         let (routing, mut holders) = (self.state.stores.routing.get(), BTreeSet::new());

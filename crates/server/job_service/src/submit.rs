@@ -15,11 +15,11 @@ use member::errors::{Denial, Error};
 use mvcc::Txn;
 use tonic::Streaming;
 
-use super::client::Client;
-use super::member_clocks::MemberClocks;
-use super::responses::refuse_queue;
-use super::space::Usage;
-use super::{data_loss, find, get, is_permanent, send};
+use crate::client::Client;
+use crate::member_clocks::MemberClocks;
+use crate::responses::refuse_queue;
+use crate::space::Usage;
+use crate::{data_loss, find, get, is_permanent, send};
 
 /// The state of one `Submit` call.
 struct Submission<'a> {
@@ -43,7 +43,7 @@ struct Submission<'a> {
 }
 
 /// Receives and stores a list of tasks. Returns their number.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     client: &Client,
     clocks: &Arc<MemberClocks>,
     mut requests: Streaming<pb::SubmitRequest>,

@@ -26,9 +26,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::client::Client;
-use super::member_clocks::MemberClocks;
-use super::{hello, range, session, store_response};
+use crate::client::Client;
+use crate::member_clocks::MemberClocks;
+use crate::{hello, range, session, store_response};
 
 /// An idle pool is woken by changes. It polls at this interval in case one was missed, and to see which delayed tasks
 /// become due next.
@@ -36,10 +36,10 @@ const IDLE_POLL_INTERVAL_MS: u64 = 30_000;
 /// How long a disconnected worker keeps its tasks.
 const RECONNECT_TIMEOUT_MS: u64 = 5_000;
 
-pub(super) type Responses = mpsc::Sender<Result<pb::WorkResponse, Status>>;
+pub(crate) type Responses = mpsc::Sender<Result<pb::WorkResponse, Status>>;
 
 /// An input of the pool host.
-pub(super) enum Event {
+pub(crate) enum Event {
     /// A worker has connected, with the runs that it holds.
     Joined(u64, Responses, Arc<Client>, RunStatuses),
     /// A worker has capacity for more tasks.
@@ -69,7 +69,7 @@ pub(super) enum Event {
 
 /// On whose behalf a host sends the requests of its pools. Each refusal advances it by one step.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Authority {
+pub(crate) enum Authority {
     /// The workers' user, with their fences.
     Workers,
     /// The user, without the fences. The pools only release their runs.
@@ -87,7 +87,7 @@ struct Worker {
     counted: BTreeSet<(u32, Revision)>,
 }
 
-pub(super) struct WorkerPoolHost {
+pub(crate) struct WorkerPoolHost {
     /// The client of the newest worker, which has the newest token.
     client: watch::Sender<Arc<Client>>,
     fences: Fences,
@@ -127,7 +127,7 @@ impl Drop for WorkerPoolHost {
 }
 
 impl WorkerPoolHost {
-    pub(super) fn new(
+    pub(crate) fn new(
         client: Arc<Client>,
         fences: Fences,
         clocks: Arc<MemberClocks>,
@@ -157,7 +157,7 @@ impl WorkerPoolHost {
     }
 
     /// Runs as long as there are workers, or tasks that wait for a worker to reconnect.
-    pub(super) async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Event>) {
+    pub(crate) async fn run(mut self, mut inbox: mpsc::UnboundedReceiver<Event>) {
         self.listen();
         loop {
             self.lose_orphans();

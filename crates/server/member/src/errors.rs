@@ -14,10 +14,10 @@ use base::limits::{OVERLOAD_PAUSE, SNAPSHOT_STALL_MAX, WATCH_STREAMS_MAX};
 use base::{Fault, Revision};
 use kernel::Refusal;
 use mvcc::{Class, ReadError, Reject};
-use node::member::{Failure, HostError};
-use node::remote::{CallError, CallFailure, HolderError};
 use node::{Response, Uncertainty};
 use placement::admin::{self, RefusalKind};
+use procedures::host::{Failure, HostError};
+use procedures::remote::{CallError, CallFailure, HolderError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 

@@ -4,9 +4,9 @@
 
 use base::Fault;
 use bytes::Bytes;
-use node::backup::Layout;
 use placement::admin::BOUND_BYTES_MAX;
 use placement::{Auto, Halving, PARTITIONS_MAX, PartitionMap};
+use procedures::backup::Layout;
 
 use crate::input::{Format, Input, read, visit_etcd};
 use crate::progress::Progress;

@@ -12,7 +12,7 @@ use base::{Fault, Revision};
 use bytes::Bytes;
 use etcd_files::{Kind, Source};
 use flate2::bufread::MultiGzDecoder;
-use node::backup::Origin;
+use procedures::backup::Origin;
 use storage::SnapshotFile;
 use storage::disk::io_fault;
 

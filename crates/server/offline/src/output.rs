@@ -6,7 +6,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use base::Fault;
-use node::backup::Backup;
+use procedures::backup::Backup;
 use storage::disk::{io_fault, publish};
 use storage::{SnapshotFrames, SnapshotReader};
 

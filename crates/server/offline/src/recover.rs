@@ -24,8 +24,8 @@ use member::clock::{random, unix_ms};
 use member::config::INITIAL_CLUSTER_TOKEN;
 use mvcc::MemberRecord;
 use mvcc::snapshot::restore::first_revision;
-use node::backup::{BUMP_REVISION, Backup};
 use placement::PartitionCount;
+use procedures::backup::{BUMP_REVISION, Backup};
 use storage::{DataDir, FirstMembers, Identity, recovery_swap};
 
 use self::replayed::Replayed;

@@ -10,7 +10,7 @@ use base::{Fault, GroupId, Revision};
 use bytes::Bytes;
 use kernel::Mark;
 use mvcc::{Batch, Engine, Import, Joined, OfflineImport, ReadError, Reject, Saved, Space, State, View};
-use node::backup::{Backup, Origin};
+use procedures::backup::{Backup, Origin};
 use storage::disk::publish;
 
 use crate::input::read;

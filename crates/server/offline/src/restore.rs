@@ -17,7 +17,7 @@ use member::startup::StartError;
 use member::startup::initial_membership;
 use mvcc::metadata::replication::restore::Restore as RestoreRow;
 use mvcc::{LimitSet, State};
-use node::backup::{BUMP_REVISION, Layout};
+use procedures::backup::{BUMP_REVISION, Layout};
 use storage::disk::{io_fault, publish, sync_name};
 use storage::{DataDir, FirstMembers, etcd_guard};
 

@@ -139,7 +139,9 @@ pub(super) fn page(literals: &[Literal]) -> Result<String, String> {
 
 fn is_key(literal: &Literal) -> bool {
     let is_served = literal.is_in_server()
-        || ["crates/core/node/", "crates/core/base/", "crates/client/sinew_api/"].iter().any(|path| literal.location.starts_with(path));
+        || ["crates/core/node/", "crates/core/base/", "crates/client/sinew_api/"]
+            .iter()
+            .any(|path| literal.location.starts_with(path));
     let has_prefix = ["sinew-", "grpc-"].iter().any(|prefix| literal.text.starts_with(prefix));
     let mentions = |words: &[&str]| words.iter().any(|word| literal.contexts.iter().any(|code| code.contains(word)));
     let accessors = ["get(", "get_all(", "_bin(", "contains_key(", "insert(", "append(", "remove(", "(metadata,"];

@@ -22,9 +22,9 @@ use ctl::{
     SnapshotSummary, Streams,
 };
 use indicatif::ProgressBar;
-use node::backup::Layout;
 use offline::Progress;
 use offline::{Exported, Input, InputOptions, RestoreOptions, Restored, SavedKeys, Summary};
+use procedures::backup::Layout;
 use tonic::Status;
 
 use self::download::{Part, Recency};

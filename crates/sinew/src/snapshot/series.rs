@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::HistoryId;
 use jiff::Timestamp;
-use node::backup::BUMP_REVISION;
+use procedures::backup::BUMP_REVISION;
 
 /// Without history IDs, a revision that has risen by this much indicates a restore. It is less than a restore adds,
 /// because the restored snapshot may be older than the last one in the directory.

@@ -12,11 +12,11 @@ use base::{Ballot, ClusterVersion, Fault, GroupId, Index, Instant, Lsn, NodeId, 
 use bytes::Bytes;
 use kernel::{Mark, Position, Protocol, Recovered};
 use mvcc::{AddedRules, Batch, Command, Engine as _, Joined, Machine, MemEngine, Put, RangeRequest, RangeResult, View};
-use node::backup::{Layout, Origin};
 use node::revision_oracle::WINDOW;
-use node::routing::Routing;
 use node::{Effect, Event, GroupStart, LeaderPolicy, Node, NodeConfig, PartitionConfig, Request, Ticket};
 use placement::{PartitionCount, PartitionId, PartitionMap, Topology};
+use procedures::backup::{Layout, Origin};
+use procedures::routing::Routing;
 use storage::{SnapshotFile, SnapshotFrames, SnapshotReader};
 
 use crate::machine::{encode_mark, loaded, membership, store};

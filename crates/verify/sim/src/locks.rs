@@ -1,14 +1,14 @@
 //! The lock service of one node: its contenders and the keys that they wait for.
 //!
-//! Invariant: as in the server, [`node::recipe`] builds the requests to the store and interprets the responses. A
+//! Invariant: as in the server, [`procedures::recipe`] builds the requests to the store and interprets the responses. A
 //! contender leaves the queue when its client disconnects. If its node crashes, it is removed when its lease ends.
 
 use std::collections::BTreeMap;
 
 use base::{LeaseId, Revision};
 use bytes::Bytes;
-use node::recipe::QueueEntry;
-use node::remote::feed::SubscriptionId;
+use procedures::recipe::QueueEntry;
+use procedures::remote::feed::SubscriptionId;
 
 /// The first client ID under which lock services appear in the history.
 pub(crate) const LOCK_SERVICE_CLIENTS: u64 = 200;

@@ -6,8 +6,8 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{AddedRules, Command, Span};
-use node::routing::{self, Route, Routing};
 use placement::{PartitionMap, Topology};
+use procedures::routing::{self, Route, Routing};
 
 use crate::config::Config;
 use crate::history::ClientRequest;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, NodeId, ReplicaId, Revision};
 use mvcc::{AddedRules, Engine, GroupEngine, Joined, MemEngine, ReadError, Space, View};
-use node::routing::Routing;
 use placement::{Role, Topology};
+use procedures::routing::Routing;
 
 use crate::routes::Routes;
 

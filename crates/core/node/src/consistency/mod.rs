@@ -3,7 +3,7 @@
 //! Every level reads one state that the store really had. They differ only in how recent it must be. A level is never
 //! weakened: if the state is not known to meet it, the read passes a read barrier like a strong one, or fails.
 //!
-//! This module makes the decisions, and [`crate::read`] carries them out.
+//! This module makes the decisions, and `procedures::read` carries them out.
 //!
 //! | file | contents |
 //! |---|---|

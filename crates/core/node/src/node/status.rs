@@ -13,7 +13,6 @@ use super::Node;
 use crate::group::Group;
 use crate::partitioned::TxnCounts;
 use crate::protocol::TxnWait;
-use crate::remote::{Leader, Locator};
 use crate::snapshot::SnapshotCounts;
 
 impl Node {
@@ -67,18 +66,18 @@ impl Node {
         self.turn.groups.iter().map(|group| (group.id, group.replica.leader()))
     }
 
-    /// Passes on the leaders that this node knows, also of partitions that it lacks, and the unresponsive members.
-    pub fn update_locator(&self, locator: &mut Locator) {
-        for (group, leader) in self.leaders() {
-            locator.observe(group, leader, self.replica(group).map_or(Ballot::ZERO, Replica::ballot));
-        }
-        for (partition, ballot) in self.turn.hints.ballots() {
-            locator.raise_hint(partition, Leader { node: ballot.node, ballot });
-        }
-        locator.set_unresponsive(self.pings.unresponsive().clone());
+    /// The ballots of the leaders that this node has learned of in the partitions that it lacks.
+    pub fn leader_hints(&self) -> impl Iterator<Item = (GroupId, Ballot)> {
+        self.turn.hints.ballots()
     }
 
-    /// A counter that changes whenever [`Node::leaders`] or the result of [`Node::update_locator`] may have changed.
+    /// The members that do not respond to pings.
+    #[must_use]
+    pub fn unresponsive(&self) -> &BTreeSet<NodeId> {
+        self.pings.unresponsive()
+    }
+
+    /// A counter that changes whenever [`Node::leaders`], [`Node::leader_hints`] or [`Node::unresponsive`] may have.
     #[must_use]
     pub const fn leader_changes(&self) -> u64 {
         self.leader_changes + self.turn.hints.changes()

@@ -382,7 +382,8 @@ impl Allocator {
 }
 
 /// The last revision of the window of `index`, for an oracle that starts after `start`.
-pub(crate) fn end_of_window(start: Revision, window: u64, index: Index) -> Revision {
+#[must_use]
+pub fn end_of_window(start: Revision, window: u64, index: Index) -> Revision {
     Revision(start.0.saturating_add_unsigned(index.0.saturating_mul(window)))
 }
 

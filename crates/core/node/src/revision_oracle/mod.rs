@@ -48,7 +48,7 @@ pub use crate::protocol::{
 };
 use crate::protocol::{KnownGrants, UNNAMED};
 use allocator::Request;
-pub(crate) use allocator::end_of_window;
+pub use allocator::end_of_window;
 pub use allocator::{ALLOCATION_MAX, Allocator, WINDOW};
 pub(crate) use auth::AuthIndex;
 pub use auth::{Authorization, authorized_at, split_authorized};

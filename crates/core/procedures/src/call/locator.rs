@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::planted::{Defect, planted};
 use base::{Ballot, GroupId, NodeId};
+use node::Node;
 use placement::Table;
 
 use super::envelope::HolderError;
@@ -97,7 +98,7 @@ impl Locator {
     }
 
     /// Sets the partitions whose local replicas may be read; see
-    /// [`Freshness::readable`](crate::consistency::Freshness::readable).
+    /// [`Freshness::readable`](node::consistency::Freshness::readable).
     pub fn set_readable(&mut self, partitions: impl IntoIterator<Item = GroupId>) {
         self.readable = Some(partitions.into_iter().collect());
     }
@@ -109,6 +110,17 @@ impl Locator {
             Holders::All(_) => true,
             Holders::Table(table) => table.holders(partition).contains(&self.me),
         }
+    }
+
+    /// Takes over the leaders that a node knows, also of partitions that it lacks, and the unresponsive members.
+    pub fn follow(&mut self, node: &Node) {
+        for (group, leader) in node.leaders() {
+            self.observe(group, leader, node.replica(group).map_or(Ballot::ZERO, kernel::Replica::ballot));
+        }
+        for (partition, ballot) in node.leader_hints() {
+            self.raise_hint(partition, Leader { node: ballot.node, ballot });
+        }
+        self.set_unresponsive(node.unresponsive().clone());
     }
 
     /// Records the leader that the local replica of a partition knows, and the replica's ballot.

@@ -1,7 +1,7 @@
 //! The one interface between a request that takes several steps and the member that runs it.
 //!
 //! Such a request is an `async fn` without a runtime, a clock or IO, so the server and the simulator run the same code.
-//! Each of them implements [`Member`] once. A feature that needs more adds a subtrait named `Host`: see
+//! Each of them implements [`Member`] once. A feature that needs more adds a subtrait: see
 //! [`crate::read`], [`crate::procedure`], [`crate::split`] and the directories of [`crate::remote`].
 //!
 //! Invariant: each asynchronous method sends at most one request to the local node, and never retries it.
@@ -19,9 +19,9 @@ use mvcc::View;
 use txn::Span;
 
 use crate::call::Caller;
-use crate::consistency::Freshness;
 use crate::routing::Routing;
 pub use error::{Failure, HostError};
+use node::consistency::Freshness;
 pub(crate) use wait::within;
 pub use wait::{if_leader_responds, retry_moved, wait_for_move};
 
@@ -57,7 +57,7 @@ pub trait Member: Caller {
 
     /// Returns the revision oracle's current revision, once the local replicas of these partitions, if any, are
     /// complete up to it, and group 0 has the users and roles of that moment. If `keys` are given, only those are
-    /// complete; see [`crate::Request::ReadKeys`]. The member records the result in its freshness.
+    /// complete; see [`node::Request::ReadKeys`]. The member records the result in its freshness.
     fn barrier(
         &self,
         partitions: Vec<GroupId>,

@@ -19,8 +19,8 @@ use txn::Span;
 
 use super::{Failure, HostError, PageMemory};
 use crate::call::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
-use crate::consistency::Freshness;
 use crate::routing::Routing;
+use node::consistency::Freshness;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Error {
@@ -177,7 +177,7 @@ pub(crate) trait Scenario: Deref<Target = Base> + Sized {
 macro_rules! deref_to_base {
     ($cluster:ty) => {
         impl std::ops::Deref for $cluster {
-            type Target = crate::member::test_cluster::Base;
+            type Target = crate::host::test_cluster::Base;
 
             fn deref(&self) -> &Self::Target {
                 &self.base

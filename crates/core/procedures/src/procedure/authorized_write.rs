@@ -12,17 +12,17 @@ use base::Index;
 use bytes::Bytes;
 use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::leases::{is_about_leases, may_access_all_keys, seal, stored_lease};
 use super::write::{cover_switch, write};
-use crate::member::{HostError as _, wait_for_move};
-use crate::revision_oracle::Authorization;
+use crate::host::{HostError as _, wait_for_move};
 use crate::routing::{Layout, MoveWait};
+use node::revision_oracle::Authorization;
 
 /// How long a write is retried because users or roles changed while it was in flight.
 const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The sender of one write, and the member's checks of it. `E` is the error type of the [`Host`].
+/// The sender of one write, and the member's checks of it. `E` is the error type of the [`WriteHost`].
 ///
 /// The synchronous methods are on the path of every put, so they must be cheap.
 pub trait WriteContext<E> {
@@ -32,7 +32,7 @@ pub trait WriteContext<E> {
     /// The member's current layout.
     fn layout(&self) -> Layout;
 
-    /// An index of group 0. After this call, the other methods and [`Host::auth`] use the users, the roles and the
+    /// An index of group 0. After this call, the other methods and [`WriteHost::auth`] use the users, the roles and the
     /// fence of that index or a later one.
     fn applied(&self) -> Index;
 
@@ -59,8 +59,8 @@ pub trait WriteContext<E> {
 /// Authorizes and executes a validated command.
 ///
 /// # Errors
-/// The refusal of a check in `context`, an error of the host, or a [`Failure`](crate::member::Failure).
-pub async fn authorize_and_write<H: Host>(
+/// The refusal of a check in `context`, an error of the host, or a [`Failure`](crate::host::Failure).
+pub async fn authorize_and_write<H: WriteHost>(
     host: &H,
     context: &impl WriteContext<H::Error>,
     command: &Command,
@@ -103,7 +103,7 @@ enum Attempt<E> {
 ///
 /// A write that a change of users or roles has overtaken `is_retry`. It names its user and roles, so that changes of
 /// others cannot starve it. The first attempt does not, because that costs memory.
-async fn attempt<H: Host>(
+async fn attempt<H: WriteHost>(
     host: &H,
     context: &impl WriteContext<H::Error>,
     requested: &Command,
@@ -144,7 +144,7 @@ async fn attempt<H: Host>(
 }
 
 /// Authorizes a client's write. Returns the client's identity, and the command to propose instead, if there is one.
-async fn authorize_client<H: Host>(
+async fn authorize_client<H: WriteHost>(
     host: &H,
     context: &impl WriteContext<H::Error>,
     command: &Command,

@@ -16,17 +16,17 @@ use bytes::Bytes;
 use futures_util::future::{Either, join_all, select};
 use mvcc::{CompactResult, Outcome, OutcomeResult, Reject};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::partition_write::propose_step;
 use super::reroute::Reroute;
 use super::scatter::{current_revision, settle};
-use crate::member::{Failure, HostError};
+use crate::host::{Failure, HostError};
 
 /// How long the partitions may take to settle together, before each continues on its own.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Raises the floor of every partition. `payload` is the encoded compaction.
-pub(super) async fn compact<H: Host>(host: &H, floor: Revision, payload: Bytes) -> Result<Outcome, H::Error> {
+pub(super) async fn compact<H: WriteHost>(host: &H, floor: Revision, payload: Bytes) -> Result<Outcome, H::Error> {
     let partitions = host.partitions();
     let revision = current_revision(host, Vec::new()).await?;
     let rejected = |reject| Ok(Outcome { revision, result: OutcomeResult::Rejected(reject) });
@@ -66,7 +66,7 @@ struct Compaction {
 
 impl Compaction {
     /// Compacts these partitions, and the successors of those that are split meanwhile.
-    async fn complete<H: Host>(
+    async fn complete<H: WriteHost>(
         &mut self,
         host: &H,
         partitions: Vec<GroupId>,
@@ -85,7 +85,7 @@ impl Compaction {
     }
 
     /// Returns `None` without a proposal if the partition turns out to have the floor when it settles.
-    async fn propose_one<H: Host>(
+    async fn propose_one<H: WriteHost>(
         &self,
         host: &H,
         partition: GroupId,
@@ -98,7 +98,12 @@ impl Compaction {
     }
 
     /// Fails with [`Reject::Moved`] only if there is no other error.
-    async fn propose<H: Host>(&mut self, host: &H, partitions: Vec<GroupId>, is_settled: bool) -> Result<(), H::Error> {
+    async fn propose<H: WriteHost>(
+        &mut self,
+        host: &H,
+        partitions: Vec<GroupId>,
+        is_settled: bool,
+    ) -> Result<(), H::Error> {
         let proposals: Vec<_> = partitions.iter().map(|group| self.propose_one(host, *group, is_settled)).collect();
         let results = join_all(proposals).await;
         let mut errors: Vec<H::Error> = Vec::new();

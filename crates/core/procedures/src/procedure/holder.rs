@@ -10,10 +10,10 @@ use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Identity, ImportCursor, Joined, RangeRequest, ReadError, Reject};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::query::{LeaseNeed, Query, Response};
 use crate::call::serve_while_led;
-use crate::member::{Failure, Store};
+use crate::host::{Failure, Store};
 use crate::remote::{CallError, HolderError};
 
 /// How often compactions may overtake a view.
@@ -26,7 +26,7 @@ const IMPORT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 ///
 /// # Errors
 /// The first error of the host, a [`Failure`], or [`HolderError::Invalid`] for a malformed call.
-pub async fn serve_query<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
+pub async fn serve_query<H: WriteHost>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
     let malformed = |error| CallError::Holder(HolderError::Invalid(format!("sinew: malformed remote call: {error}")));
     let query = Query::decode(body).map_err(malformed)?;
     let response = serve_while_led(host, partitions, || true, pin!(respond(host, partitions, &query))).await?;
@@ -34,7 +34,11 @@ pub async fn serve_query<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
 }
 
 /// This member must hold the partitions.
-pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Result<Response, H::Error> {
+pub(super) async fn respond<H: WriteHost>(
+    host: &H,
+    partitions: &[GroupId],
+    query: &Query,
+) -> Result<Response, H::Error> {
     match query {
         Query::Settle => {
             host.read_barrier(partitions.to_vec()).await?;
@@ -64,7 +68,7 @@ pub(super) async fn respond<H: Host>(host: &H, partitions: &[GroupId], query: &Q
 
 /// The store of one partition, once it has reached `cursor` or the end of its import. A read barrier alone would not
 /// do, because it knows only complete revisions.
-async fn imported_to<H: Host>(host: &H, partitions: &[GroupId], cursor: ImportCursor) -> Result<Store, H::Error> {
+async fn imported_to<H: WriteHost>(host: &H, partitions: &[GroupId], cursor: ImportCursor) -> Result<Store, H::Error> {
     let &[partition] = partitions else {
         let message = "sinew: a step of an import must name one partition".to_owned();
         return Err(CallError::Holder(HolderError::Invalid(message)).into());
@@ -82,7 +86,7 @@ async fn imported_to<H: Host>(host: &H, partitions: &[GroupId], cursor: ImportCu
     Err(Failure::Contention.into())
 }
 
-async fn count_keys<H: Host>(host: &H, partitions: &[GroupId], prefix: &Bytes) -> Result<Response, H::Error> {
+async fn count_keys<H: WriteHost>(host: &H, partitions: &[GroupId], prefix: &Bytes) -> Result<Response, H::Error> {
     // A single zero byte is the smallest key.
     let key = if prefix.is_empty() { Bytes::from_static(b"\0") } else { prefix.clone() };
     let range_end = mvcc::end_of_prefix(prefix);
@@ -92,7 +96,7 @@ async fn count_keys<H: Host>(host: &H, partitions: &[GroupId], prefix: &Bytes) -
     Ok(Response::KeyCount(revision, response.result.count))
 }
 
-async fn authorize<H: Host>(
+async fn authorize<H: WriteHost>(
     host: &H,
     partitions: &[GroupId],
     identity: &Identity,
@@ -105,7 +109,7 @@ async fn authorize<H: Host>(
     Ok(Response::Done)
 }
 
-async fn attached<H: Host>(
+async fn attached<H: WriteHost>(
     host: &H,
     partitions: &[GroupId],
     lease: LeaseId,
@@ -117,7 +121,7 @@ async fn attached<H: Host>(
 }
 
 /// The current revision, and the partitions at that revision.
-async fn latest<H: Host>(host: &H, partitions: &[GroupId]) -> Result<(Revision, Joined), H::Error> {
+async fn latest<H: WriteHost>(host: &H, partitions: &[GroupId]) -> Result<(Revision, Joined), H::Error> {
     for _ in 0..VIEW_ATTEMPTS {
         let revision = host.read_barrier(partitions.to_vec()).await?;
         match Joined::new(host.views(partitions)?, revision) {

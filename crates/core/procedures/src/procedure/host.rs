@@ -7,8 +7,8 @@ use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Outcome};
 
-use crate::member::{HostError as _, Member};
-use crate::{LeaseRequestKind, TxnPart};
+use crate::host::{HostError as _, Member};
+use node::{LeaseRequestKind, TxnPart};
 
 /// How a cross-partition transaction ended.
 #[derive(Debug)]
@@ -21,12 +21,12 @@ pub struct Decision {
 
 /// Whether a step on these local replicas is to be repeated at their current holders: it was not applied, and one of
 /// them has left this member.
-pub(super) fn has_moved<H: Host>(host: &H, groups: &[GroupId], error: &H::Error) -> bool {
+pub(super) fn has_moved<H: WriteHost>(host: &H, groups: &[GroupId], error: &H::Error) -> bool {
     !error.is_unknown() && host.has_remote_calls() && host.locator(|locator| locator.has_lost_any(groups))
 }
 
 /// The member that runs a procedure.
-pub trait Host: Member {
+pub trait WriteHost: Member {
     /// The users and roles as the local replica of group 0 has them.
     fn auth(&self) -> Arc<Auth>;
 
@@ -59,7 +59,7 @@ pub trait Host: Member {
         parts: BTreeMap<GroupId, TxnPart>,
     ) -> impl Future<Output = Result<Decision, Self::Error>>;
 
-    /// Sends a lease request to the leader of group 0. Returns whether the response was [`crate::Response::Done`].
+    /// Sends a lease request to the leader of group 0. Returns whether the response was [`node::Response::Done`].
     fn lease(&self, lease: LeaseId, request: LeaseRequestKind) -> impl Future<Output = Result<bool, Self::Error>>;
 
     /// A lower bound of the current revision, from the local state alone.

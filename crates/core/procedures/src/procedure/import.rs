@@ -16,20 +16,20 @@ use base::{Defect, GroupId, LeaseId, Revision};
 use futures_util::future::join_all;
 use mvcc::{Command, Identity, Import, ImportChanges, ImportCursor, ImportState, Outcome, OutcomeResult, Reject};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::partition_write::propose_step;
 use super::query::{Query, Response};
 use super::scatter::{execute, scatter};
-use crate::member::{Failure, HostError, Member};
+use crate::host::{Failure, HostError, Member};
 
 /// Whether the cluster is still a standby: the local replica of group 0 may not have applied the finish yet.
-pub(super) async fn is_standby<H: Host>(host: &H) -> Result<bool, H::Error> {
+pub(super) async fn is_standby<H: WriteHost>(host: &H) -> Result<bool, H::Error> {
     host.catch_up().await?;
     Ok(host.is_importing())
 }
 
 /// Executes [`Import::Changes`] for a user.
-pub(super) async fn import_changes<H: Host>(
+pub(super) async fn import_changes<H: WriteHost>(
     host: &H,
     changes: &ImportChanges,
     identity: Option<&Identity>,
@@ -38,7 +38,7 @@ pub(super) async fn import_changes<H: Host>(
 }
 
 /// Executes [`Import::Finish`] for a user.
-pub(super) async fn finish_import<H: Host>(
+pub(super) async fn finish_import<H: WriteHost>(
     host: &H,
     revision: Revision,
     identity: Option<&Identity>,
@@ -69,7 +69,7 @@ struct Importer<'a, H> {
     identity: Option<&'a Identity>,
 }
 
-impl<H: Host> Importer<'_, H> {
+impl<H: WriteHost> Importer<'_, H> {
     async fn import(&self, changes: &ImportChanges) -> Step<ImportCursor, H> {
         self.host.catch_up().await.map_err(Stop::Failed)?;
         let cursor = self.complete_recorded().await?;
@@ -181,7 +181,7 @@ async fn all<T, E>(steps: Vec<impl Future<Output = Result<T, E>>>) -> Result<Vec
     join_all(steps).await.into_iter().collect()
 }
 
-fn outcome<H: Host>(host: &H, result: Step<ImportCursor, H>) -> Result<Outcome, H::Error> {
+fn outcome<H: WriteHost>(host: &H, result: Step<ImportCursor, H>) -> Result<Outcome, H::Error> {
     match result {
         Ok(cursor) => Ok(Outcome { revision: cursor.revision, result: OutcomeResult::Import(cursor) }),
         Err(Stop::Rejected(reject)) => {

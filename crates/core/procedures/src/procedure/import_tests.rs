@@ -14,9 +14,9 @@ use super::remote_tests::keys;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
 use super::{AttachedKeys, attached_keys};
-use crate::member::Failure;
-use crate::member::test_cluster::Error;
-use crate::revision_oracle::Authorization;
+use crate::host::Failure;
+use crate::host::test_cluster::Error;
+use node::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
 const MEMBERS: [u64; 3] = [1, 2, 3];

@@ -13,9 +13,9 @@ use base::{GroupId, LeaseId};
 use futures_util::future::join_all;
 use mvcc::{Lease, Need, Outcome, OutcomeResult, Reject};
 
-use super::host::Host;
-use crate::LeaseRequestKind;
-use crate::member::{Failure, if_leader_responds};
+use super::host::WriteHost;
+use crate::host::{Failure, if_leader_responds};
+use node::LeaseRequestKind;
 
 /// Attempts at a write when only some of its leases exist.
 const ATTEMPTS_WITH_MISSING_LEASE: usize = 3;
@@ -73,7 +73,7 @@ impl LeaseCopies {
     }
 
     /// Submits the copies that the local replicas lack.
-    pub(super) async fn make<H: Host>(&self, host: &H) -> Result<(), H::Error> {
+    pub(super) async fn make<H: WriteHost>(&self, host: &H) -> Result<(), H::Error> {
         let mut requests = Vec::new();
         for &(lease, partition) in &self.0 {
             if local_copy(host, lease, partition)?.is_none() {
@@ -88,7 +88,7 @@ impl LeaseCopies {
 
     /// Makes all copies again through the local replicas, replacing the sealed ones. Returns how many of them belong to
     /// a lease that exists.
-    pub(super) async fn renew<H: Host>(&self, host: &H) -> Result<usize, H::Error> {
+    pub(super) async fn renew<H: WriteHost>(&self, host: &H) -> Result<usize, H::Error> {
         // No key is read, so the barrier need not wait for open transactions.
         host.barrier(self.partitions(), Some(Vec::new())).await?;
         let mut sealed = Vec::new();
@@ -108,7 +108,7 @@ impl LeaseCopies {
 }
 
 /// Returns whether the lease exists. If a split has replaced the partition meanwhile, the write is routed again.
-async fn request_copy<H: Host>(
+async fn request_copy<H: WriteHost>(
     host: &H,
     lease: LeaseId,
     partition: GroupId,
@@ -122,7 +122,7 @@ async fn request_copy<H: Host>(
     exists
 }
 
-fn local_copy<H: Host>(host: &H, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, H::Error> {
+fn local_copy<H: WriteHost>(host: &H, lease: LeaseId, partition: GroupId) -> Result<Option<Lease>, H::Error> {
     let view = host.view(partition)?;
     // A sealed partition accepts no copy, so the request for one would only wait.
     mvcc::state(&*view).map_err(Failure::Fault)?.check_readable().map_err(Failure::Rejected)?;

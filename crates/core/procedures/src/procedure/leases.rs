@@ -10,11 +10,11 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use mvcc::{Auth, Command, Identity, Lease, LeaseInstance, LeaseStep, Need, OutcomeResult, Right, Span};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::partition_write::propose_step;
 use super::query::{LeaseNeed, Query, Response};
 use super::scatter::{by_holder, current_revision, execute, scatter};
-use crate::member::Failure;
+use crate::host::Failure;
 
 /// The keys of a lease.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub fn may_access_all_keys(auth: &Auth, identity: &Identity, right: Right) -> bo
 /// # Errors
 /// [`mvcc::Reject::PermissionDenied`]; [`mvcc::Reject::OldAuthRevision`] if users or roles have changed since
 /// `identity` was determined; or the first error of the host.
-pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[Need]) -> Result<(), H::Error> {
+pub async fn authorize_leases<H: WriteHost>(host: &H, identity: &Identity, needs: &[Need]) -> Result<(), H::Error> {
     let auth = host.auth();
     let mut needs: Vec<_> = needs.iter().filter_map(LeaseNeed::of).collect();
     needs.retain(|need| !may_access_all_keys(&auth, identity, need.right));
@@ -70,7 +70,7 @@ pub async fn authorize_leases<H: Host>(host: &H, identity: &Identity, needs: &[N
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`].
-pub(super) async fn seal<H: Host>(host: &H, lease: &Lease) -> Result<(), H::Error> {
+pub(super) async fn seal<H: WriteHost>(host: &H, lease: &Lease) -> Result<(), H::Error> {
     let mut seals = Vec::new();
     for &(partition, instance) in &lease.noted {
         let seal = Command::LeaseStep(LeaseStep::Seal(LeaseInstance { id: lease.id, instance }));
@@ -88,7 +88,7 @@ pub(super) async fn seal<H: Host>(host: &H, lease: &Lease) -> Result<(), H::Erro
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`].
-pub async fn attached_keys<H: Host>(
+pub async fn attached_keys<H: WriteHost>(
     host: &H,
     lease: LeaseId,
     mut bytes_max: usize,
@@ -112,12 +112,12 @@ pub async fn attached_keys<H: Host>(
     Ok((revision, if is_open { AttachedKeys::Found(all) } else { AttachedKeys::NoLease }))
 }
 
-pub(super) fn stored_lease<H: Host>(host: &H, id: LeaseId) -> Result<Option<Lease>, H::Error> {
+pub(super) fn stored_lease<H: WriteHost>(host: &H, id: LeaseId) -> Result<Option<Lease>, H::Error> {
     Ok(mvcc::lease(&*host.view(GroupId::META)?, id).map_err(Failure::Fault)?)
 }
 
 /// A lease, and the partitions that may have its keys. An import notes them only when it is finished.
-fn with_partitions<H: Host>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
+fn with_partitions<H: WriteHost>(host: &H, id: LeaseId) -> Result<(Option<Lease>, Vec<GroupId>), H::Error> {
     let (is_importing, lease) = (host.is_importing(), stored_lease(host, id)?);
     let noted = lease.iter().flat_map(|lease| &lease.noted).map(|(partition, _)| *partition);
     let partitions = if is_importing { host.partitions() } else { noted.collect() };

@@ -1,6 +1,6 @@
 //! Requests that take several steps, most of them only on a cluster with several partitions.
 //!
-//! Each procedure is an `async fn` that reaches the outside world only through a [`Host`]. It has no runtime, clock or
+//! Each procedure is an `async fn` that reaches the outside world only through a [`WriteHost`]. It has no runtime, clock or
 //! IO, so its requests are a function of the responses that it receives. The server runs it as part of the client's
 //! call, and the simulator polls it between events.
 //!
@@ -50,7 +50,7 @@ mod tests;
 
 pub use authorized_write::{WriteContext, authorize_and_write};
 pub use holder::serve_query;
-pub use host::{Decision, Host};
+pub use host::{Decision, WriteHost};
 pub use leases::{AttachedKeys, attached_keys, authorize_leases, is_about_leases, may_access_all_keys};
 pub use partition_write::serve_write;
 pub use rules::{RuleRefusal, add_rule, decide_proposed_rule};

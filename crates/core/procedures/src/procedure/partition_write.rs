@@ -11,17 +11,17 @@ use base::{Defect, GroupId};
 use bytes::Bytes;
 use mvcc::{Command, LeaseStep, Outcome, OutcomeResult, RuleStep};
 
-use super::host::{Host, has_moved};
+use super::host::{WriteHost, has_moved};
 use super::lease_copies::LeaseCopies;
 use crate::remote::{CallError, CallFailure, Caller, HolderError, Served, Service, call_holder};
-use crate::revision_oracle::{Authorization, split_authorized};
+use node::revision_oracle::{Authorization, split_authorized};
 
 /// Serves a call of [`Service::Write`] from the local replica. The body of the call is the payload to propose, and that
 /// of the reply is the encoded outcome.
 ///
 /// # Errors
 /// The first error of the host, or [`HolderError::Invalid`] for a malformed call.
-pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
+pub async fn serve_write<H: WriteHost>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, H::Error> {
     let (authorized, payload) = split_authorized(&body);
     let outcome = match (partitions, authorized, Command::decode(payload.clone())) {
         (
@@ -50,7 +50,7 @@ pub async fn serve_write<H: Host>(host: &H, partitions: &[GroupId], body: Bytes)
 
 /// Proposes a step of a procedure: a compaction, a step of a rule or an import, or the seal of a lease. Group 0 is
 /// local.
-pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
+pub(super) async fn propose_step<H: WriteHost>(host: &H, group: GroupId, payload: Bytes) -> Result<Outcome, H::Error> {
     loop {
         // Group 0 is on every member, and takes these steps even after it has been retired as a partition.
         if host.has_remote_calls()
@@ -67,7 +67,7 @@ pub(super) async fn propose_step<H: Host>(host: &H, group: GroupId, payload: Byt
 }
 
 /// Writes to a partition. `payload` is the encoded command.
-pub(super) async fn write_partition<H: Host>(
+pub(super) async fn write_partition<H: WriteHost>(
     host: &H,
     partition: GroupId,
     command: &Command,
@@ -107,7 +107,12 @@ async fn write_remote(caller: &impl Caller, partition: GroupId, body: Bytes) -> 
     }
 }
 
-async fn propose<H: Host>(host: &H, partition: GroupId, command: &Command, marked: Bytes) -> Result<Outcome, H::Error> {
+async fn propose<H: WriteHost>(
+    host: &H,
+    partition: GroupId,
+    command: &Command,
+    marked: Bytes,
+) -> Result<Outcome, H::Error> {
     let copies = LeaseCopies::of([(partition, command.needs())]);
     copies.make(host).await?;
     copies.write(|| host.propose(partition, marked.clone()), || copies.renew(host)).await

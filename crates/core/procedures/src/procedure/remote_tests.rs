@@ -12,11 +12,11 @@ use mvcc::{
 use super::leases::seal;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
-use super::{AttachedKeys, Host, RuleRefusal, add_rule, attached_keys, authorize_leases};
-use crate::consistency::Freshness;
-use crate::member::test_cluster::Error;
-use crate::member::{Failure, Member as _};
-use crate::revision_oracle::Authorization;
+use super::{AttachedKeys, RuleRefusal, WriteHost, add_rule, attached_keys, authorize_leases};
+use crate::host::test_cluster::Error;
+use crate::host::{Failure, Member as _};
+use node::consistency::Freshness;
+use node::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);
 const REVOKE: Command = Command::LeaseRevoke(LeaseRevoke { id: LEASE });

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use mvcc::Reject;
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::rules::{added_rules, decide_proposed_rule};
-use crate::member::{Failure, HostError};
+use crate::host::{Failure, HostError};
 use crate::routing::{MoveWait, Routing};
 
 /// A write that has waited this long decides an undecided rule itself, because its proposer may have crashed.
@@ -26,7 +26,7 @@ pub(super) struct Reroute {
 
 impl Reroute {
     /// Waits until another attempt at a write that was routed by `used` is worthwhile.
-    pub(super) async fn wait<H: Host>(&mut self, host: &H, used: &Routing) -> Result<(), H::Error> {
+    pub(super) async fn wait<H: WriteHost>(&mut self, host: &H, used: &Routing) -> Result<(), H::Error> {
         let is_outdated = || {
             let current = host.routing();
             (current.epoch(), current.known()) != (used.epoch(), used.known())

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_util::future::join;
 use mvcc::{LeaseInstance, Outcome, OutcomeResult, Reject};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::scatter::current_revision;
-use crate::LeaseRequestKind;
-use crate::member::Failure;
+use crate::host::Failure;
+use node::LeaseRequestKind;
 
 /// Proposes `payload`, which revokes the lease, and waits for its end.
-pub(super) async fn revoke<H: Host>(host: &H, id: LeaseId, payload: Bytes) -> Result<Outcome, H::Error> {
+pub(super) async fn revoke<H: WriteHost>(host: &H, id: LeaseId, payload: Bytes) -> Result<Outcome, H::Error> {
     let outcome = host.propose(GroupId::META, payload).await?;
     let revision = match &outcome.result {
         OutcomeResult::LeaseClosing(noted) => wait_for_end(host, id, noted).await.map_err(|_| Failure::Incomplete)?,
@@ -36,7 +36,7 @@ pub(super) async fn revoke<H: Host>(host: &H, id: LeaseId, payload: Bytes) -> Re
 }
 
 /// Returns a revision that covers the deletion of the keys. It is requested while group 0 removes the lease.
-async fn wait_for_end<H: Host>(host: &H, id: LeaseId, noted: &[(GroupId, u64)]) -> Result<Revision, H::Error> {
+async fn wait_for_end<H: WriteHost>(host: &H, id: LeaseId, noted: &[(GroupId, u64)]) -> Result<Revision, H::Error> {
     let after_deletion = async {
         host.lease(id, LeaseRequestKind::WaitUntilDeleted).await?;
         current_revision(host, Vec::new()).await
@@ -55,7 +55,7 @@ async fn wait_for_end<H: Host>(host: &H, id: LeaseId, noted: &[(GroupId, u64)]) 
 }
 
 /// The revision of the local replica of a partition, if there is a readable one that has applied the end of the copy.
-fn local_revision_after_end<H: Host>(host: &H, partition: GroupId, copy: &LeaseInstance) -> Option<Revision> {
+fn local_revision_after_end<H: WriteHost>(host: &H, partition: GroupId, copy: &LeaseInstance) -> Option<Revision> {
     if host.has_remote_calls() && host.locator(|locator| locator.is_remote(partition)) {
         return None;
     }

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use mvcc::{AddedRules, Command, OutcomeResult, RuleFate, RuleStep};
 use placement::{BadRules, Rule};
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::partition_write::propose_step;
 use super::query::{Query, Response};
 use super::scatter::{scatter, settle};
-use crate::member::Failure;
+use crate::host::Failure;
 
 /// Why a rule was not added.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum RuleRefusal {
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`]. The rule may still take effect, and the call is safe to repeat.
-pub async fn add_rule<H: Host>(host: &H, rule: &Rule) -> Result<Result<(), RuleRefusal>, H::Error> {
+pub async fn add_rule<H: WriteHost>(host: &H, rule: &Rule) -> Result<Result<(), RuleRefusal>, H::Error> {
     host.catch_up().await?;
     decide_proposed_rule(host).await?;
     let routing = host.routing();
@@ -66,7 +66,7 @@ pub async fn add_rule<H: Host>(host: &H, rule: &Rule) -> Result<Result<(), RuleR
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`]. The call is safe to repeat.
-pub async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
+pub async fn decide_proposed_rule<H: WriteHost>(host: &H) -> Result<(), H::Error> {
     let rules = added_rules(host)?;
     let Some(rule) = rules.proposed() else { return Ok(()) };
     let number = rules.count();
@@ -85,20 +85,20 @@ pub async fn decide_proposed_rule<H: Host>(host: &H) -> Result<(), H::Error> {
     host.catch_up().await
 }
 
-async fn propose<H: Host>(host: &H, group: GroupId, step: RuleStep) -> Result<(), H::Error> {
+async fn propose<H: WriteHost>(host: &H, group: GroupId, step: RuleStep) -> Result<(), H::Error> {
     match propose_step(host, group, Command::Rule(step).encode()).await?.result {
         OutcomeResult::Rejected(reject) => Err(Failure::Rejected(reject).into()),
         _ => Ok(()),
     }
 }
 
-pub(super) fn added_rules<H: Host>(host: &H) -> Result<AddedRules, H::Error> {
+pub(super) fn added_rules<H: WriteHost>(host: &H) -> Result<AddedRules, H::Error> {
     Ok(AddedRules::load(&*host.view(GroupId::META)?).map_err(Failure::Fault)?)
 }
 
 /// Counts the keys with this prefix, each holder at its current revision. Returns the highest of those revisions too.
 /// Once no write under the prefix can appear, a partition without such keys has none at that revision either.
-async fn count_keys<H: Host>(host: &H, prefix: &Bytes) -> Result<(Revision, i64), H::Error> {
+async fn count_keys<H: WriteHost>(host: &H, prefix: &Bytes) -> Result<(Revision, i64), H::Error> {
     let expect = |response| if let Response::KeyCount(at, keys) = response { Some((at, keys)) } else { None };
     let partitions = host.partitions();
     let (mut revision, mut total) = (Revision(0), 0_i64);

@@ -7,13 +7,13 @@ use base::{GroupId, Revision};
 use mvcc::State;
 
 use super::holder::respond;
-use super::host::{Host, has_moved};
+use super::host::{WriteHost, has_moved};
 use super::query::{Query, Response};
 use crate::remote::{self, Call, CallError, HolderError, Retry, Service, Target};
 
 /// Returns what `expect` extracts from each response; it returns `None` for the response to another kind of query.
 /// `partitions` must be in ascending order.
-pub(super) async fn scatter<H: Host, T>(
+pub(super) async fn scatter<H: WriteHost, T>(
     host: &H,
     partitions: &[GroupId],
     query: &Query,
@@ -32,18 +32,18 @@ pub(super) async fn scatter<H: Host, T>(
 }
 
 /// [`scatter`] for a query that reports nothing.
-pub(super) async fn execute<H: Host>(host: &H, partitions: &[GroupId], query: &Query) -> Result<(), H::Error> {
+pub(super) async fn execute<H: WriteHost>(host: &H, partitions: &[GroupId], query: &Query) -> Result<(), H::Error> {
     scatter(host, partitions, query, |response| (response == Response::Done).then_some(())).await.map(drop)
 }
 
 /// Has a holder of each partition pass a read barrier. Returns the highest compaction floor among them.
-pub(super) async fn settle<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Option<Revision>, H::Error> {
+pub(super) async fn settle<H: WriteHost>(host: &H, partitions: &[GroupId]) -> Result<Option<Revision>, H::Error> {
     let expect = |response| if let Response::Floor(floor) = response { Some(floor) } else { None };
     Ok(scatter(host, partitions, &Query::Settle, expect).await?.into_iter().max())
 }
 
 /// Groups partitions by the member that would serve them.
-pub(super) async fn by_holder<H: Host>(host: &H, partitions: Vec<GroupId>) -> Result<Vec<Vec<GroupId>>, H::Error> {
+pub(super) async fn by_holder<H: WriteHost>(host: &H, partitions: Vec<GroupId>) -> Result<Vec<Vec<GroupId>>, H::Error> {
     if !host.has_remote_calls() {
         return Ok(vec![partitions]);
     }
@@ -51,7 +51,10 @@ pub(super) async fn by_holder<H: Host>(host: &H, partitions: Vec<GroupId>) -> Re
 }
 
 /// The revision oracle's current revision. The same read barrier settles those of `partitions` that are not remote.
-pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<GroupId>) -> Result<Revision, H::Error> {
+pub(super) async fn current_revision<H: WriteHost>(
+    host: &H,
+    mut partitions: Vec<GroupId>,
+) -> Result<Revision, H::Error> {
     if host.has_remote_calls() {
         host.locator(|locator| partitions.retain(|partition| !locator.is_remote(*partition)));
     }
@@ -62,7 +65,7 @@ pub(super) async fn current_revision<H: Host>(host: &H, mut partitions: Vec<Grou
     Ok(revision?.max(State::FRESH.revision))
 }
 
-async fn attempt<H: Host>(
+async fn attempt<H: WriteHost>(
     host: &H,
     target: Target,
     partitions: Vec<GroupId>,

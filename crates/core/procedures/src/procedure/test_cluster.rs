@@ -11,12 +11,12 @@ use mvcc::cross_partition::{Evaluation, Part};
 use mvcc::{Auth, Command, Engine as _, Lease, LeaseInstance, LeaseStep, Need, Outcome, Reject};
 use placement::Table;
 
-use super::{Decision, Host, serve_query, serve_write};
-use crate::member::Failure;
-use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
+use super::{Decision, WriteHost, serve_query, serve_write};
+use crate::host::Failure;
+use crate::host::test_cluster::{self, Base, Error, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply, Service};
-use crate::revision_oracle::{Authorization, split_authorized};
-use crate::{LeaseRequestKind, TxnPart};
+use node::revision_oracle::{Authorization, split_authorized};
+use node::{LeaseRequestKind, TxnPart};
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 /// An encoded [`Evaluation`] whose outermost list is refused with [`Reject::LeaseNotFound`].
@@ -33,7 +33,7 @@ pub(super) struct Cluster {
     pub(super) loses_copies: Cell<bool>,
     /// The member whose quota is exhausted.
     pub(super) full: Cell<Option<u64>>,
-    /// See [`Host::leaders_check_space`].
+    /// See [`WriteHost::leaders_check_space`].
     pub(super) leaders_check_space: Cell<bool>,
     /// Whether the leaders decline the parts that no holder has checked.
     pub(super) declines: Cell<bool>,
@@ -150,7 +150,7 @@ impl Scenario for Cluster {
     }
 }
 
-impl Host for Member<'_> {
+impl WriteHost for Member<'_> {
     fn auth(&self) -> Arc<Auth> {
         self.cluster.machine(GroupId::META, |machine| Arc::clone(machine.auth()))
     }

@@ -17,13 +17,13 @@ use mvcc::{
 use placement::Table;
 
 use super::write::write;
-use super::{Decision, Host, serve_write};
+use super::{Decision, WriteHost, serve_write};
 use crate::call::scripted::{ScriptedCaller, ending_with};
-use crate::member::Failure;
-use crate::member::test_cluster::{Base, Error, Member, Scenario, deref_to_base};
+use crate::host::Failure;
+use crate::host::test_cluster::{Base, Error, Member, Scenario, deref_to_base};
 use crate::remote::{Call, CallError, CallFailure, Caller as _, HolderError, Holders, Reply};
-use crate::revision_oracle::{Authorization, authorized_at};
-use crate::{LeaseRequestKind, TxnPart};
+use node::revision_oracle::{Authorization, authorized_at};
+use node::{LeaseRequestKind, TxnPart};
 
 /// Two empty partitions at revision 9. Proposals and transactions get the scripted results, in order.
 struct Scripted {
@@ -60,7 +60,7 @@ impl Scenario for Scripted {
     }
 }
 
-impl Host for Member<'_, Scripted> {
+impl WriteHost for Member<'_, Scripted> {
     fn auth(&self) -> Arc<Auth> {
         Arc::default()
     }

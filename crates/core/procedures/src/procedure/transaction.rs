@@ -11,14 +11,14 @@ use mvcc::cross_partition::{Evaluation, Part, build_response, split};
 use mvcc::{Command, Need, Outcome, OutcomeResult, Reject, Right};
 use txn::Span;
 
-use super::host::Host;
+use super::host::WriteHost;
 use super::lease_copies::LeaseCopies;
 use super::query::{Query, Response};
 use super::scatter::{execute, scatter};
-use crate::TxnPart;
-use crate::member::Failure;
-use crate::revision_oracle::Authorization;
+use crate::host::Failure;
 use crate::routing::Routing;
+use node::TxnPart;
+use node::revision_oracle::Authorization;
 
 /// Upper bounds of what the encoding of a prepare adds: once, and for each span.
 const PREPARE_OVERHEAD_BYTES: usize = 4096;
@@ -59,7 +59,7 @@ impl<'a> Transaction<'a> {
     }
 
     /// Checks the quotas, makes the lease copies, and executes it.
-    pub(super) async fn admit_and_run<H: Host>(self, host: &H) -> Result<Outcome, H::Error> {
+    pub(super) async fn admit_and_run<H: WriteHost>(self, host: &H) -> Result<Outcome, H::Error> {
         let space_bytes = self.command.space_bytes();
         // Only puts need disk space or leases.
         if space_bytes == 0 {
@@ -79,12 +79,12 @@ impl<'a> Transaction<'a> {
     }
 
     /// Executes it without a check of the quotas.
-    pub(super) async fn run_admitted<H: Host>(&self, host: &H) -> Result<Outcome, H::Error> {
+    pub(super) async fn run_admitted<H: WriteHost>(&self, host: &H) -> Result<Outcome, H::Error> {
         self.run(host, &[]).await
     }
 
     /// The written partitions that are remote, unless lease copies require a round of calls anyway.
-    fn left_to_leaders(&self, host: &impl Host) -> Vec<GroupId> {
+    fn left_to_leaders(&self, host: &impl WriteHost) -> Vec<GroupId> {
         if !host.has_remote_calls() || !host.leaders_check_space() {
             return Vec::new();
         }
@@ -93,11 +93,11 @@ impl<'a> Transaction<'a> {
         if self.copies.within(&remote).0.is_empty() { remote } else { Vec::new() }
     }
 
-    async fn run<H: Host>(&self, host: &H, unchecked: &[GroupId]) -> Result<Outcome, H::Error> {
+    async fn run<H: WriteHost>(&self, host: &H, unchecked: &[GroupId]) -> Result<Outcome, H::Error> {
         self.copies.write(|| self.attempt(host, unchecked), || renew_at_holders(host, &self.copies)).await
     }
 
-    async fn attempt<H: Host>(&self, host: &H, unchecked: &[GroupId]) -> Result<Outcome, H::Error> {
+    async fn attempt<H: WriteHost>(&self, host: &H, unchecked: &[GroupId]) -> Result<Outcome, H::Error> {
         let conditional = self.authorized.clone().with_unchecked_bytes(self.command.space_bytes());
         let mut parts = BTreeMap::new();
         for (group, part) in &self.parts {
@@ -114,7 +114,7 @@ impl<'a> Transaction<'a> {
     }
 }
 
-async fn renew_at_holders<H: Host>(host: &H, copies: &LeaseCopies) -> Result<usize, H::Error> {
+async fn renew_at_holders<H: WriteHost>(host: &H, copies: &LeaseCopies) -> Result<usize, H::Error> {
     let expect = |response| if let Response::Renewed(existing) = response { Some(existing) } else { None };
     Ok(scatter(host, &copies.partitions(), &Query::RenewCopies(copies.clone()), expect).await?.into_iter().sum())
 }

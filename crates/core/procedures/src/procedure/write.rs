@@ -8,16 +8,16 @@ use futures_util::future::join;
 use mvcc::{Command, Identity, Import, LeaseInstance, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
 
 use super::compaction::compact;
-use super::host::Host;
+use super::host::WriteHost;
 use super::import::{finish_import, import_changes, is_standby};
 use super::partition_write::write_partition;
 use super::reroute::Reroute;
 use super::revocation::revoke;
 use super::scatter::current_revision;
 use super::transaction::Transaction;
-use crate::member::{Failure, HostError};
-use crate::revision_oracle::Authorization;
+use crate::host::{Failure, HostError};
 use crate::routing::{self, Route, Routing};
+use node::revision_oracle::Authorization;
 
 /// How long, and how often, a conflicting write is repeated if it cannot queue.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// The first error of the host, or a [`Failure`].
-pub(super) async fn write<H: Host>(
+pub(super) async fn write<H: WriteHost>(
     host: &H,
     command: &Command,
     identity: Option<&Identity>,
@@ -54,7 +54,11 @@ pub(super) async fn write<H: Host>(
 ///
 /// # Errors
 /// [`Failure::Incomplete`] if the host needs the exact revision, and cannot get it.
-pub(super) async fn cover_switch<H: Host>(host: &H, command: &Command, outcome: Outcome) -> Result<Outcome, H::Error> {
+pub(super) async fn cover_switch<H: WriteHost>(
+    host: &H,
+    command: &Command,
+    outcome: Outcome,
+) -> Result<Outcome, H::Error> {
     let routing = host.routing();
     let has_keys = || routing::of_command(&routing, command) != Route::Group(GroupId::META);
     if !routing.map().has_several() || has_keys() || matches!(outcome.result, OutcomeResult::Rejected(_)) {
@@ -68,7 +72,7 @@ pub(super) async fn cover_switch<H: Host>(host: &H, command: &Command, outcome: 
 }
 
 /// Routes and proposes a command once. It has not been applied if the result is [`Reject::Moved`].
-async fn attempt<H: Host>(
+async fn attempt<H: WriteHost>(
     host: &H,
     command: &Command,
     identity: Option<&Identity>,
@@ -113,7 +117,7 @@ async fn attempt<H: Host>(
 
 /// Repeats a write that conflicts with queued transactions as a transaction, which waits behind them and so cannot
 /// starve. One that is too large for that, or reads too much, is instead repeated as it is, until its keys are free.
-async fn join_queue<H: Host, W>(
+async fn join_queue<H: WriteHost, W>(
     host: &H,
     transaction: Transaction<'_>,
     write: impl Fn() -> W,
@@ -131,7 +135,7 @@ where
     repeat_while_conflicting(host, write).await
 }
 
-async fn repeat_while_conflicting<H: Host, W>(host: &H, write: impl Fn() -> W) -> Result<Outcome, H::Error>
+async fn repeat_while_conflicting<H: WriteHost, W>(host: &H, write: impl Fn() -> W) -> Result<Outcome, H::Error>
 where
     W: Future<Output = Result<Outcome, H::Error>>,
 {
@@ -147,7 +151,7 @@ where
 }
 
 /// Proposes a command in group 0. That group does not know the current revision, so a read barrier supplies it.
-async fn write_metadata<H: Host>(
+async fn write_metadata<H: WriteHost>(
     host: &H,
     command: &Command,
     identity: Option<&Identity>,

@@ -10,7 +10,7 @@ use crate::remote;
 use crate::routing::{Layout, Routing};
 
 /// The member that runs one read.
-pub trait Host: remote::read::Host {
+pub trait ReadHost: remote::read::RemoteReadHost {
     /// The current layout. It is called for every read, so it must be cheap.
     fn layout(&self) -> Layout;
 

@@ -1,6 +1,6 @@
 //! Opens a view of the local replicas that is as recent as a read requires.
 //!
-//! For a read that names a consistency level, [`crate::consistency`] decides whether the local state suffices. If it
+//! For a read that names a consistency level, [`node::consistency`] decides whether the local state suffices. If it
 //! does not, the read waits for replication or passes a read barrier.
 //!
 //! Invariant: a view of several partitions is returned only in the epoch of the layout that the read was routed by.
@@ -12,10 +12,10 @@ use base::{Consistency, GroupId, Revision};
 use mvcc::Reject;
 use placement::Reach;
 
-use super::host::{Host, ReadView};
-use crate::consistency::{Plan, Recency, Refresh, Scope};
-use crate::member::{Failure, HostError, if_leader_responds, within};
+use super::host::{ReadHost, ReadView};
+use crate::host::{Failure, HostError, if_leader_responds, within};
 use crate::routing::Layout;
+use node::consistency::{Plan, Recency, Refresh, Scope};
 
 /// How long a read waits for a revision to be replicated to this member before it contacts the leader.
 const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);
 const ATTEMPTS_MAX: usize = 8;
 
 /// The checks that apply wherever the partitions of a read are.
-pub(super) fn check<H: Host>(host: &H, recency: Recency) -> Result<(), H::Error> {
+pub(super) fn check<H: ReadHost>(host: &H, recency: Recency) -> Result<(), H::Error> {
     host.check_intact()?;
     if recency.level == Some(Consistency::Snapshot) && recency.revision.0 <= 0 {
         return Err(Failure::NoRevision.into());
@@ -31,7 +31,7 @@ pub(super) fn check<H: Host>(host: &H, recency: Recency) -> Result<(), H::Error>
     Ok(())
 }
 
-pub(super) async fn open<H: Host>(
+pub(super) async fn open<H: ReadHost>(
     host: &H,
     layout: &Layout,
     scope: &Scope,
@@ -64,7 +64,7 @@ pub(super) async fn open<H: Host>(
 }
 
 /// A view that includes everything that any member acknowledged before the call.
-pub(super) async fn latest<H: Host>(host: &H, layout: &Layout, scope: &Scope) -> Result<ReadView, H::Error> {
+pub(super) async fn latest<H: ReadHost>(host: &H, layout: &Layout, scope: &Scope) -> Result<ReadView, H::Error> {
     if let Layout::Single = layout {
         return host.catch_up().await.map(|()| ReadView::Meta);
     }
@@ -78,7 +78,7 @@ pub(super) async fn latest<H: Host>(host: &H, layout: &Layout, scope: &Scope) ->
 }
 
 /// Opens the latest state, and resets the age of the local state to the start of this call.
-pub(super) async fn refresh<H: Host>(host: &H, layout: &Layout, scope: &Scope) -> Result<ReadView, H::Error> {
+pub(super) async fn refresh<H: ReadHost>(host: &H, layout: &Layout, scope: &Scope) -> Result<ReadView, H::Error> {
     let requested_at = host.now();
     let view = latest(host, layout, scope).await?;
     let groups = layout.groups(&scope.reach);
@@ -87,7 +87,12 @@ pub(super) async fn refresh<H: Host>(host: &H, layout: &Layout, scope: &Scope) -
 }
 
 /// A view that meets [`Recency::minimum`].
-async fn at_level<H: Host>(host: &H, layout: &Layout, scope: &Scope, recency: Recency) -> Result<ReadView, H::Error> {
+async fn at_level<H: ReadHost>(
+    host: &H,
+    layout: &Layout,
+    scope: &Scope,
+    recency: Recency,
+) -> Result<ReadView, H::Error> {
     let ((level, mut named), groups) = (recency.minimum(), layout.groups(&scope.reach));
     if host.has_remote_calls() {
         // These partitions may have been remote, and their holders ahead of the local replicas.
@@ -127,7 +132,7 @@ async fn at_level<H: Host>(host: &H, layout: &Layout, scope: &Scope, recency: Re
 }
 
 /// The local state at a revision up to which it is complete; `None` if that revision is compacted.
-fn at_revision<H: Host>(
+fn at_revision<H: ReadHost>(
     host: &H,
     layout: &Layout,
     reach: &Reach,
@@ -142,7 +147,7 @@ fn at_revision<H: Host>(
     Ok(view?.map(|view| ReadView::At(view.into(), reach.clone(), revision)))
 }
 
-fn revision_of<H: Host>(host: &H, view: &ReadView) -> Result<Revision, H::Error> {
+fn revision_of<H: ReadHost>(host: &H, view: &ReadView) -> Result<Revision, H::Error> {
     let state = match view {
         ReadView::Meta => mvcc::state(&*host.view(GroupId::META)?),
         ReadView::At(view, ..) => mvcc::state(&**view),

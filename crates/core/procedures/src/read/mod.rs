@@ -5,7 +5,7 @@
 //!                      └─ otherwise ────────────────► a snapshot at holders; see `remote::read`
 //! ```
 //!
-//! The host then authorizes the read and runs it on that [`Source`]. [`crate::consistency`] decides what a level needs.
+//! The host then authorizes the read and runs it on that [`Source`]. [`node::consistency`] decides what a level needs.
 //!
 //! Invariant: a linearizable read sees everything that any member acknowledged before it arrived. A read of several
 //! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted. A view
@@ -19,12 +19,12 @@ mod local;
 
 use base::{Consistency, Revision};
 
-use crate::consistency::{Recency, Refresh, Scope};
-use crate::member::{HostError as _, retry_moved};
+use crate::host::{HostError as _, retry_moved};
 pub use crate::remote::read::Subject;
 use crate::remote::read::{self as remote, Snapshot, learns_rules};
 use crate::routing::Layout;
-pub use host::{Host, ReadView};
+pub use host::{ReadHost, ReadView};
+use node::consistency::{Recency, Refresh, Scope};
 
 /// The state that a read sees.
 pub enum Source {
@@ -35,7 +35,7 @@ pub enum Source {
 }
 
 /// Opens the state for a read.
-pub async fn open<H: Host>(host: &H, subject: Subject<'_>, recency: Recency) -> Result<Source, H::Error>
+pub async fn open<H: ReadHost>(host: &H, subject: Subject<'_>, recency: Recency) -> Result<Source, H::Error>
 where
     H::Error: From<remote::Error<H::Error>>,
 {
@@ -48,17 +48,17 @@ where
 }
 
 /// A view of all keys, which needs no routing. It fails unless this member holds every partition.
-pub async fn open_all<H: Host>(host: &H, recency: Recency) -> Result<ReadView, H::Error> {
+pub async fn open_all<H: ReadHost>(host: &H, recency: Recency) -> Result<ReadView, H::Error> {
     local::open(host, &host.layout(), &Scope::ALL, recency).await
 }
 
 /// Like [`open_all`] for a linearizable read, but also while the data is known to be corrupt.
-pub async fn open_latest<H: Host>(host: &H) -> Result<ReadView, H::Error> {
+pub async fn open_latest<H: ReadHost>(host: &H) -> Result<ReadView, H::Error> {
     local::latest(host, &host.layout(), &Scope::ALL).await
 }
 
 /// Waits until reads at any consistency level on this member include everything up to a revision.
-pub async fn make_visible<H: Host>(host: &H, revision: Revision) -> Result<(), H::Error>
+pub async fn make_visible<H: ReadHost>(host: &H, revision: Revision) -> Result<(), H::Error>
 where
     H::Error: From<remote::Error<H::Error>>,
 {
@@ -78,7 +78,7 @@ where
 }
 
 /// Passes the read barrier that a read with bounded staleness has requested for later ones.
-pub async fn refresh<H: Host>(host: &H, refresh: Refresh) -> Result<(), H::Error>
+pub async fn refresh<H: ReadHost>(host: &H, refresh: Refresh) -> Result<(), H::Error>
 where
     H::Error: From<remote::Error<H::Error>>,
 {
@@ -90,7 +90,7 @@ where
 
 /// Opens a view for the keys of `subject`, or for all keys, using a routing table that is recent enough for the read.
 /// Returns `None` if it must be read through holders.
-async fn open_if_local<H: Host>(
+async fn open_if_local<H: ReadHost>(
     host: &H,
     subject: Option<Subject<'_>>,
     recency: Recency,

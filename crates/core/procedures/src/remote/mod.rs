@@ -1,7 +1,7 @@
 //! Remote calls: how a member serves a request for a partition through a *holder*, a member with a replica of it.
 //!
 //! As in [`crate::procedure`], the logic is in `async fn`s that reach the outside world only through traits,
-//! [`Caller`] and [`Member`](crate::member::Member), so that the server and the simulator run the same code.
+//! [`Caller`] and [`Member`](crate::host::Member), so that the server and the simulator run the same code.
 //!
 //! | directory | contents |
 //! |---|---|

@@ -8,7 +8,7 @@ use base::Instant;
 use bytes::Bytes;
 use mvcc::partial::LARGE_PAGE_BYTES_MAX;
 
-use crate::member::{Member, PageMemory};
+use crate::host::{Member, PageMemory};
 
 /// What the pages of one merge share, so that its first holders leave memory for the others.
 const MERGE_BYTES_MAX: usize = 6 * LARGE_PAGE_BYTES_MAX;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mvcc::{Command, MergeStep, Outcome, OutcomeResult, SplitStep};
 use placement::{Role, Row, Topology};
 
-use super::host::Host;
+use super::host::SplitHost;
 use super::pages::Proposal;
 use crate::remote::{Call, CallFailure, HolderError, Service};
 
@@ -19,7 +19,7 @@ use crate::remote::{Call, CallFailure, HolderError, Service};
 /// # Errors
 /// The error of the host, [`HolderError::NotHere`] unless this member has that target, or [`HolderError::Invalid`] for
 /// a malformed call.
-pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, HolderError> {
+pub async fn serve<H: SplitHost>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, HolderError> {
     // In the log, a malformed command would stop every replica.
     let (&[target], Some(space_bytes)) =
         (partitions, Command::decode(body.clone()).ok().as_ref().and_then(space_bytes))
@@ -58,7 +58,7 @@ pub(super) struct Delivery {
 
 impl Delivery {
     /// Makes one attempt. The error is for the operator: every step may be repeated, whatever became of it.
-    pub(super) async fn propose<H: Host>(
+    pub(super) async fn propose<H: SplitHost>(
         &self,
         host: &H,
         topology: &Topology,
@@ -92,7 +92,7 @@ impl Delivery {
     }
 }
 
-async fn call<H: Host>(host: &H, holder: NodeId, target: GroupId, body: Bytes) -> Result<OutcomeResult, String> {
+async fn call<H: SplitHost>(host: &H, holder: NodeId, target: GroupId, body: Bytes) -> Result<OutcomeResult, String> {
     let decode = |body| Outcome::decode(body).map_err(|error| HolderError::Invalid(error.to_string()));
     let result = match host.send(holder, &Call { service: Service::Split, partitions: vec![target], body }).await {
         Ok(reply) => result_of(reply.result.and_then(decode)),

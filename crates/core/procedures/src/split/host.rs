@@ -8,12 +8,12 @@ use bytes::Bytes;
 use mvcc::{Outcome, Reject, View};
 use placement::Topology;
 
-use crate::member::Member;
+use crate::host::Member;
 use crate::remote::HolderError;
 
 /// The member that runs a copier, or serves its calls. It makes calls even while the cluster has one
 /// partition, and passes those of other members to [`super::serve`], although its replica is not readable.
-pub trait Host: Member {
+pub trait SplitHost: Member {
     /// This member.
     fn me(&self) -> NodeId;
 
@@ -32,8 +32,8 @@ pub trait Host: Member {
     /// [`Reject::NoSpace`].
     fn admit(&self, target: GroupId, space_bytes: u64) -> Result<(), Reject>;
 
-    /// Sends one [`crate::Request::Propose`] to the local node, and waits until the entry is applied here. The outcome
-    /// is not for a client, and must not affect [`crate::consistency::Freshness`]. Requests reach the node in the
+    /// Sends one [`node::Request::Propose`] to the local node, and waits until the entry is applied here. The outcome
+    /// is not for a client, and must not affect [`node::consistency::Freshness`]. Requests reach the node in the
     /// order in which their futures are first polled.
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, HolderError>>;
 
@@ -46,7 +46,7 @@ pub trait Host: Member {
         PAGE_EVENTS_MAX
     }
 
-    /// Counts copied bytes against the [budget](crate::budget), and returns how long to pause unless `is_urgent`.
+    /// Counts copied bytes against the [budget](node::budget), and returns how long to pause unless `is_urgent`.
     fn charge(&self, _bytes: u64, _is_urgent: bool) -> Duration {
         Duration::ZERO
     }

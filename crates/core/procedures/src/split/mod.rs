@@ -36,6 +36,6 @@ mod tests;
 
 pub use copier::{Copier, Decision, Observation, has_work};
 pub use delivery::serve;
-pub use host::{Host, Milestone};
+pub use host::{Milestone, SplitHost};
 pub use pages::{PageRequest, Pages, Proposal};
 pub use procedure::{POLL_INTERVAL, pending, run};

@@ -1,4 +1,4 @@
-//! Runs a [`Copier`] on a [`Host`]: observes, decides, and carries out each decision before the next.
+//! Runs a [`Copier`] on a [`SplitHost`]: observes, decides, and carries out each decision before the next.
 //!
 //! Invariant: an iteration that achieves nothing is followed by a pause, unless it has read a part of the source.
 
@@ -13,9 +13,9 @@ use placement::Topology;
 
 use super::copier::{Copier, Decision, Observation, has_work};
 use super::delivery::{Delivery, space_bytes};
-use super::host::{Host, Milestone};
+use super::host::{Milestone, SplitHost};
 use super::pages::Proposal;
-use crate::member::Store;
+use crate::host::Store;
 use crate::routing::Routing;
 
 /// How often a host calls [`pending`] at least. A new leader of a sealed source may wait that long before it continues.
@@ -29,7 +29,7 @@ const BACKOFF_SEALED_MAX: Duration = Duration::from_millis(16);
 
 /// The groups that this member leads and must [`run`] a copier for. It reads only the local state, and not even that in
 /// a cluster that has never begun a split.
-pub fn pending<H: Host>(host: &H) -> Vec<GroupId> {
+pub fn pending<H: SplitHost>(host: &H) -> Vec<GroupId> {
     let topology = host.topology();
     let mut groups = if topology.attempts > 0 { host.led_groups() } else { Vec::new() };
     // The copier reports a store that cannot be read.
@@ -40,7 +40,7 @@ pub fn pending<H: Host>(host: &H) -> Vec<GroupId> {
 }
 
 /// Runs a copier until nothing is left to do for `source`, or this member no longer leads it.
-pub async fn run<H: Host>(host: &H, source: GroupId) {
+pub async fn run<H: SplitHost>(host: &H, source: GroupId) {
     let mut driver = Driver { host, source, copier: Copier::new(source, host.now()), delivery: Delivery::default() };
     let mut backoff = BACKOFF_MIN;
     while host.led_groups().contains(&source) {
@@ -72,7 +72,7 @@ struct Driver<'a, H> {
     delivery: Delivery,
 }
 
-impl<H: Host> Driver<'_, H> {
+impl<H: SplitHost> Driver<'_, H> {
     async fn iterate(&mut self) -> Result<Iteration, Fault> {
         let host = self.host;
         let (topology, routing) = (host.topology(), host.routing());
@@ -144,7 +144,7 @@ impl<H: Host> Driver<'_, H> {
 }
 
 /// See [`Observation::has_all_rules`]. After a restart, the topology may be ahead of the store of group 0.
-fn has_all_rules<H: Host>(host: &H, topology: &Topology, routing: &Routing) -> Result<bool, Fault> {
+fn has_all_rules<H: SplitHost>(host: &H, topology: &Topology, routing: &Routing) -> Result<bool, Fault> {
     let Some(cluster) = host.replica(GroupId::META) else { return Ok(false) };
     let is_current = mvcc::topology(&*cluster)?.is_some_and(|(version, _)| version >= topology.version);
     let rules = AddedRules::load(&*cluster)?;

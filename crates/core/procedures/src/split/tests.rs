@@ -16,8 +16,8 @@ use futures_util::FutureExt;
 use mvcc::{AddedRules, Command, Outcome, Put, Reject, SplitState, SplitStep, TopologyChange, View};
 use placement::{Division, Factor, Growth, PartitionId, PartitionMap, Table, Topology};
 
-use super::{Host, Milestone, pending, run, serve};
-use crate::member::test_cluster::{Base, Member, Scenario, deref_to_base};
+use super::{Milestone, SplitHost, pending, run, serve};
+use crate::host::test_cluster::{Base, Member, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Locator, Reply};
 use crate::routing::Routing;
 
@@ -111,7 +111,7 @@ impl Scenario for Cluster {
     }
 }
 
-impl Host for Member<'_, Cluster> {
+impl SplitHost for Member<'_, Cluster> {
     fn me(&self) -> NodeId {
         ME
     }

@@ -50,7 +50,7 @@ use crate::grpc::{
     ReplicationService, WatchService, WatchStream,
 };
 use crate::http::{Audience, Endpoints, Health, HttpEndpoints as _};
-use crate::jobs::{Additions, JobsService, QueuesService};
+use job_service::{Additions, JobsService, QueuesService};
 
 const LEASE: &str = "/etcdserverpb.Lease/";
 const MAINTENANCE: &str = "/etcdserverpb.Maintenance/";

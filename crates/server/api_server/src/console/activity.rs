@@ -19,7 +19,7 @@ use crate::grpc::InsightService;
 use crate::grpc::advice::Advisor;
 use crate::grpc::member_calls::TOP;
 use crate::grpc::transactions::Transactions;
-use crate::jobs::{Additions, JobsService, QueuesService};
+use job_service::{Additions, JobsService, QueuesService};
 
 /// The number of prefixes, keys and clients for each measure by which they are ranked.
 const TOP_ENTRIES: u32 = 25;

@@ -1,6 +1,6 @@
 //! Pages of leases, and the locks for which they contend.
 //!
-//! The store has no table of locks. A contender is a key `NAME/LEASE` that is attached to that lease (`node::recipe`),
+//! The store has no table of locks. A contender is a key `NAME/LEASE` that is attached to that lease (`procedures::recipe`),
 //! so locks are found through their leases, without scanning the keys.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use member::errors::Error;
 use member::request::{Authorizer, Context, Leases, Reader, RequestPath};
 use mvcc::{KeyValue, RangeRequest};
-use node::recipe;
+use procedures::recipe;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

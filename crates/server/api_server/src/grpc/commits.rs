@@ -11,7 +11,7 @@ use mvcc::Reject;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use crate::jobs::Additions;
+use job_service::Additions;
 
 /// Serves `sinew.v1.Commits`.
 pub(crate) struct CommitsService {

@@ -15,7 +15,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use crate::grpc::range_stream;
-use crate::jobs::Additions;
+use job_service::Additions;
 
 /// Serves `etcdserverpb.KV`.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! The queue behind locks and elections, on any [`Store`]. [`node::recipe`] builds the transactions and interprets
+//! The queue behind locks and elections, on any [`Store`]. [`procedures::recipe`] builds the transactions and interprets
 //! their results; the simulator runs the same code.
 
 use std::future::Future;
@@ -7,9 +7,9 @@ use base::{LeaseId, Revision};
 use bytes::Bytes;
 use member::errors::Error;
 use mvcc::{Txn, TxnResult};
-use node::recipe::QueuePosition;
+use procedures::recipe::QueuePosition;
 
-pub(crate) use node::recipe::{QueueEntry, first, get, is_created_at, is_gone, leave, prefix_of, shows_gone};
+pub(crate) use procedures::recipe::{QueueEntry, first, get, is_created_at, is_gone, leave, prefix_of, shows_gone};
 
 /// The store operations that the recipe needs.
 pub(crate) trait Store: Send + Sync {
@@ -22,7 +22,7 @@ pub(crate) trait Store: Send + Sync {
 
 /// Puts a contender at the end of the queue, unless its lease is already in it.
 pub(crate) async fn join(store: &impl Store, name: &[u8], lease: LeaseId, value: Bytes) -> Result<QueueEntry, Error> {
-    let (revision, result) = store.txn(node::recipe::join(name, lease, value)).await?;
+    let (revision, result) = store.txn(procedures::recipe::join(name, lease, value)).await?;
     Ok(QueueEntry::joined(name, lease, revision, &result))
 }
 

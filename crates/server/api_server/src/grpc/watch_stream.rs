@@ -24,7 +24,7 @@ use member::shared::clients::ConnectionId;
 use member::state::MemberState;
 use member::watch::{LocalHub, Stopping};
 use mvcc::{Need, Right, Span, State};
-use node::remote::feed::Page;
+use procedures::remote::feed::Page;
 use prost::Message as _;
 use tokio_stream::Stream;
 use tokio_util::task::AbortOnDropHandle;

@@ -1,10 +1,10 @@
-//! Runs a copier for each group that this member leads and that has a step of a split to take; see [`node::split`].
+//! Runs a copier for each group that this member leads and that has a step of a split to take; see [`procedures::split`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::GroupId;
-use node::split;
+use procedures::split;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

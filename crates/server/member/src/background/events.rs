@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use base::{NodeId, codec};
 use mvcc::{Command, Journal, JournalAppend, JournalEntry};
-use node::member::HostError as _;
 use placement::admin::Cluster;
+use procedures::host::HostError as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

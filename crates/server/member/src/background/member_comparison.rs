@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use api::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest, StatusResponse};
 use base::{GroupId, Index, NodeId, Revision};
 use mvcc::{Alarm, AlarmChange, AlarmKind, Command, Reject};
-use node::remote::inspect::ReplicaHashes;
 use placement::Table;
+use procedures::remote::inspect::ReplicaHashes;
 use tokio::sync::watch;
 use tracing::{error, warn};
 

@@ -1,4 +1,4 @@
-//! The metrics of queues, which `api_server::jobs` counts periodically on the leader.
+//! The metrics of queues, which `job_service` counts periodically on the leader.
 
 use api::sinew::v1::QueueBacklog;
 use parking_lot::Mutex;

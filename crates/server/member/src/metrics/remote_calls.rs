@@ -1,6 +1,6 @@
 //! Counts remote calls: the requests that this member sends to the holders of partitions, and those that it serves.
 
-use node::remote::{CallFailure, Service};
+use procedures::remote::{CallFailure, Service};
 
 use crate::metrics::{Counter, header, line};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mvcc::{Command, CompareTarget, Need, Op, Put, Span, Txn};
-use node::read::Subject;
+use procedures::read::Subject;
 
 use crate::shared::call_timing;
 use crate::shared::hot_prefixes::ThreadHeat;

@@ -14,9 +14,9 @@ use api::methods::Access;
 use futures_util::future::BoxFuture;
 use http::{Extensions, HeaderMap};
 use mvcc::{Auth, Command, Identity, Need, Reject, Right, Span, View};
-use node::member::retry_moved;
-use node::procedure::{is_about_leases, may_access_all_keys};
 use placement::Reach;
+use procedures::host::retry_moved;
+use procedures::procedure::{is_about_leases, may_access_all_keys};
 
 use super::context::Sender;
 use super::{Context, NodeClient, OnLearner, Partitioned};

@@ -1,4 +1,4 @@
-//! Provides the contents of a snapshot file, from the local replicas or through [`node::remote::snapshot`], and keeps
+//! Provides the contents of a snapshot file, from the local replicas or through [`procedures::remote::snapshot`], and keeps
 //! the views that other members' snapshots have pinned.
 //!
 //! Invariant: the contents include every partition, and either every acknowledged write or this member's whole log. A
@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use base::limits::SNAPSHOT_CHUNK_BYTES;
 use mvcc::{Joined, Reject, View};
-use node::member::retry_moved;
-use node::remote::read;
-use node::remote::snapshot::{Download, Host, Pins, Rows};
 use node::revision_oracle::WINDOW;
 use parking_lot::Mutex;
+use procedures::host::retry_moved;
+use procedures::remote::read;
+use procedures::remote::snapshot::{Download, Pins, Rows, SnapshotHost};
 
 use super::{LocalMember, OnLearner, ServerHost};
 use crate::errors::{self, Error};
@@ -33,7 +33,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The contents of a snapshot file.
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum Contents {
-    /// The arguments of [`node::backup::Backup::new`], and the permit to read them.
+    /// The arguments of [`procedures::backup::Backup::new`], and the permit to read them.
     Local { cluster: Box<dyn View>, partitions: Option<Joined>, permit: Permit },
     /// Some partitions are remote.
     Remote(RemoteBackup),
@@ -213,7 +213,7 @@ impl PinnedViews {
     }
 }
 
-impl Host for ServerHost<'_> {
+impl SnapshotHost for ServerHost<'_> {
     fn page_bytes(&self) -> usize {
         SNAPSHOT_CHUNK_BYTES
     }

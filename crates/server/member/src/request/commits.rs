@@ -9,7 +9,7 @@ use api::sinew::v1 as pb;
 use base::{HistoryId, Revision, codec};
 use bytes::{Buf as _, Bytes};
 use mvcc::{Command, CommitRecord, Need, OutcomeResult, RecordId, Reject, Right, Span, State, Txn, TxnResult};
-use node::routing::Layout;
+use procedures::routing::Layout;
 
 use super::{Authorizer, Context, Fences, Kv, NodeClient, OnLearner, Writer, history_id};
 use crate::clock;

@@ -1,4 +1,4 @@
-//! Connects [`node::remote::feed`], which the simulator runs too, to the node, the stores and the hubs.
+//! Connects [`procedures::remote::feed`], which the simulator runs too, to the node, the stores and the hubs.
 //!
 //! Invariant: a member serves the feed calls of others whether or not its own feed is enabled. Its calls to its own
 //! replicas take the same path, without a connection.
@@ -11,8 +11,8 @@ use std::time::Duration;
 use base::{GroupId, Instant, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{EventBudget, EventCache, EventQuery, View};
-use node::remote::HolderError;
-use node::remote::feed::{self, Barrier, Feed, Fetched, Host, Next, POLL_TIMEOUT, Page, Poll, Replicas};
+use procedures::remote::HolderError;
+use procedures::remote::feed::{self, Barrier, Feed, FeedHost, Fetched, Next, POLL_TIMEOUT, Page, Poll, Replicas};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
@@ -203,7 +203,7 @@ impl Replicas for LocalMember {
     }
 }
 
-impl Host for ServerHost<'_> {
+impl FeedHost for ServerHost<'_> {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
         self.member.state.feed.with(with)
     }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use base::{GroupId, NodeId};
 use bytes::Bytes;
-use node::remote::{Call, HolderError, Reply, Service, inspect, read, snapshot};
-use node::{procedure, split};
+use procedures::remote::{Call, HolderError, Reply, Service, inspect, read, snapshot};
+use procedures::{procedure, split};
 
 use super::{LocalMember, OnLearner};
 use crate::errors::Error;

@@ -9,10 +9,10 @@ use std::time::Duration;
 use base::{Ack, GroupId, Instant, NodeId, Revision};
 use mvcc::View;
 use node::consistency::Freshness;
-use node::member::{Member, PageMemory};
-use node::remote::{Call, CallFailure, Caller, Locator, Reply, Service};
-use node::routing::Routing;
 use parking_lot::Mutex;
+use procedures::host::{Member, PageMemory};
+use procedures::remote::{Call, CallFailure, Caller, Locator, Reply, Service};
+use procedures::routing::Routing;
 use txn::CommitProtocol;
 
 use super::backups::PinnedViews;

@@ -1,6 +1,6 @@
 //! Inspects the whole store: its hash, a sample of its keys, and its revisions.
 //!
-//! A member that holds every partition reads one joined view. Any other runs [`node::remote::inspect`].
+//! A member that holds every partition reads one joined view. Any other runs [`procedures::remote::inspect`].
 //!
 //! Invariant: all members of a cluster hash in the same way. With a placement table, that is one partition at a time,
 //! even on a member that happens to hold them all.
@@ -13,10 +13,10 @@ use base::Revision;
 use bytes::Bytes;
 use mvcc::{ReadError, Sampled, StateHash, View};
 use node::consistency::Recency;
-use node::member::{Member as _, if_leader_responds, retry_moved};
-use node::read::ReadView;
-use node::remote::inspect::{self, ReplicaHashes};
 use placement::Table;
+use procedures::host::{Member as _, if_leader_responds, retry_moved};
+use procedures::read::ReadView;
+use procedures::remote::inspect::{self, ReplicaHashes};
 
 use super::{BlockingReads, LocalMember, OnLearner, ServerHost, Views};
 use crate::errors::Error;

@@ -6,10 +6,10 @@ use base::{Consistency, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, Lease, LeaseGrant, LeaseRevoke, Need, OutcomeResult, Reject, Right, Span, View};
 use node::consistency::Recency;
-use node::member::retry_moved;
-use node::procedure::AttachedKeys;
-use node::read::ReadView;
 use node::{LeaseRequestKind, LeaseTimes};
+use procedures::host::retry_moved;
+use procedures::procedure::AttachedKeys;
+use procedures::read::ReadView;
 
 use super::lease_ids::LeaseIds;
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Partitioned, Writer};

@@ -9,11 +9,11 @@ use std::time::Duration;
 use base::{Consistency, GroupId, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Outcome, OutcomeResult};
-use node::procedure::Decision;
 use node::protocol::{CallGrants, KnownGrants};
 use node::{
     LeaseRequestKind, LeaseTimes, Reconfiguration, Request, Response, Transact, TxnQuery, TxnView, Uncertainty,
 };
+use procedures::procedure::Decision;
 use txn::TxnId;
 
 use super::Shared;

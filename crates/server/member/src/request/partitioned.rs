@@ -1,4 +1,4 @@
-//! Runs the multi-step requests of a partitioned cluster. The logic is in [`node::procedure`], which the simulator runs
+//! Runs the multi-step requests of a partitioned cluster. The logic is in [`procedures::procedure`], which the simulator runs
 //! too; this file only connects it to the node, the permissions and the quota.
 
 use std::collections::BTreeMap;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use base::{Ack, GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Identity, Need, Outcome};
-use node::member::retry_moved;
-use node::procedure::{self, AttachedKeys, Decision, Host, RuleRefusal};
 use node::{LeaseRequestKind, Transact, TxnPart};
 use placement::Rule;
+use procedures::host::retry_moved;
+use procedures::procedure::{self, AttachedKeys, Decision, RuleRefusal, WriteHost};
 
 use super::{Context, LocalMember, OnLearner, ServerHost};
 use crate::errors::Error;
@@ -59,7 +59,7 @@ impl Partitioned {
     }
 }
 
-impl Host for ServerHost<'_> {
+impl WriteHost for ServerHost<'_> {
     fn auth(&self) -> Arc<Auth> {
         self.member.state.access.state.get().1
     }

@@ -1,7 +1,7 @@
 //! The path of a read: validate, throttle, open the state, authorize, read, confirm the authorization, and check that
 //! no switch has superseded the cluster.
 //!
-//! [`node::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do not
+//! [`procedures::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do not
 //! enlarge those of local reads. A read that a split interrupts starts again.
 
 use std::pin::{Pin, pin};
@@ -15,10 +15,10 @@ use mvcc::{
     RangeStream, Reject, ResponseLimit, Right, ScanLimit, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
 use node::consistency::Recency;
-use node::member::{Member as _, retry_moved};
-use node::read::{ReadView, Source, Subject};
-use node::remote::read::{self as remote, Snapshot, Stream};
 use parking_lot::Mutex;
+use procedures::host::{Member as _, retry_moved};
+use procedures::read::{ReadView, Source, Subject};
+use procedures::remote::read::{self as remote, Snapshot, Stream};
 
 use super::authorizer::Verdict;
 use super::throttle::Throttle;
@@ -167,7 +167,7 @@ impl Reader {
         recency: Recency,
     ) -> Result<(Source, Verdict), Error> {
         let host = self.host(recency.level);
-        let source = node::read::open(&host, subject, recency).await?;
+        let source = procedures::read::open(&host, subject, recency).await?;
         let mut verdict = self.authorizer.allow(context, || subject.needs()).await;
         if verdict.is_err() && matches!(&source, Source::Remote(snapshot) if snapshot.is_direct()) {
             // A member that cannot catch up must report that, and not a refusal that may be out of date.

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use base::limits::{WATCH_HISTORY_READS_MAX, WATCH_RESPONSE_BYTES};
 use mvcc::{Chunk, ListCounts, ResponseLimit, ScanLimit, View};
-use node::read::ReadView;
-use node::remote::feed::Page;
+use procedures::read::ReadView;
+use procedures::remote::feed::Page;
 use watch_hub::PageRead;
 
 use super::page_permit::{OverduePages, PagePermit};

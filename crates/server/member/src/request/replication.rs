@@ -10,7 +10,7 @@ use api::sinew::v1 as pb;
 use base::{Consistency, HistoryId, Revision};
 use mvcc::{Command, CopyProgress, OutcomeResult, Replication, ReplicationChange};
 use node::consistency::Recency;
-use node::read::ReadView;
+use procedures::read::ReadView;
 
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Writer, history_id};
 use crate::clock;

@@ -1,4 +1,4 @@
-//! The host of the copier of a split. The logic is in [`node::split`], which the simulator runs too; this file only
+//! The host of the copier of a split. The logic is in [`procedures::split`], which the simulator runs too; this file only
 //! connects it to the node, the stores, the quota and the log.
 
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use base::{GroupId, NodeId};
 use bytes::Bytes;
 use mvcc::{Outcome, Reject, View};
 use node::Request;
-use node::remote::HolderError;
-use node::split::{Host, Milestone};
 use placement::Topology;
+use procedures::remote::HolderError;
+use procedures::split::{Milestone, SplitHost};
 use tracing::{debug, info, warn};
 
 use super::ServerHost;
@@ -20,7 +20,7 @@ use crate::shared::disk_space::SpaceLevel;
 use crate::shared::mailbox::Completion;
 use crate::state::MemberState;
 
-impl Host for ServerHost<'_> {
+impl SplitHost for ServerHost<'_> {
     fn me(&self) -> NodeId {
         self.member.state.me
     }

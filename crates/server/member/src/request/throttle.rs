@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use base::limits::ADMISSION_UNIT_BYTES;
 use mvcc::{Command, Need, RangeRequest, Right, Span};
-use node::read::Subject;
+use procedures::read::Subject;
 
 use super::{Authorizer, Context, accesses};
 use crate::errors::{self, Error};

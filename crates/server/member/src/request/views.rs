@@ -1,4 +1,4 @@
-//! Connects [`node::read`], which the simulator runs too, to the stores and the limits on reads. [`Views`] opens views
+//! Connects [`procedures::read`], which the simulator runs too, to the stores and the limits on reads. [`Views`] opens views
 //! of all keys for hashes, statistics and health checks; those fail unless this member holds every partition.
 //!
 //! Invariant: a read is safe to repeat, so none of its errors is reported as an unknown outcome.
@@ -9,12 +9,12 @@ use base::{GroupId, Revision};
 use mvcc::partial::{Found, PAGE_BYTES_MAX, Query};
 use mvcc::{Joined, ListCounts, ReadError, ScanLimit, View};
 use node::consistency::{Recency, Refresh};
-use node::member::Member as _;
 use node::protocol::{CallGrants, KnownGrants};
-use node::read::{self, ReadView};
-use node::remote::read as remote;
-use node::routing::Layout;
 use placement::Reach;
+use procedures::host::Member as _;
+use procedures::read::{self, ReadView};
+use procedures::remote::read as remote;
+use procedures::routing::Layout;
 
 use super::read::INLINE_READ_BYTES;
 use super::{LocalMember, OnLearner, ServerHost};
@@ -62,7 +62,7 @@ impl Views {
     }
 }
 
-impl read::Host for ServerHost<'_> {
+impl read::ReadHost for ServerHost<'_> {
     fn layout(&self) -> Layout {
         self.member.state.stores.routing.layout()
     }
@@ -83,7 +83,7 @@ impl read::Host for ServerHost<'_> {
     }
 }
 
-impl remote::Host for ServerHost<'_> {
+impl remote::RemoteReadHost for ServerHost<'_> {
     fn read_grants(&self) -> impl Future<Output = Result<(Revision, KnownGrants), Error>> {
         self.member.node.read_grants(self.on_learner)
     }

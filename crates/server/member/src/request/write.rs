@@ -12,8 +12,8 @@ use base::{Ack, GroupId, Index, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult, Reject};
-use node::procedure::{WriteContext, authorize_and_write};
-use node::routing::Layout;
+use procedures::procedure::{WriteContext, authorize_and_write};
+use procedures::routing::Layout;
 
 use super::context::Sender;
 use super::throttle::Throttle;

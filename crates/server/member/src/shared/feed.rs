@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use base::{GroupId, Revision};
 use mvcc::Span;
-use node::remote::feed::{Feed, Settlement, SubscriptionId};
 use parking_lot::Mutex;
+use procedures::remote::feed::{Feed, Settlement, SubscriptionId};
 use tokio::sync::{Notify, SetOnce};
 use watch_hub::Source;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use node::Node;
-use node::remote::{Holders, Locator};
 use parking_lot::Mutex;
 use placement::Table;
+use procedures::remote::{Holders, Locator};
 
 use crate::shared::member_list::MemberList;
 use crate::store::Stores;
@@ -75,6 +75,6 @@ impl SharedLocator {
 
     /// Records what the node knows of leaders and of unresponsive members.
     pub(crate) fn observe(&self, node: &Node) {
-        node.update_locator(&mut self.current.lock().0);
+        self.current.lock().0.follow(node);
     }
 }

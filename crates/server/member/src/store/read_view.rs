@@ -1,9 +1,9 @@
-//! Reads the state that [`node::read`] has opened.
+//! Reads the state that [`procedures::read`] has opened.
 
 use base::Revision;
 use mvcc::View;
-use node::read::ReadView;
 use placement::Reach;
+use procedures::read::ReadView;
 
 use super::{StoreError, Stores};
 

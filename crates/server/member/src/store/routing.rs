@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use base::{Fault, GroupId};
 use mvcc::AddedRules;
-use node::routing::{Layout, Routing};
 use parking_lot::RwLock;
 use placement::{Partitioning, Reach, Topology};
+use procedures::routing::{Layout, Routing};
 
 /// The current routing table. No other lock is taken while its lock is held.
 pub struct SharedRouting {

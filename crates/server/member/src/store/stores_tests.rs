@@ -5,7 +5,7 @@ use node::consistency::Plan;
 use placement::{Division, Growth};
 use storage::EngineOptions;
 
-use node::routing::Layout;
+use procedures::routing::Layout;
 
 use super::*;
 use crate::clock;

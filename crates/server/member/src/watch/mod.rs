@@ -9,7 +9,7 @@
 //! reads history instead.
 //!
 //! On a member where partitions can be remote or have been split, the steps of all partitions come from its feed
-//! instead of the apply thread; see [`node::remote::feed`].
+//! instead of the apply thread; see [`procedures::remote::feed`].
 
 mod count_limit;
 mod local_hub;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Change, Machine, State};
-use node::remote::feed::{Feed, Holder, Rerouting};
 use parking_lot::Mutex;
+use procedures::remote::feed::{Feed, Holder, Rerouting};
 use tokio::sync::Notify;
 use watch_hub::{Counts, HeldSteps, Hub, Step, sealed_step_end};
 

@@ -9,9 +9,9 @@ use base::{ClusterVersion, Fault, GroupId};
 use member::startup::parse_partitioning;
 use member::store::{stored_topology, topology_in};
 use mvcc::{Engine as _, MemberRecord, Space, View};
-use node::backup::{Backup, Layout};
 use node::revision_oracle::WINDOW;
 use placement::{PartitionId, PartitionMap, Partitioning, Topology};
+use procedures::backup::{Backup, Layout};
 
 use super::replica::Replica;
 use super::selection::{Selection, Survey};

@@ -10,9 +10,9 @@ use base::limits::SPLIT_STALL_MAX;
 use base::{GroupId, Instant, NodeId};
 use bytes::Bytes;
 use mvcc::{AddedRules, Command, MergeStep, OutcomeResult, SplitState, SplitStep, TopologyChange};
-use node::routing::Routing;
-use node::split::{Copier, Decision, Observation, Proposal, has_work};
 use placement::{Division, Factor, Growth, PartitionCount, PartitionId, PartitionMap, PartitionSplit, Table, Topology};
+use procedures::routing::Routing;
+use procedures::split::{Copier, Decision, Observation, Proposal, has_work};
 
 use super::clients::{Cluster, KEYS, Request};
 use super::store::{Store, fault};

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use base::{GroupId, Revision};
 use mvcc::EventCache;
-use node::remote::feed::{Feed, Holder, Poll};
+use procedures::remote::feed::{Feed, Holder, Poll};
 use watch_hub::Query;
 
 /// A node serves feed calls whether or not its own feed is enabled.

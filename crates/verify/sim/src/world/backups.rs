@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Joined, State, View};
-use node::backup::Backup;
 use placement::{Partitioning, Table};
+use procedures::backup::Backup;
 
 use super::{START_US, World, remote_backup};
 use crate::backup::check;

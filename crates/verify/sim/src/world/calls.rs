@@ -1,4 +1,4 @@
-//! Carries remote calls (`node::remote`) between machines, and serves each on its holder.
+//! Carries remote calls (`procedures::remote`) between machines, and serves each on its holder.
 //!
 //! As in the server, calls have a connection of their own. It suffers the faults of the links between the two machines,
 //! and it also breaks by itself, before or after a call is delivered. A call is never duplicated. A call from a machine
@@ -13,9 +13,9 @@ use std::rc::Rc;
 use base::time::micros;
 use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
-use node::member::Failure;
-use node::procedure;
-use node::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service, read};
+use procedures::host::Failure;
+use procedures::procedure;
+use procedures::remote::{Call, CallFailure, Caller as _, HolderError, Holders, Locator, Reply, Service, read};
 
 use super::clients::{self, Caller};
 use super::procedure_host::{Completion, Error, SimHost};
@@ -125,7 +125,7 @@ impl World<'_> {
             let holders = process.topology.table().map_or_else(all, Holders::Table);
             locator.set_readable(process.freshness.readable());
             locator.update(holders);
-            process.node.update_locator(&mut locator);
+            locator.follow(&process.node);
         }
         shared
     }

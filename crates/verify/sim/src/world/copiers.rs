@@ -1,4 +1,4 @@
-//! Runs the copiers of splits (`node::split`) as procedures, and serves their calls.
+//! Runs the copiers of splits (`procedures::split`) as procedures, and serves their calls.
 //!
 //! As in the server, a node starts a copier for each group that it leads and that has a step left, and a crash drops
 //! the copier at any point.
@@ -12,11 +12,11 @@ use std::time::Duration;
 use base::{GroupId, NodeId};
 use bytes::Bytes;
 use mvcc::{Outcome, Reject, SplitState, View};
-use node::member::HostError as _;
-use node::procedure;
-use node::remote::{Call, Caller as _, HolderError, Reply};
-use node::split::{self, Milestone};
 use placement::Topology;
+use procedures::host::HostError as _;
+use procedures::procedure;
+use procedures::remote::{Call, Caller as _, HolderError, Reply};
+use procedures::split::{self, Milestone};
 
 use super::World;
 use super::clients;
@@ -70,7 +70,7 @@ impl SimHost {
     }
 }
 
-impl split::Host for SimHost {
+impl split::SplitHost for SimHost {
     fn me(&self) -> NodeId {
         self.copier().me
     }
@@ -96,7 +96,7 @@ impl split::Host for SimHost {
         if group == GroupId::META {
             self.pause(self.copier().delay).await;
         }
-        procedure::Host::propose(self, group, payload).await.map_err(|error| match error.is_unknown() {
+        procedure::WriteHost::propose(self, group, payload).await.map_err(|error| match error.is_unknown() {
             true => HolderError::Unknown(format!("{error:?}")),
             false => HolderError::Unavailable(format!("{error:?}")),
         })

@@ -1,4 +1,4 @@
-//! Runs `node::remote::feed`: a node's fetches as procedures, and the calls that it serves.
+//! Runs `procedures::remote::feed`: a node's fetches as procedures, and the calls that it serves.
 //!
 //! Invariant: as in the server, a node whose feed is enabled receives the steps of all partitions from it, and none
 //! from its own replicas. It is enabled from the start in runs with remote calls, and otherwise by a split.
@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use base::{GroupId, NodeId, Revision};
 use mvcc::{Change, EventCache, Span, View};
-use node::remote::feed::{
+use procedures::remote::feed::{
     self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
 };
-use node::remote::{Call, CallError, HolderError};
+use procedures::remote::{Call, CallError, HolderError};
 use watch_hub::{PageRead, Query, StreamId, WatcherId};
 
 use super::procedure_host::SimHost;
@@ -42,7 +42,7 @@ pub(super) enum FeedResult {
     Page(StreamId, WatcherId, Result<Page, CallError>),
 }
 
-impl feed::Host for SimHost {
+impl feed::FeedHost for SimHost {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
         with(&mut self.feed.as_ref().expect("a procedure runs only on a running machine").borrow_mut())
     }

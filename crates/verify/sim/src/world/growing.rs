@@ -4,8 +4,8 @@ use std::ops::Bound;
 
 use base::{GroupId, Index, LeaseId};
 use mvcc::{Change, SplitState};
-use node::procedure::decide_proposed_rule;
 use placement::{Division, Replacement, Role, Topology};
+use procedures::procedure::decide_proposed_rule;
 
 use super::World;
 use super::cluster::cluster;

@@ -8,7 +8,7 @@ use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
 use mvcc::{Command, DeleteRange, OutcomeResult, Reject};
 use node::Ticket;
-use node::recipe::{self, QueueEntry, QueuePosition};
+use procedures::recipe::{self, QueueEntry, QueuePosition};
 
 use super::clients::{Call, Caller};
 use super::{SimEvent, World};

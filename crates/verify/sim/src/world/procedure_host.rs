@@ -1,4 +1,4 @@
-//! The simulator's implementation of `node::member::Member` and of `node::procedure::Host`. It reads the machine's
+//! The simulator's implementation of `procedures::host::Member` and of `procedures::procedure::WriteHost`. It reads the machine's
 //! stores directly, and queues everything else as a step for the world to execute.
 //!
 //! The file of each other feature implements its subtrait for the same [`SimHost`].
@@ -14,14 +14,14 @@ use base::{Fault, GroupId, Instant, LeaseId, NodeId, Revision};
 use bytes::Bytes;
 use mvcc::{Auth, Command, Outcome, Reject, View};
 use node::consistency::Freshness;
-use node::member::{Failure, HostError, Member};
-use node::procedure::{Decision, Host};
 use node::protocol::CallGrants;
-use node::remote::feed::Feed;
-use node::remote::snapshot::Pins;
-use node::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
-use node::routing::Routing;
 use node::{LeaseRequestKind, Request, Response, TxnPart};
+use procedures::host::{Failure, HostError, Member};
+use procedures::procedure::{Decision, WriteHost};
+use procedures::remote::feed::Feed;
+use procedures::remote::snapshot::Pins;
+use procedures::remote::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
+use procedures::routing::Routing;
 
 use super::copiers::Copier;
 use super::reads::ReadState;
@@ -287,7 +287,7 @@ impl Member for SimHost {
     }
 }
 
-impl Host for SimHost {
+impl WriteHost for SimHost {
     fn auth(&self) -> Arc<Auth> {
         Arc::new(Auth::load(&*self.stores.view(GroupId::META)).expect("the engine in memory is intact"))
     }

@@ -1,4 +1,4 @@
-//! Runs `node::procedure`, the multi-step requests that the server runs too.
+//! Runs `procedures::procedure`, the multi-step requests that the server runs too.
 //!
 //! A procedure is a future. The world polls it when it starts and whenever one of its steps completes, and executes
 //! the steps that it has queued. A crash drops the procedures of that machine.
@@ -10,12 +10,12 @@ use std::task::{Context, Poll, Waker};
 
 use base::{GroupId, ReplicaId, Revision};
 use mvcc::{Command, Outcome, OutcomeResult, Reject};
-use node::member::{Failure, HostError, Member as _};
-use node::procedure;
-use node::remote::Reply;
 use node::revision_oracle::split_authorized;
-use node::routing::Routing;
 use node::{Event, LeaseRequestKind, Request, Response, Ticket, Transact};
+use procedures::host::{Failure, HostError, Member as _};
+use procedures::procedure;
+use procedures::remote::Reply;
+use procedures::routing::Routing;
 use txn::CommitProtocol;
 
 use super::clients::{Call, Caller};

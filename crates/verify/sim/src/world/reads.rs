@@ -1,4 +1,4 @@
-//! Runs every read as a procedure, with the server's code (`node::read`), and checks what it has relied on.
+//! Runs every read as a procedure, with the server's code (`procedures::read`), and checks what it has relied on.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use base::{Consistency, GroupId, Revision};
 use mvcc::partial::PAGE_BYTES_MAX;
 use mvcc::{ListCounts, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, View};
 use node::consistency::{Recency, Refresh};
-use node::member::{Failure, Member as _, retry_moved};
-use node::procedure::Host as _;
 use node::protocol::{CallGrants, KnownGrants, Request, Response};
-use node::read::{self, ReadView, Source, Subject};
-use node::remote::{Caller as _, read as remote};
-use node::routing::Layout;
 use placement::Reach;
+use procedures::host::{Failure, Member as _, retry_moved};
+use procedures::procedure::WriteHost as _;
+use procedures::read::{self, ReadView, Source, Subject};
+use procedures::remote::{Caller as _, read as remote};
+use procedures::routing::Layout;
 
 use super::World;
 use super::clients::{Call, Caller, Reading};
@@ -72,7 +72,7 @@ impl ReadState {
     }
 }
 
-impl read::Host for SimHost {
+impl read::ReadHost for SimHost {
     fn layout(&self) -> Layout {
         if self.stores.routes().is_partitioned() { Layout::Partitioned(self.routing()) } else { Layout::Single }
     }
@@ -98,7 +98,7 @@ impl read::Host for SimHost {
     }
 }
 
-impl remote::Host for SimHost {
+impl remote::RemoteReadHost for SimHost {
     async fn read_grants(&self) -> Result<(Revision, KnownGrants), Error> {
         match self.step(Step::Request(Request::ReadGrants)).await {
             Completion::Response(Response::Granted(revision, grants)) => Ok((revision, *grants)),

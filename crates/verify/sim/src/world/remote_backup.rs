@@ -1,4 +1,4 @@
-//! Saves a snapshot with the server's code (`node::remote::snapshot`), from the stores of several machines.
+//! Saves a snapshot with the server's code (`procedures::remote::snapshot`), from the stores of several machines.
 //!
 //! Invariant: no simulated time passes and no message is sent, so saving does not affect the run. Calls go directly to
 //! the holder, and some of their replies are lost, so that other holders continue.
@@ -12,11 +12,11 @@ use std::task::{Context, Poll, Waker};
 use base::{Fault, Instant, NodeId, Revision};
 use mvcc::{Batch, Engine as _, MemEngine, View};
 use node::consistency::Freshness;
-use node::remote::read;
-use node::remote::snapshot::{Download, Host, Pins, serve};
-use node::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 use node::{Request, Response};
 use placement::{Partitioning, Table};
+use procedures::remote::read;
+use procedures::remote::snapshot::{Download, Pins, SnapshotHost, serve};
+use procedures::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 
 use super::procedure_host::{Completion, Error, SimHost, Step};
 use crate::machine::Machine;
@@ -97,7 +97,7 @@ impl Cluster {
     }
 }
 
-impl Host for SimHost {
+impl SnapshotHost for SimHost {
     fn page_bytes(&self) -> usize {
         PAGE_BYTES
     }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId, ReplicaId, Revision};
 use kernel::Member;
-use node::member::Member as _;
 use node::moves::{self, ReplicaChange};
 use node::refound::Refounding;
 use node::{Event, Usage};
 use placement::{Role, Topology};
+use procedures::host::Member as _;
 
 use super::clients::{Call, Caller};
 use super::io::rows;

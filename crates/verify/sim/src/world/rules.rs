@@ -5,8 +5,8 @@
 
 use base::GroupId;
 use mvcc::{Command, RangeRequest};
-use node::procedure::add_rule;
 use placement::{Rule, Split};
+use procedures::procedure::add_rule;
 
 use super::World;
 use super::clients::{Call, Caller};

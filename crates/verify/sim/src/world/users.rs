@@ -9,8 +9,8 @@ use std::time::Duration;
 use base::{GroupId, HistoryId, Prng};
 use kernel::Record;
 use mvcc::{Auth, AuthChange, Command, OutcomeResult, ROOT, RangeRequest, ReplicationChange};
-use node::member::Member as _;
-use node::procedure::{Host as _, WriteContext as _};
+use procedures::host::Member as _;
+use procedures::procedure::{WriteContext as _, WriteHost as _};
 
 use super::clients::{Call, Caller};
 use super::expiry::commands;

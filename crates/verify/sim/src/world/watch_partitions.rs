@@ -6,9 +6,9 @@
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Span, State, View};
-use node::remote::feed::{Barrier, Rerouting};
-use node::routing::Routing;
 use node::{Event, Request, Response, Ticket};
+use procedures::remote::feed::{Barrier, Rerouting};
+use procedures::routing::Routing;
 use watch_hub::{Create, Query, Source, StreamId};
 
 use super::World;

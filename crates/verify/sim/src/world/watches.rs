@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::{GroupId, Revision};
 use mvcc::{ReadError, Span};
-use node::remote::feed::Page;
+use procedures::remote::feed::Page;
 use watch_hub::{Next, PageRead, Response, ResponseKind, Source, Step, StreamId, WatcherId, sealed_step_end};
 
 use super::cluster::cluster;

@@ -1,15 +1,15 @@
-//! The simulator's implementation of `node::procedure::WriteContext`. A sender has a name, but no token or password.
+//! The simulator's implementation of `procedures::procedure::WriteContext`. A sender has a name, but no token or password.
 
 use std::time::Duration;
 
 use base::{GroupId, Index};
 use bytes::Bytes;
 use mvcc::{Command, Identity, Need, Outcome, Replication};
-use node::member::{Failure, Member as _};
-use node::procedure::{Host as _, WriteContext, authorize_and_write, authorize_leases};
-use node::read;
-use node::remote::Caller as _;
-use node::routing::Layout;
+use procedures::host::{Failure, Member as _};
+use procedures::procedure::{WriteContext, WriteHost as _, authorize_and_write, authorize_leases};
+use procedures::read;
+use procedures::remote::Caller as _;
+use procedures::routing::Layout;
 
 use super::procedure_host::{Error, SimHost};
 use crate::machine::decode_mark;
@@ -54,7 +54,7 @@ impl WriteContext<Error> for SimWrite<'_> {
     }
 
     fn layout(&self) -> Layout {
-        read::Host::layout(self.host)
+        read::ReadHost::layout(self.host)
     }
 
     fn applied(&self) -> Index {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use base::Revision;
 use mvcc::{AddedRules, Command, OutcomeResult};
-use node::routing::Routing;
 use placement::Topology;
+use procedures::routing::Routing;
 use sim::{ClientReply, ClientRequest, Config, LISTS_PREFIX, Verdict, run};
 
 #[test]

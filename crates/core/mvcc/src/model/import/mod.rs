@@ -24,7 +24,7 @@ pub(crate) const NUMBER_MAX: i64 = 1 << 61;
 
 /// A step of an import. Its outcome is the cursor after it.
 ///
-/// Clients send the first four. With several partitions, `node::procedure` carries them out using the others.
+/// Clients send the first four. With several partitions, `procedures::procedure` carries them out using the others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Import {
     /// Applies changes if they begin at the cursor, and does nothing otherwise.

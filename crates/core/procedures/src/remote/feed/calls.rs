@@ -19,9 +19,9 @@ use super::member::{Feed, Fetch};
 use super::message::{History, Part, Request, Response};
 use super::poll::POLL_TIMEOUT;
 use super::subscriptions::Subscriber;
-use crate::member::{Member, within};
-use crate::protocol::CallGrants;
+use crate::host::{Member, within};
 use crate::remote::{self, Call, CallError, CallFailure, HolderError, Service, Target};
+use node::protocol::CallGrants;
 
 /// How much longer than [`POLL_TIMEOUT`] a fetch may take, before another holder is tried.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const HISTORY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// The serving member. It must also deliver feed calls to itself.
-pub trait Host: Member {
+pub trait FeedHost: Member {
     /// Runs `with` on the member's feed.
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T;
 
@@ -67,7 +67,7 @@ impl Fetched {
 }
 
 /// Sends a fetch from [`Feed::plan`], and waits a bounded time for its response.
-pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
+pub async fn fetch(host: &impl FeedHost, fetch: Fetch) -> Fetched {
     let response =
         within(host, POLL_TIMEOUT + RESPONSE_TIMEOUT, pin!(remote::call(host, fetch.holder, &fetch.call))).await;
     let result = match response.unwrap_or(Err(CallError::Failed(CallFailure::Lost))) {
@@ -83,7 +83,7 @@ pub async fn fetch(host: &impl Host, fetch: Fetch) -> Fetched {
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
-pub async fn page(host: &impl Host, hub: usize, read: &PageRead) -> Result<Page, CallError> {
+pub async fn page(host: &impl FeedHost, hub: usize, read: &PageRead) -> Result<Page, CallError> {
     let partitions =
         host.feed(|feed| (!read.source.has_retired(&feed.partitions)).then(|| read.source.groups(&feed.partitions)));
     let Some(partitions) = partitions else { return Ok(Ok(read.postponed())) };
@@ -118,7 +118,7 @@ pub async fn page(host: &impl Host, hub: usize, read: &PageRead) -> Result<Page,
 /// If a holder's data is damaged, or one revision is too large for a response. [`Reject::Moved`] if a partition has
 /// been split.
 pub async fn history(
-    host: &impl Host,
+    host: &impl FeedHost,
     partitions: &[GroupId],
     query: &EventQuery,
     until: Revision,
@@ -129,7 +129,7 @@ pub async fn history(
 
 /// Takes a page from a backlog, after refilling that up to `window` if necessary.
 async fn next_page(
-    host: &impl Host,
+    host: &impl FeedHost,
     backlog: &mut Backlog,
     until: Revision,
     budget: EventBudget,
@@ -184,7 +184,7 @@ const fn is_transient(error: &CallError) -> bool {
 
 /// Returns the response of each holder. The bytes of `request` are those for one partition.
 async fn scatter(
-    host: &impl Host,
+    host: &impl FeedHost,
     partitions: Vec<GroupId>,
     request: History,
     limit: DeletedLimit,
@@ -207,7 +207,7 @@ async fn scatter(
 }
 
 async fn attempt(
-    host: &impl Host,
+    host: &impl FeedHost,
     holder: NodeId,
     call: Call,
     after: Revision,
@@ -218,7 +218,7 @@ async fn attempt(
 }
 
 /// Decodes a response whose parts must start after these revisions, and waits until this member may use it.
-async fn admit(host: &impl Host, body: Bytes, after: &[Revision]) -> Result<Vec<Part>, CallError> {
+async fn admit(host: &impl FeedHost, body: Bytes, after: &[Revision]) -> Result<Vec<Part>, CallError> {
     let invalid = |reason: &dyn std::fmt::Display| {
         CallError::Holder(HolderError::Internal(format!("invalid response to a feed call: {reason}")))
     };

@@ -12,8 +12,8 @@ use mvcc::{Change, EventBudget, EventQuery, Joined, ReadError, Reject};
 
 use super::holder::{BUDGET, Replicas, open, read_error, unavailable};
 use super::message::{History, Part, Request, deleted_sizes, size_of_change};
-use crate::protocol::CallGrants;
 use crate::remote::{HolderError, LargePage};
+use node::protocol::CallGrants;
 
 /// The reads of a page, for each of its partitions. One read has that partition's share of the budget.
 const READS_PER_PARTITION: usize = 2;

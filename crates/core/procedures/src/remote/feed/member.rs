@@ -19,8 +19,8 @@ use super::calls::Fetched;
 use super::message::{Cursor, NO_CURSOR, Part, Request};
 use super::read_ahead::ReadAhead;
 use super::subscriptions::{Subscriber, SubscriptionId, Subscriptions};
-use crate::protocol::{CallGrants, KnownGrants};
 use crate::remote::{Call, Locator, Service};
+use node::protocol::{CallGrants, KnownGrants};
 
 /// The backoff after all holders of a partition have failed.
 const BACKOFF: Duration = Duration::from_millis(200);

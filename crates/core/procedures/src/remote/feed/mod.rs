@@ -44,7 +44,7 @@ mod test_cluster;
 #[cfg(test)]
 mod tests;
 
-pub use calls::{Fetched, Host, Page, fetch, history, page};
+pub use calls::{FeedHost, Fetched, Page, fetch, history, page};
 pub(super) use history_page::large_page;
 pub use holder::{Holder, Replicas};
 pub use member::{Feed, Fetch, Settlement};

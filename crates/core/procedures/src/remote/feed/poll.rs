@@ -21,8 +21,8 @@ use super::filter::Filter;
 use super::history_page;
 use super::holder::{BUDGET, Replicas, damaged, open, read_error, unavailable};
 use super::message::{Cursor, History, NO_CURSOR, Part, Request, Response, size_of_change};
-use crate::protocol::CallGrants;
 use crate::remote::HolderError;
+use node::protocol::CallGrants;
 
 /// How long a holder keeps a call without responding.
 pub const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub enum Next {
     Wait,
 }
 
-/// A read barrier that the host must pass for all keys of a partition; see [`crate::Request::barrier`].
+/// A read barrier that the host must pass for all keys of a partition; see [`node::Request::barrier`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Barrier {
     /// The partition.

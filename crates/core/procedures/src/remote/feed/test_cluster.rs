@@ -16,10 +16,10 @@ use mvcc::{
 use watch_hub::{Hub, KeyMap, Source};
 
 use super::message::Response;
-use super::{Barrier, Feed, Fetch, Fetched, Holder, Host, Next, Poll, Replicas};
-use crate::member::test_cluster::{self, Base, Error, Scenario, deref_to_base};
-use crate::protocol::KnownGrants;
+use super::{Barrier, Feed, FeedHost, Fetch, Fetched, Holder, Next, Poll, Replicas};
+use crate::host::test_cluster::{self, Base, Error, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
+use node::protocol::KnownGrants;
 
 pub(super) const PARTITIONS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 pub(super) const HOLDERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
@@ -447,7 +447,7 @@ impl Scenario for Cluster {
     }
 }
 
-impl Host for test_cluster::Member<'_, Cluster> {
+impl FeedHost for test_cluster::Member<'_, Cluster> {
     fn feed<T>(&self, with: impl FnOnce(&mut Feed) -> T) -> T {
         with(&mut self.cluster.feed.borrow_mut())
     }

@@ -9,7 +9,7 @@ use futures_util::future::join;
 
 use super::holder;
 use super::message::{Finding, Query, decode_findings};
-use crate::member::Member;
+use crate::host::Member;
 use crate::remote::read::Error;
 use crate::remote::{self, Call, Service, Target};
 

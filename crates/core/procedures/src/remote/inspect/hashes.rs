@@ -14,7 +14,7 @@ use placement::Table;
 use super::gather::{attempt, gather};
 use super::holder::current;
 use super::message::{Finding, Query};
-use crate::member::Member;
+use crate::host::Member;
 use crate::remote::Target;
 use crate::remote::read::Error;
 

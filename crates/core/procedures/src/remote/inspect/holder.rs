@@ -12,7 +12,7 @@ use mvcc::read::history::newest_revisions;
 use mvcc::{RangeRequest, ReadError, Reject, Sampled, State, View};
 
 use super::message::{Finding, Query, encode_findings};
-use crate::member::{Failure, Member, Store, if_leader_responds};
+use crate::host::{Failure, Member, Store, if_leader_responds};
 use crate::remote::read::Error;
 
 /// The largest page of revisions of one partition.

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use super::gather::{Findings, gather};
 use super::holder::{PAGE_REVISIONS_MAX, current};
 use super::message::{Finding, Query};
-use crate::member::Member;
+use crate::host::Member;
 use crate::remote::read::Error;
 
 /// The revisions of one partition that are not counted yet.

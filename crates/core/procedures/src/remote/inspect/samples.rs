@@ -7,7 +7,7 @@ use mvcc::Sampled;
 
 use super::gather::gather;
 use super::message::{Finding, Query};
-use crate::member::Member;
+use crate::host::Member;
 use crate::remote::read::Error;
 
 /// The total size of the candidates in one call. Those that do not fit are reported only if they are sampled.

@@ -14,8 +14,8 @@ use super::message::encode_findings;
 use super::revisions::count_back;
 use super::{Finding, hash, hash_replicas, revision_before_last, sample, serve};
 use crate::call::scripted::ending_with;
-use crate::member::Member as _;
-use crate::member::test_cluster::{Base, Error as HostError, Member, Scenario, deref_to_base};
+use crate::host::Member as _;
+use crate::host::test_cluster::{Base, Error as HostError, Member, Scenario, deref_to_base};
 use crate::remote::read::Error;
 use crate::remote::{Call, CallError, CallFailure, HolderError, Holders, Locator, Reply};
 

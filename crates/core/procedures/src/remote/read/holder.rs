@@ -13,13 +13,13 @@ use bytes::Bytes;
 use mvcc::partial::Query;
 use mvcc::{Joined, ReadError, Reject, State};
 
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::message::{At, Body, Request, Response};
 use crate::call::serve_while_led;
-use crate::protocol::CallGrants;
+use node::protocol::CallGrants;
 
 /// Serves a call of another member, and returns the body of the reply.
-pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+pub async fn serve<H: RemoteReadHost>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
     let (grants, body) = CallGrants::split(body).map_err(Error::Malformed)?;
     let request = Request::decode(body).map_err(Error::Malformed)?;
     let needs_barrier = || readable_to(host, partitions, &request.keys()) < request.at.least();
@@ -32,7 +32,7 @@ pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Re
     Ok(response?.encode())
 }
 
-pub(super) async fn respond<H: Host>(
+pub(super) async fn respond<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     request: &Request,
@@ -55,7 +55,7 @@ pub(super) async fn respond<H: Host>(
 }
 
 /// Returns a revision up to which the keys of a request are complete. It is below [`At::least`] only if the oracle is.
-async fn settle<H: Host>(
+async fn settle<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     request: &Request,
@@ -78,11 +78,11 @@ async fn settle<H: Host>(
     Ok(revision.max(State::FRESH.revision))
 }
 
-fn readable_to(host: &impl Host, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
+fn readable_to(host: &impl RemoteReadHost, partitions: &[GroupId], keys: &[txn::Span]) -> Revision {
     host.freshness(|freshness| freshness.readable_to(partitions, Some(keys)))
 }
 
-async fn read<H: Host>(
+async fn read<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     revision: Revision,

@@ -7,12 +7,12 @@ use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ListCounts, ReadError, Reject};
 
 use super::message::AuthVersion;
-use crate::consistency::Refresh;
-use crate::member::Member;
-use crate::protocol::{CallGrants, KnownGrants};
+use crate::host::Member;
 use crate::remote::{CallError, Caller, HolderError};
+use node::consistency::Refresh;
+use node::protocol::{CallGrants, KnownGrants};
 
-/// Why a read failed. `E` is the error of the [`Host`].
+/// Why a read failed. `E` is the error of the [`RemoteReadHost`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Error<E> {
     /// The store rejects the request.
@@ -62,12 +62,12 @@ impl<E> From<CallError> for Error<E> {
 }
 
 /// The member that runs one read, or serves one call.
-pub trait Host: Member {
+pub trait RemoteReadHost: Member {
     /// [`Member::barrier`] for no partition. It also returns the grants that the oracle has reported.
     fn read_grants(&self) -> impl Future<Output = Result<(Revision, KnownGrants), Self::Error>>;
 
     /// [`Member::barrier`] at the revision of these grants, without a request to the oracle; see
-    /// [`crate::Request::ReadAt`].
+    /// [`node::Request::ReadAt`].
     fn barrier_at(
         &self,
         partitions: Vec<GroupId>,

@@ -1,4 +1,4 @@
-//! Carries out the plan for the consistency level of a remote read; see [`crate::consistency`].
+//! Carries out the plan for the consistency level of a remote read; see [`node::consistency`].
 //!
 //! Invariant: a level is never weakened. A weak level becomes a lowest acceptable revision. A holder that is complete
 //! up to it needs no leader; any other passes a read barrier or fails.
@@ -8,15 +8,15 @@ use std::pin::pin;
 use base::{GroupId, Revision};
 use mvcc::{Reject, State};
 
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::message::{At, Request};
 use super::scatter::scatter;
-use crate::consistency::{HolderPlan, Recency, Refresh};
-use crate::member::if_leader_responds;
+use crate::host::if_leader_responds;
+use node::consistency::{HolderPlan, Recency, Refresh};
 
 /// Gets the current revision, and has a holder of each partition settle at it. Reads with bounded staleness can then
 /// use that revision without a leader.
-pub(crate) async fn confirm<H: Host>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
+pub(crate) async fn confirm<H: RemoteReadHost>(host: &H, partitions: &[GroupId]) -> Result<Revision, Error<H::Error>> {
     let requested_at = host.now();
     let revision = current(host).await?;
     scatter(host, partitions, &Request { at: At::Exactly(revision), query: None }).await?;
@@ -25,7 +25,7 @@ pub(crate) async fn confirm<H: Host>(host: &H, partitions: &[GroupId]) -> Result
 }
 
 /// Returns once reads at any level through holders include everything up to `revision`.
-pub(crate) async fn make_visible<H: Host>(host: &H, revision: Revision) -> Result<(), Error<H::Error>> {
+pub(crate) async fn make_visible<H: RemoteReadHost>(host: &H, revision: Revision) -> Result<(), Error<H::Error>> {
     let all = host.partitions();
     let mut held = all.clone();
     let settled = loop {
@@ -50,7 +50,7 @@ pub(crate) async fn make_visible<H: Host>(host: &H, revision: Revision) -> Resul
 }
 
 /// The revision at which to read these partitions. If the read begins with one call, its holder may choose it.
-pub(super) async fn choose<H: Host>(
+pub(super) async fn choose<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     recency: Recency,
@@ -81,7 +81,7 @@ pub(super) async fn choose<H: Host>(
 }
 
 /// The oracle's current revision. Its grants are kept for the calls, so local and remote replicas settle concurrently.
-pub(super) async fn current<H: Host>(host: &H) -> Result<Revision, Error<H::Error>> {
+pub(super) async fn current<H: RemoteReadHost>(host: &H) -> Result<Revision, Error<H::Error>> {
     let (revision, grants) = host.read_grants().await.map_err(Error::Host)?;
     host.freshness(|freshness| freshness.grants.update(grants));
     Ok(revision.max(State::FRESH.revision))
@@ -89,7 +89,7 @@ pub(super) async fn current<H: Host>(host: &H) -> Result<Revision, Error<H::Erro
 
 /// Settles the local replicas that the queries of a read have not reached. Later reads must not return an older
 /// revision, so at a weak level they would wait for one that an idle partition never applies.
-pub(super) async fn settle_local<H: Host>(
+pub(super) async fn settle_local<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     revision: Revision,

@@ -13,14 +13,14 @@ use mvcc::partial::{Assembler, Found, LARGE_PAGE_BYTES_MAX, PAGE_BYTES_MAX, Page
 use mvcc::{KeyValue, PAIR_MEMORY_BYTES, RangeRequest, RangeResult, RangeStream, stored_bytes};
 use placement::PartitionId;
 
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::message::{At, Body, Request};
 use super::scatter::{Header, scatter};
-use crate::member::PageMemory;
-use crate::protocol::CallGrants;
+use crate::host::PageMemory;
 use crate::remote::page_size::{LargePage, PageSize};
+use node::protocol::CallGrants;
 
-/// [`Host::may_hold`] is called whenever a read has received this many further bytes.
+/// [`RemoteReadHost::may_hold`] is called whenever a read has received this many further bytes.
 const RESERVATION_STEP_BYTES: usize = 64 * 1024;
 
 /// See [`crate::remote::large_page`].
@@ -79,7 +79,7 @@ impl Budget {
 impl Merge {
     /// Requests the first pages, and the count unless it is known. Several partitions must be read [`At::Exactly`]
     /// a revision.
-    pub(super) async fn open<H: Host>(
+    pub(super) async fn open<H: RemoteReadHost>(
         host: &H,
         partitions: Vec<GroupId>,
         at: At,
@@ -120,7 +120,11 @@ impl Merge {
     }
 
     /// The next pair. `limit` is that of any page that must be requested for it.
-    pub(super) async fn next<H: Host>(&mut self, host: &H, limit: i64) -> Result<Option<KeyValue>, Error<H::Error>> {
+    pub(super) async fn next<H: RemoteReadHost>(
+        &mut self,
+        host: &H,
+        limit: i64,
+    ) -> Result<Option<KeyValue>, Error<H::Error>> {
         while let Some(first) = self.first_source() {
             let source = &mut self.sources[first];
             if let Some(kv) = source.kvs.pop_front() {
@@ -146,7 +150,7 @@ impl Merge {
     }
 
     /// Reads as much as the response needs. A single pair may exceed the budget, as in [`mvcc::range_whole`].
-    pub(super) async fn assemble<H: Host>(
+    pub(super) async fn assemble<H: RemoteReadHost>(
         mut self,
         host: &H,
         budget: &mut Budget,
@@ -176,7 +180,7 @@ impl Merge {
     }
 
     /// Adds the page that was requested from key `from` on, and returns its count.
-    fn add<H: Host>(
+    fn add<H: RemoteReadHost>(
         &mut self,
         host: &H,
         size: &PageSize,
@@ -201,7 +205,11 @@ impl Merge {
 }
 
 /// Divides the partitions into those that are read at once, and those that a limited range may not reach.
-fn defer(host: &impl Host, mut partitions: Vec<GroupId>, range: &RangeRequest) -> (Vec<GroupId>, Vec<Source>) {
+fn defer(
+    host: &impl RemoteReadHost,
+    mut partitions: Vec<GroupId>,
+    range: &RangeRequest,
+) -> (Vec<GroupId>, Vec<Source>) {
     let mut deferred = Vec::new();
     if partitions.len() > 1 && range.limit > 0 && !range.count_only && RangeStream::supports(range) {
         let routing = host.routing();

@@ -41,7 +41,7 @@ mod test_cluster;
 mod tests;
 
 pub use holder::serve;
-pub use host::{Error, Host};
+pub use host::{Error, RemoteReadHost};
 pub(crate) use level::{confirm, make_visible};
 pub(super) use merge::large_page;
 pub use message::AuthVersion;

@@ -11,10 +11,10 @@ use mvcc::State;
 
 use super::coverage::{Coverage, Covered};
 use super::holder;
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::message::{At, Body, Request, Response};
-use crate::protocol::CallGrants;
 use crate::remote::{self, Call, Retry, Service, Target};
+use node::protocol::CallGrants;
 
 /// What the responses to a request report about their partitions.
 #[derive(Debug, Clone, Copy)]
@@ -48,7 +48,7 @@ impl Header {
 
 /// Fails with [`Error::Overtaken`] if the revision of the read has been compacted in one of the partitions, or if this
 /// member lacks a change of users.
-pub(super) async fn scatter<H: Host>(
+pub(super) async fn scatter<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     request: &Request,
@@ -78,7 +78,7 @@ pub(super) async fn scatter<H: Host>(
     }
 }
 
-async fn attempt<H: Host>(
+async fn attempt<H: RemoteReadHost>(
     host: &H,
     target: Target,
     partitions: Vec<GroupId>,

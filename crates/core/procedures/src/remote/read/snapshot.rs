@@ -10,15 +10,15 @@ use mvcc::cross_partition::locked;
 use mvcc::{ListCounts, Need, RangeRequest, RangeResponse, RangeStream, Span, Txn, TxnResult};
 use placement::Reach;
 
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::level;
 use super::merge::{Budget, Merge};
 use super::message::{At, Request};
 use super::scatter::{Header, scatter};
 use super::stream::Stream;
 use super::txn;
-use crate::consistency::Recency;
 use crate::routing::{self, Routing};
+use node::consistency::Recency;
 
 /// The maximum number of attempts for a read that compactions or new rules overtake.
 const ATTEMPTS_MAX: usize = 8;
@@ -85,7 +85,11 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Chooses a revision that is as recent as the read requires.
-    pub async fn open<H: Host>(host: &H, subject: Subject<'_>, recency: Recency) -> Result<Self, Error<H::Error>> {
+    pub async fn open<H: RemoteReadHost>(
+        host: &H,
+        subject: Subject<'_>,
+        recency: Recency,
+    ) -> Result<Self, Error<H::Error>> {
         let routing = host.routing();
         let partitions = routing.groups(&subject.reach(&routing));
         // The ranges of a transaction need their revision first. Without compares, that would take a call of its own.
@@ -105,7 +109,7 @@ impl Snapshot {
     }
 
     /// Reads a range whose pairs may take at most `bytes_max` stored bytes.
-    pub async fn range<H: Host>(
+    pub async fn range<H: RemoteReadHost>(
         mut self,
         host: &H,
         request: &RangeRequest,
@@ -134,13 +138,17 @@ impl Snapshot {
     }
 
     /// Starts to stream a range that [`RangeStream::supports`].
-    pub async fn stream<H: Host>(mut self, host: &H, request: &RangeRequest) -> Result<Stream, Error<H::Error>> {
+    pub async fn stream<H: RemoteReadHost>(
+        mut self,
+        host: &H,
+        request: &RangeRequest,
+    ) -> Result<Stream, Error<H::Error>> {
         assert!(RangeStream::supports(request), "streaming a request that must be sorted or filtered: {request:?}");
         Ok(Stream::new(self.merge(host, request, None).await?, request))
     }
 
     /// Runs a read-only transaction whose pairs may take at most `bytes_max` stored bytes. Returns the revision too.
-    pub async fn txn<H: Host>(
+    pub async fn txn<H: RemoteReadHost>(
         mut self,
         host: &H,
         txn: &Txn,
@@ -160,7 +168,7 @@ impl Snapshot {
 
     /// The count of a page of a list over several partitions, if this member has served an earlier page. Holders then
     /// count only the keys between the two pages.
-    async fn count_from_earlier_page<H: Host>(
+    async fn count_from_earlier_page<H: RemoteReadHost>(
         &self,
         host: &H,
         counts: &ListCounts,
@@ -178,7 +186,7 @@ impl Snapshot {
     }
 
     /// The first pages of a range.
-    async fn merge<H: Host>(
+    async fn merge<H: RemoteReadHost>(
         &mut self,
         host: &H,
         request: &RangeRequest,
@@ -197,7 +205,7 @@ impl Snapshot {
     }
 
     /// Whether the read was routed by rules that are recent enough. Fails if it is behind the client's session.
-    async fn accepts<H: Host>(&self, host: &H, header: Header) -> Result<bool, Error<H::Error>> {
+    async fn accepts<H: RemoteReadHost>(&self, host: &H, header: Header) -> Result<bool, Error<H::Error>> {
         self.recency.check_session(header.revision).map_err(Error::Rejected)?;
         if header.rules > self.routing.known()
             && learns_rules(host, &self.routing, self.recency).await.map_err(Error::Host)?
@@ -215,7 +223,7 @@ impl Snapshot {
     }
 
     /// Continues with the current rules, users and revision, which satisfies every level.
-    async fn restart<H: Host>(&mut self, host: &H, subject: Subject<'_>) -> Result<(), Error<H::Error>> {
+    async fn restart<H: RemoteReadHost>(&mut self, host: &H, subject: Subject<'_>) -> Result<(), Error<H::Error>> {
         if self.attempts == ATTEMPTS_MAX {
             return Err(Error::Overtaken);
         }
@@ -229,7 +237,11 @@ impl Snapshot {
 
 /// Catches up with group 0, because a replica has applied a rule that `used` lacks, or that is not decided yet. Returns
 /// whether the read must be routed again.
-pub(crate) async fn learns_rules<H: Host>(host: &H, used: &Routing, recency: Recency) -> Result<bool, H::Error> {
+pub(crate) async fn learns_rules<H: RemoteReadHost>(
+    host: &H,
+    used: &Routing,
+    recency: Recency,
+) -> Result<bool, H::Error> {
     let caught_up = host.catch_up().await;
     if !recency.is_serializable() {
         caught_up?;

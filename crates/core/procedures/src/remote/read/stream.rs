@@ -7,7 +7,7 @@ use base::Revision;
 use bytes::Bytes;
 use mvcc::{Chunk, ChunkEnd, KeyValue, RangeRequest, Reject, stored_bytes};
 
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::merge::Merge;
 
 /// A range stream in progress.
@@ -38,7 +38,7 @@ impl Stream {
     }
 
     /// The next chunk: at most `keys_max` pairs of `bytes_max` stored bytes, but at least one pair; none after the end.
-    pub async fn chunk<H: Host>(
+    pub async fn chunk<H: RemoteReadHost>(
         &mut self,
         host: &H,
         keys_max: usize,
@@ -63,7 +63,7 @@ impl Stream {
         Ok(Some(Chunk { kvs, end: if self.remaining == 0 { self.end.take() } else { None } }))
     }
 
-    async fn next<H: Host>(&mut self, host: &H) -> Result<KeyValue, Error<H::Error>> {
+    async fn next<H: RemoteReadHost>(&mut self, host: &H) -> Result<KeyValue, Error<H::Error>> {
         if let Some(kv) = self.deferred.take() {
             return Ok(kv);
         }

@@ -13,13 +13,13 @@ use mvcc::{AddedRules, Command, Compact, Joined, ListCounts, ReadError};
 use placement::{Division, PartitionId, PartitionMap, PartitionSplit, Reach, Table};
 use txn::Span;
 
-use super::{AuthVersion, Error, Host, serve};
-use crate::consistency::{Freshness, Refresh};
-use crate::member::Member as _;
-use crate::member::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
-use crate::protocol::{CallGrants, KnownGrants};
+use super::{AuthVersion, Error, RemoteReadHost, serve};
+use crate::host::Member as _;
+use crate::host::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 use crate::routing::Routing;
+use node::consistency::{Freshness, Refresh};
+use node::protocol::{CallGrants, KnownGrants};
 
 pub(super) const MEMBERS: u64 = 4;
 /// A request that needs a leader has failed.
@@ -191,7 +191,7 @@ impl Member<'_> {
     }
 }
 
-impl Host for Member<'_> {
+impl RemoteReadHost for Member<'_> {
     async fn read_grants(&self) -> Result<(Revision, KnownGrants), HostError> {
         let revision = self.read_barrier(Vec::new()).await?;
         let mut grants = KnownGrants::default();

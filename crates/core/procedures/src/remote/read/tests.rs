@@ -20,12 +20,12 @@ use placement::Reach;
 
 use super::message::{At, Request};
 use super::test_cluster::{Cluster, MEMBERS, Member, NO_LEADER};
-use super::{Error, Host as _, Snapshot, Stream, Subject, make_visible, serve};
-use crate::consistency::Recency;
-use crate::member::{Member as _, test_cluster};
-use crate::protocol::CallGrants;
+use super::{Error, RemoteReadHost as _, Snapshot, Stream, Subject, make_visible, serve};
+use crate::host::{Member as _, test_cluster};
 use crate::remote::Caller as _;
 use crate::routing::Routing;
+use node::consistency::Recency;
+use node::protocol::CallGrants;
 
 type Failed = Error<test_cluster::Error>;
 

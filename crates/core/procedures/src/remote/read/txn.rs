@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use mvcc::partial::{Compared, Found, Query};
 use mvcc::{Compare, Op, OpOutcome, OpResult, RangeRequest, RangeResult, State, Txn, TxnResult};
 
-use super::host::{Error, Host};
+use super::host::{Error, RemoteReadHost};
 use super::merge::{Budget, Merge};
 use super::message::{At, Body, Request};
 use super::scatter::{Header, scatter};
@@ -18,7 +18,7 @@ use crate::routing::Routing;
 const CONCURRENT_RANGES_MAX: usize = 16;
 
 /// Runs a validated read-only transaction. Several partitions must be read [`At::Exactly`] a revision.
-pub(super) async fn run<H: Host>(
+pub(super) async fn run<H: RemoteReadHost>(
     host: &H,
     routing: &Routing,
     partitions: &[GroupId],
@@ -60,7 +60,7 @@ pub(super) async fn run<H: Host>(
 }
 
 /// Whether each compare holds.
-async fn compare<H: Host>(
+async fn compare<H: RemoteReadHost>(
     host: &H,
     partitions: &[GroupId],
     at: At,

@@ -16,11 +16,11 @@ use mvcc::{CURRENT_ROWS, KeySummary, LEASE_ROWS, Reject, SavedKeys, State, View}
 use placement::Partitioning;
 
 use super::holder;
-use super::host::Host;
+use super::host::SnapshotHost;
 use super::message::{Page, Request, Rows};
 use super::pins::RENEWAL_INTERVAL;
 use crate::backup;
-use crate::member::PageMemory;
+use crate::host::PageMemory;
 use crate::remote::page_size::PageSize;
 use crate::remote::read::Error;
 use crate::remote::{self, Call, Retry, Service, Target};
@@ -44,7 +44,7 @@ impl Download {
     ///
     /// # Errors
     /// There is no leader, or no holder of some partition responds.
-    pub async fn open<H: Host>(
+    pub async fn open<H: SnapshotHost>(
         host: &H,
         id: u64,
         founded: &Partitioning,
@@ -64,7 +64,7 @@ impl Download {
     ///
     /// # Errors
     /// No holder of some partition responds. [`Reject::Compacted`] if a pin was lost after a compaction.
-    pub async fn next<H: Host>(self, host: &H) -> Result<Option<(Rows, Self)>, Error<H::Error>> {
+    pub async fn next<H: SnapshotHost>(self, host: &H) -> Result<Option<(Rows, Self)>, Error<H::Error>> {
         let (rows, stage) = match self.0 {
             Stage::Keys(mut merge) if !merge.is_complete() => (merge.next(host).await?, Stage::Keys(merge)),
             Stage::Keys(merge) => {
@@ -127,7 +127,12 @@ struct Merge {
 }
 
 impl Merge {
-    async fn open<H: Host>(host: &H, id: u64, founded: &Partitioning, window: u64) -> Result<Self, Error<H::Error>> {
+    async fn open<H: SnapshotHost>(
+        host: &H,
+        id: u64,
+        founded: &Partitioning,
+        window: u64,
+    ) -> Result<Self, Error<H::Error>> {
         assert!(host.page_bytes() > 0, "empty pages would never reach the end of a snapshot");
         let revision = host.read_barrier(Vec::new()).await.map_err(Error::Host)?.max(State::FRESH.revision);
         // The leases of the snapshot's keys were granted earlier, in group 0.
@@ -161,7 +166,7 @@ impl Merge {
 
     /// Returns rows that all cursors have reached, or if there are none, advances the cursor that holds the merge
     /// back. They fill at most a usual page, because no pin is renewed while a slow client receives them.
-    async fn next<H: Host>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
+    async fn next<H: SnapshotHost>(&mut self, host: &H) -> Result<Rows, Error<H::Error>> {
         let now = host.now();
         let due: Vec<_> = self.cursors.extract_if(.., |cursor| cursor.renew_at <= now).collect();
         for Cursor { holder, partitions, routing, after, .. } in due {
@@ -202,7 +207,7 @@ impl Merge {
 
     /// Requests the rows after `after` of the `missing` partitions, and adds a cursor for each holder that has more.
     /// The member that has `pinned` them is tried first, even if it no longer leads them.
-    async fn fetch<H: Host>(
+    async fn fetch<H: SnapshotHost>(
         &mut self,
         host: &H,
         mut pinned: Option<Target>,
@@ -226,7 +231,7 @@ impl Merge {
     }
 
     /// Removes each partition from `missing` once its page has arrived.
-    async fn fetch_from_holders<H: Host>(
+    async fn fetch_from_holders<H: SnapshotHost>(
         &mut self,
         host: &H,
         mut pinned: Option<Target>,
@@ -287,7 +292,7 @@ impl Merge {
     }
 }
 
-async fn attempt<H: Host>(
+async fn attempt<H: SnapshotHost>(
     host: &H,
     holder: Target,
     partitions: &[GroupId],

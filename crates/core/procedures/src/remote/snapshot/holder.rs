@@ -9,7 +9,7 @@ use base::GroupId;
 use bytes::Bytes;
 use mvcc::{Joined, Reject, SavedKeys, State};
 
-use super::host::Host;
+use super::host::SnapshotHost;
 use super::message::{Page, Request};
 use super::pins::PinId;
 use crate::remote::read::Error;
@@ -18,12 +18,12 @@ use crate::remote::read::Error;
 ///
 /// # Errors
 /// [`Reject::Compacted`] if the revision has been compacted and no view of it is pinned.
-pub async fn serve<H: Host>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
+pub async fn serve<H: SnapshotHost>(host: &H, partitions: &[GroupId], body: Bytes) -> Result<Bytes, Error<H::Error>> {
     let request = Request::decode(body).map_err(Error::Malformed)?;
     Ok(respond(host, partitions, &request).await?.encode())
 }
 
-pub(super) async fn respond<H: Host>(
+pub(super) async fn respond<H: SnapshotHost>(
     host: &H,
     partitions: &[GroupId],
     request: &Request,
@@ -41,7 +41,7 @@ pub(super) async fn respond<H: Host>(
     Ok(page)
 }
 
-async fn open<H: Host>(host: &H, id: &PinId) -> Result<SavedKeys, Error<H::Error>> {
+async fn open<H: SnapshotHost>(host: &H, id: &PinId) -> Result<SavedKeys, Error<H::Error>> {
     // Waiting for a leader here would use up the time in which another holder could serve the page.
     if !host.has_leader() {
         return Err(Error::NoLeader);

@@ -1,10 +1,10 @@
 //! What a snapshot needs of the member that saves it or serves its pages, beyond [`Member`].
 
 use super::pins::Pins;
-use crate::member::Member;
+use crate::host::Member;
 
 /// The member that saves one snapshot, or serves one call.
-pub trait Host: Member {
+pub trait SnapshotHost: Member {
     /// The usual size of a page.
     fn page_bytes(&self) -> usize;
 

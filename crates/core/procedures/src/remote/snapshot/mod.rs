@@ -31,7 +31,7 @@ mod tests;
 
 pub use download::Download;
 pub use holder::serve;
-pub use host::Host;
+pub use host::SnapshotHost;
 pub use message::Rows;
 pub(super) use message::large_page;
 pub use pins::Pins;

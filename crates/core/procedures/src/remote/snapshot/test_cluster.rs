@@ -15,12 +15,12 @@ use mvcc::{
 use placement::{Division, PartitionId, PartitionSplit, Partitioning, Table, Topology};
 use txn::{CommitProtocol, Entry, Prepare, TxnId};
 
-use super::{Host, Pins, Rows, serve};
+use super::{Pins, Rows, SnapshotHost, serve};
 use crate::backup::Backup;
-use crate::member::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
+use crate::host::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
 use crate::remote::read::Error;
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
-use crate::revision_oracle::WINDOW;
+use node::revision_oracle::WINDOW;
 
 pub(super) const MEMBERS: u64 = 5;
 
@@ -266,7 +266,7 @@ impl Scenario for Cluster {
     }
 }
 
-impl Host for Member<'_> {
+impl SnapshotHost for Member<'_> {
     fn page_bytes(&self) -> usize {
         self.cluster.page_bytes.get()
     }

@@ -14,10 +14,10 @@ use super::message::{Page, Request};
 use super::pins::{PIN_TIMEOUT, PINS_MAX, RENEWAL_INTERVAL};
 use super::test_cluster::{Cluster, MEMBERS, Member};
 use super::{Download, Pins, Rows, serve};
-use crate::member::test_cluster;
+use crate::host::test_cluster;
 use crate::remote::read::Error;
 use crate::remote::{CallError, CallFailure};
-use crate::revision_oracle::WINDOW;
+use node::revision_oracle::WINDOW;
 
 fn ready<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("the test cluster never waits")

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use base::limits::ENTRY_BYTES_MAX;
 use bytes::Bytes;
-use node::remote::{Call, large_page};
+use procedures::remote::{Call, large_page};
 
 use crate::memory::{response_bytes_max, responses_bytes_max};
 
@@ -74,7 +74,7 @@ impl AsRef<[u8]> for Unsent {
 
 #[cfg(test)]
 mod tests {
-    use node::remote::Service;
+    use procedures::remote::Service;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::{Request, Uri};
-use node::remote::{Call, CallFailure, Reply};
+use procedures::remote::{Call, CallFailure, Reply};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 

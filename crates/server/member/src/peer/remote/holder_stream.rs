@@ -13,7 +13,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
-use node::remote::{Call, HolderError, Reply};
+use procedures::remote::{Call, HolderError, Reply};
 use tracing::warn;
 
 use super::budget::{Budget, Charge};

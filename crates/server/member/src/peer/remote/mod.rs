@@ -1,5 +1,5 @@
 //! Call connections: HTTP/2 on the peer port. They carry all calls between members: those to holders
-//! ([`node::remote`]), of which small ones share streams, and those of [gRPC methods](super::call).
+//! ([`procedures::remote`]), of which small ones share streams, and those of [gRPC methods](super::call).
 //!
 //! A member opens one to another member when it first calls that member. The node thread connects and performs the
 //! handshake, with the checks of every peer connection, and then hands the socket to a client thread.

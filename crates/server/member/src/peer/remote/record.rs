@@ -4,7 +4,7 @@
 //! the call, so damage cannot deliver a reply to another call.
 
 use bytes::{Bytes, BytesMut};
-use node::remote::{CALL_BYTES_MAX, Call, HolderError, REPLY_BYTES_MAX, Reply};
+use procedures::remote::{CALL_BYTES_MAX, Call, HolderError, REPLY_BYTES_MAX, Reply};
 use thiserror::Error;
 
 /// The maximum number of calls on one stream.
@@ -99,7 +99,7 @@ fn checksum(bytes: &[u8], stream: u32) -> [u8; CHECKSUM_BYTES] {
 #[cfg(test)]
 mod tests {
     use base::GroupId;
-    use node::remote::Service;
+    use procedures::remote::Service;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use base::{ClusterId, GroupId, NodeId};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use node::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
+use procedures::remote::{CALL_BYTES_MAX, Call, CallFailure, HolderError, Reply, Service};
 use tls::Socket;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};

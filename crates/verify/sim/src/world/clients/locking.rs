@@ -6,7 +6,7 @@
 use base::Revision;
 use bytes::Bytes;
 use mvcc::{Command, Op, Outcome, OutcomeResult, Txn};
-use node::recipe;
+use procedures::recipe;
 
 use super::{Clients, Then, put, read};
 use crate::history::{ClientReply, ClientRequest};

@@ -8,7 +8,7 @@
 use base::{GroupId, Revision};
 use bytes::Bytes;
 use mvcc::{Change, EventKind, ReadError, Reject, Span};
-use node::recipe;
+use procedures::recipe;
 
 use super::LockStep;
 use crate::config::Profile;
