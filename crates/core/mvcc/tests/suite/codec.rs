@@ -200,14 +200,14 @@ fn commit_records_have_these_bytes() {
 fn a_command_needs_the_same_version_in_every_wrapper() {
     let raise = Command::ClusterVersion;
     for (command, version) in [
-        (crate::store::put("k", "v"), ClusterVersion::BASELINE),
+        (put("k", "v"), ClusterVersion::BASELINE),
         (Command::Replication(Box::new(mvcc::ReplicationChange::Fence(None))), ClusterVersion::BASELINE),
         (Command::Replication(Box::new(mvcc::ReplicationChange::Restored(1, None))), ClusterVersion(7)),
         (raise(ClusterVersion::SECOND), ClusterVersion::BASELINE),
         (raise(ClusterVersion::LATEST), ClusterVersion::LATEST),
     ] {
-        let identity = mvcc::Identity { user: "root".into(), revision: 9 };
-        let by_user = Command::ByUser(Box::new(mvcc::ByUser { identity, command: command.clone() }));
+        let identity = Identity { user: "root".into(), revision: 9 };
+        let by_user = Command::ByUser(Box::new(ByUser { identity, command: command.clone() }));
         for command in [command, by_user] {
             let stamped = crate::group::stamped(300, command.clone());
             assert_eq!([command.since(), stamped.since()], [version; 2], "{command:?}");

@@ -36,5 +36,4 @@ pub use part::{GroupsOf, Part, fails_early, footprint, locked, split};
 pub use response::build_response;
 pub use salvage::{salvage, salvage_from};
 
-pub use crate::apply::legacy::batch;
 pub use crate::model::response_budget::{FOUND_BYTES_MAX, PAST_PAIRS_MAX};
