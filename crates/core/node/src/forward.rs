@@ -53,10 +53,6 @@ impl<R> Forwards<R> {
         self.bytes
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.open.len()
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }

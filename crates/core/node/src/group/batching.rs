@@ -33,10 +33,6 @@ struct Limits {
 
 const WRITES: Limits =
     Limits { pause_max: Duration::from_millis(2), gathers: true, wait_max: Duration::from_millis(2) };
-/// A batch that starts before the previous one is decided would usually wait for its locks. Its pause is
-/// longer than that of writes, because it costs two rounds.
-const BATCHES: Limits =
-    Limits { pause_max: Duration::from_millis(5), gathers: true, wait_max: Duration::from_millis(20) };
 const READS: Limits =
     Limits { pause_max: Duration::from_millis(1), gathers: false, wait_max: Duration::from_millis(1) };
 
@@ -62,11 +58,6 @@ impl Pace {
     /// For rounds that append to the log.
     pub(crate) fn of_writes() -> Self {
         Self::new(&WRITES)
-    }
-
-    /// For batches of cross-partition transactions.
-    pub(crate) fn of_batches() -> Self {
-        Self::new(&BATCHES)
     }
 
     /// For rounds that confirm leadership.

@@ -489,9 +489,7 @@ impl OracleDriver {
             |barrier, response| {
                 let response = match response {
                     Response::ReadReadyAt(revision) if barrier.wants_grants => {
-                        let mut grants = Box::new(self.oracle.known_grants().clone());
-                        grants.may_forward = true;
-                        Response::Granted(revision, grants)
+                        Response::Granted(revision, Box::new(self.oracle.known_grants().clone()))
                     }
                     response => response,
                 };

@@ -77,7 +77,6 @@ mod tests {
     fn known() -> KnownGrants {
         let mut known = KnownGrants::default();
         known.record(Index(3), Revision(9), vec![(UNNAMED, Revision(4)), (GroupId(2), Revision(7))]);
-        known.may_forward = true;
         known
     }
 
@@ -103,11 +102,8 @@ mod tests {
     }
 
     #[test]
-    fn grants_are_forwarded_only_if_they_reach_the_revision_and_all_members_decode_them() {
-        let mut known = known();
-        assert_eq!(known.for_call(&PARTITIONS, Revision(10)), None);
-        known.may_forward = false;
-        assert_eq!(known.for_call(&PARTITIONS, Revision(9)), None);
+    fn grants_are_forwarded_only_if_they_reach_the_revision() {
+        assert_eq!(known().for_call(&PARTITIONS, Revision(10)), None);
     }
 
     #[test]

@@ -63,8 +63,6 @@ pub struct KnownGrants {
     /// The first revision that was reported in that epoch. Earlier epochs have issued none above it.
     since: Revision,
     through: Revision,
-    /// The cluster has reached [`base::ClusterVersion::GRANTS_IN_CALLS`].
-    pub(crate) may_forward: bool,
 }
 
 impl KnownGrants {
@@ -98,11 +96,8 @@ impl KnownGrants {
         }
     }
 
-    /// [`Self::for_holder`] for a call, if all members can decode it.
+    /// [`Self::for_holder`] for a call.
     pub(crate) fn for_call(&self, partitions: &[GroupId], revision: Revision) -> Option<CallGrants> {
-        if !self.may_forward {
-            return None;
-        }
         let (epoch, grants) = self.for_holder(partitions, revision)?;
         Some(CallGrants { revision, epoch, last: grants.last.into_iter().collect() })
     }

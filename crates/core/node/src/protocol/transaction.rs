@@ -12,8 +12,6 @@ use txn::{CommitProtocol, Footprint, Txn, TxnId};
 pub struct Transact {
     /// How its decision is recorded.
     pub protocol: CommitProtocol,
-    /// It has no effect.
-    pub may_batch: bool,
     /// See [`mvcc::cross_partition::fails_early`].
     pub fails_early: bool,
     /// What each partition executes.

@@ -124,12 +124,8 @@ fn without_the_oracle_writes_time_out_and_are_not_applied() {
     cluster.run_for(Duration::from_secs(5));
     let part = TxnPart::from(&mvcc::cross_partition::Part::ending(Vec::new()));
     let parts = [(partition(1), part.clone()), (partition(2), part)].into();
-    let transact = Request::Transact(Box::new(Transact {
-        protocol: txn::CommitProtocol::Parallel,
-        may_batch: true,
-        fails_early: false,
-        parts,
-    }));
+    let transact =
+        Request::Transact(Box::new(Transact { protocol: txn::CommitProtocol::Parallel, fails_early: false, parts }));
     let tickets = [
         cluster.request(node, transact),
         cluster.write(others[0], partition(1)),

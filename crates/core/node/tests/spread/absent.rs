@@ -38,7 +38,7 @@ impl Cluster {
     pub(crate) fn transact(&mut self, on: NodeId, protocol: CommitProtocol, key: &str, partitions: &[u64]) -> Ticket {
         let parts = split(&put(key, LeaseId(0)), &|_, _| partitions.iter().copied().map(partition).collect());
         let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
-        self.request(on, Request::Transact(Box::new(Transact { protocol, may_batch: true, fails_early: false, parts })))
+        self.request(on, Request::Transact(Box::new(Transact { protocol, fails_early: false, parts })))
     }
 
     /// Commits a transaction over partitions 1 and 2, and returns how long that took.

@@ -69,7 +69,7 @@ fn the_leader_resumes_the_records_that_one_outcome_releases_and_cannot_execute()
     let parts = split(&Command::Put(Put { key: "k".into(), value, ..Put::default() }), &|_, _| vec![partition(1)]);
     for _ in 0..5 {
         let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
-        let transact = Transact { protocol: CommitProtocol::Parallel, may_batch: false, fails_early: false, parts };
+        let transact = Transact { protocol: CommitProtocol::Parallel, fails_early: false, parts };
         tickets.push(cluster.request(ON, Request::Transact(Box::new(transact))));
         cluster.run_for(seconds(1) / 50);
     }
@@ -165,7 +165,7 @@ fn is_admitted(cluster: &mut Cluster, protocol: CommitProtocol, command: &Comman
     let mark = Authorization::at(ALWAYS).with_unchecked_bytes(command.space_bytes());
     let parts = split(command, &|_, _| vec![partition(1), partition(2)]).into_iter();
     let parts = parts.map(|(group, part)| (group, TxnPart { operations: mark.mark(&part.encode()), ..(&part).into() }));
-    let transact = Transact { protocol, may_batch: false, fails_early: false, parts: parts.collect() };
+    let transact = Transact { protocol, fails_early: false, parts: parts.collect() };
     let ticket = cluster.request(EMPTY, Request::Transact(Box::new(transact)));
     cluster.run_for(seconds(1) / 10);
     assert_eq!(cluster.open_transactions(), 0);

@@ -45,12 +45,7 @@ fn stall_with(cluster: &mut Cluster, command: &Command) {
     let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
     cluster.request(
         ON,
-        Request::Transact(Box::new(Transact {
-            protocol: CommitProtocol::Parallel,
-            may_batch: true,
-            fails_early: false,
-            parts,
-        })),
+        Request::Transact(Box::new(Transact { protocol: CommitProtocol::Parallel, fails_early: false, parts })),
     );
     cluster.run_for(seconds(1) / 10);
 }

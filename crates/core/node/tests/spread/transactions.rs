@@ -21,7 +21,6 @@ pub(crate) fn both(key: &str, authorized: Index) -> Request {
     });
     Request::Transact(Box::new(Transact {
         protocol: CommitProtocol::Parallel,
-        may_batch: true,
         fails_early: false,
         parts: parts.collect(),
     }))

@@ -30,7 +30,7 @@ fn stalled() -> Cluster {
 fn start(cluster: &mut Cluster, command: &Command, other: u64) {
     let parts = split(command, &|_, _| vec![partition(2), partition(other)]);
     let parts = parts.iter().map(|(group, part)| (*group, TxnPart::from(part))).collect();
-    let transact = Transact { protocol: CommitProtocol::Parallel, may_batch: false, fails_early: false, parts };
+    let transact = Transact { protocol: CommitProtocol::Parallel, fails_early: false, parts };
     cluster.request(ON, Request::Transact(Box::new(transact)));
     cluster.run_for(seconds(1) / 50);
 }

@@ -244,7 +244,7 @@ impl World<'_> {
                 let in_turn = CommitProtocol::ALL[procedure as usize % CommitProtocol::ALL.len()];
                 let protocol = self.config.commit.unwrap_or(in_turn);
                 let fails_early = mvcc::cross_partition::fails_early(&command);
-                Request::Transact(Box::new(Transact { protocol, may_batch: false, fails_early, parts }))
+                Request::Transact(Box::new(Transact { protocol, fails_early, parts }))
             }
         };
         match &request {

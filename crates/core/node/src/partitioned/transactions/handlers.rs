@@ -404,7 +404,7 @@ impl Transactions {
 /// A transaction that ends leases. It may block whole partitions, so its protocol must survive the loss of any group.
 fn ending(now: Instant, deadline: Instant, ends: BTreeMap<GroupId, Vec<LeaseInstance>>) -> Client {
     let parts = ends.into_iter().map(|(group, ends)| (group, TxnPart::from(&Part::ending(ends)))).collect();
-    let transact = Transact { protocol: CommitProtocol::ThreePhase, may_batch: false, fails_early: false, parts };
+    let transact = Transact { protocol: CommitProtocol::ThreePhase, fails_early: false, parts };
     Client::new(Requester::Node, now, deadline, transact)
 }
 

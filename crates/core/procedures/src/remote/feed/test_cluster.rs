@@ -237,7 +237,6 @@ impl Cluster {
     pub(super) fn read_grants(&self) -> Revision {
         let mut known = self.known_grants.borrow_mut();
         known.record(Index(self.epoch.get()), self.oracle.get(), self.grants.borrow().clone().into_iter().collect());
-        known.may_forward = true;
         self.feed.borrow_mut().learn_grants(known.clone());
         self.oracle.get()
     }

@@ -51,7 +51,8 @@ pub(super) struct Cluster {
     /// How many refreshes members were to run in the background.
     pub(super) refreshes: Cell<usize>,
     pub(super) may_read_directly: Cell<bool>,
-    pub(super) may_forward_grants: Cell<bool>,
+    /// Whether the oracle reports grants, which that of a standby does not.
+    pub(super) has_grants: Cell<bool>,
     /// The users and roles of the cluster, and those that each member has received with its last read barrier.
     pub(super) auth: Cell<AuthVersion>,
     pub(super) known_auth: RefCell<BTreeMap<NodeId, AuthVersion>>,
@@ -89,7 +90,7 @@ impl Cluster {
             counted: Cell::new(0),
             refreshes: Cell::new(0),
             may_read_directly: Cell::new(seed % 2 == 1),
-            may_forward_grants: Cell::new(!seed.is_multiple_of(3)),
+            has_grants: Cell::new(!seed.is_multiple_of(3)),
             auth: Cell::default(),
             known_auth: RefCell::default(),
             barriers: RefCell::default(),
@@ -195,8 +196,9 @@ impl RemoteReadHost for Member<'_> {
     async fn read_grants(&self) -> Result<(Revision, KnownGrants), HostError> {
         let revision = self.read_barrier(Vec::new()).await?;
         let mut grants = KnownGrants::default();
-        grants.record(Index(1), revision, Vec::new());
-        grants.may_forward = self.cluster.may_forward_grants.get();
+        if self.cluster.has_grants.get() {
+            grants.record(Index(1), revision, Vec::new());
+        }
         Ok((revision, grants))
     }
 

@@ -444,7 +444,7 @@ fn a_stuck_transaction_delays_only_reads_of_its_keys() {
 #[test]
 fn a_linearizable_read_of_one_partition_passes_one_barrier() {
     let cluster = filled(1);
-    cluster.may_forward_grants.set(false);
+    cluster.has_grants.set(false);
     for (may_read_directly, barriers) in [(true, 1), (false, 2)] {
         cluster.may_read_directly.set(may_read_directly);
         let written = put(&cluster, "00/key", "new");
@@ -459,8 +459,8 @@ fn holders_send_no_request_to_the_oracle_if_calls_carry_grants() {
     let cluster = filled(1);
     let first_holder = |partition| cluster.member(1).locator(|locator| locator.candidates(partition)[0]);
     let holders: BTreeSet<_> = cluster.member(1).partitions().into_iter().map(first_holder).collect();
-    for (may_forward_grants, requests) in [(true, 1), (false, 1 + holders.len())] {
-        cluster.may_forward_grants.set(may_forward_grants);
+    for (has_grants, requests) in [(true, 1), (false, 1 + holders.len())] {
+        cluster.has_grants.set(has_grants);
         put(&cluster, "00/key", "new");
         check_range(&cluster, &cluster.member(1), &everything(), usize::MAX).unwrap();
         assert_eq!(cluster.barriers.take().len(), requests);
