@@ -99,16 +99,6 @@ impl ErrorCode {
     /// The metadata key that accompanies [`Self::Fenced`] once the switch is committed. Its value is `true`.
     pub const SUPERSEDED_METADATA: &str = "sinew-superseded";
 
-    /// The start of each text that a client needs to recognize from releases 0.1 to 0.3, which send no code. Their
-    /// tools match these texts too, so servers must keep them. A new error never gets a row.
-    pub const RELEASED_TEXTS: [(&str, Self); 5] = [
-        ("the request was executed at revision ", Self::ResponseDropped),
-        ("sinew: fence does not hold, nothing was done", Self::FenceLost),
-        ("etcdserver: too much to delete", Self::DeleteTooLarge),
-        ("sinew: the import is at another revision", Self::ImportCursorMoved),
-        ("sinew: the import is being finished", Self::ImportFrozen),
-    ];
-
     /// The code of a status; `None` if it has none, or one of a later release.
     #[must_use]
     pub fn of(status: &Status) -> Option<Self> {

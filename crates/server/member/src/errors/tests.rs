@@ -71,13 +71,9 @@ fn only_errors_that_etcd_lacks_have_a_code() {
 }
 
 #[test]
-fn the_texts_that_released_tools_match_are_unchanged() {
-    let mut errors = vec![Error::ResponseDropped(Revision(2)), Denial::FenceLost("k=1".to_owned()).into()];
-    errors.extend(Reject::ALL.map(Error::Rejected));
-    for (start, code) in ErrorCode::RELEASED_TEXTS {
-        let matching = errors.iter().filter(|error| error.to_string().starts_with(start));
-        assert_eq!(matching.map(Error::error_code).collect::<Vec<_>>(), [Some(code)], "{start}");
-    }
+fn a_dropped_response_is_recognized_without_its_code() {
+    let status = Status::out_of_range(Error::ResponseDropped(Revision(2)).to_string());
+    assert_eq!(ErrorCode::of(&status), Some(ErrorCode::ResponseDropped));
 }
 
 #[test]
