@@ -22,7 +22,6 @@ use crate::support::library;
 use crate::support::partitions::SIXTEEN;
 use crate::support::ports::free_port;
 use crate::support::scenario::run;
-use crate::support::versions::wait_for_ordered_transactions;
 use crate::support::watch::{Stream, prefix};
 
 fn op(request: AnyRequest) -> RequestOp {
@@ -63,7 +62,6 @@ async fn committed_by(client: &Client, protocol: &str, request: TxnRequest) -> R
 fn a_transaction_over_partitions_does_all_or_nothing_at_one_revision() {
     run(async {
         let cluster = Cluster::start_with(3, &SIXTEEN).await;
-        wait_for_ordered_transactions(&cluster).await;
         let (client, other) = (cluster.client(0), cluster.client(1));
         let mut watch = Stream::open(&client).await;
         watch.created(prefix("t/")).await;
@@ -151,7 +149,6 @@ fn leases_fences_and_reads_of_the_past_reach_over_partitions() {
 fn operators_see_transactions_that_are_open() {
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
-        wait_for_ordered_transactions(&cluster).await;
         let client = cluster.client(0);
         let both = TxnRequest { success: vec![put_op("o/1", "1"), put_op("o/3", "1")], ..Default::default() };
         client.txn(both).await.expect("a transaction");
@@ -182,7 +179,7 @@ fn operators_see_transactions_that_are_open() {
         }
         let by_name = explain(&[received["id"].as_str().expect("its name")], "");
         assert!(by_name.contains("to the decision, rounds: 1, tries: 1"), "{by_name}");
-        assert!(by_name.contains("ordered by revision") && !by_name.contains("failed early"), "{by_name}");
+        assert!(by_name.contains("admitted") && !by_name.contains("failed early"), "{by_name}");
         // These change nothing, so their answers may have the revision of that one.
         for (text, what) in [
             ("\nget o/1\nget o/3\n\n\n", "read-only: all partitions"),
@@ -209,7 +206,6 @@ fn operators_see_transactions_that_are_open() {
 fn interactive_transactions_are_serializable() {
     run(async {
         let cluster = Cluster::start_with(3, &[&SIXTEEN[..], &["--replication-factor=1"]].concat()).await;
-        wait_for_ordered_transactions(&cluster).await;
         let clients = join_all(cluster.endpoints().chunks(1).map(library::connect)).await;
         let opened = clients[0].transact(async |tx| {
             for account in 0..4 {
