@@ -80,7 +80,7 @@ pub fn start(number: usize, thread: ClientThread) -> Result<JoinHandle<()>, Star
                     let (stores, maintenance) = (Arc::clone(&path.state.stores), Arc::clone(&path.state.maintenance));
                     let damage = Arc::clone(&path.state.damage);
                     tokio::spawn(filling::run(stores, maintenance, damage, Arc::clone(&mailbox), stop.clone()));
-                    background::spawn_at_baseline(&path.state, reaper::task(&path, stop.clone()));
+                    background::spawn_duty(&path.state, reaper::task(&path, stop.clone()));
                     tokio::spawn(Arc::clone(&thread.console.recorder).run(Arc::clone(&path.state)));
                 }
                 if let Some(task) = thread.startup_task {

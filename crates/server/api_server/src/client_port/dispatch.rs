@@ -226,6 +226,22 @@ fn needs_data(path: &str) -> bool {
         && !path.starts_with("/grpc.")
 }
 
+/// Whether a call waits for the first start of a restored cluster. Those that work without a leader, or are needed to
+/// find out why that start is delayed, do not.
+fn waits_for_restore(path: &str) -> bool {
+    let is_exempt = matches!(
+        path,
+        "/etcdserverpb.Auth/Authenticate"
+            | "/etcdserverpb.Cluster/MemberList"
+            | "/etcdserverpb.Maintenance/Alarm"
+            | "/etcdserverpb.Maintenance/Snapshot"
+            | "/sinew.v1.Nodes/Availability"
+            | "/sinew.v1.Nodes/List"
+            | "/sinew.v1.Partitions/List"
+    );
+    needs_data(path) && !is_exempt
+}
+
 impl Services {
     fn dispatch(
         self: Arc<Self>,
@@ -238,6 +254,9 @@ impl Services {
         {
             let response = counted::response(call, tonic::Status::from(refusal).into_http());
             return Box::pin(std::future::ready(Ok(response)));
+        }
+        if self.state.is_restoring() && waits_for_restore(request.uri().path()) {
+            return self.dispatch_after_restore(connection, request, call);
         }
         if request.method() != http::Method::POST {
             return self.other(request, call);

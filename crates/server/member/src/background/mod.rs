@@ -55,30 +55,33 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     if let Some(keys) = state.access.token_keys() {
         tokio::spawn(keys.keep_current(Arc::clone(&state.duties), stop.clone()));
     }
+    // It completes a restore, and waits for the baseline itself.
+    tokio::spawn(history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
     // It also reclaims disk space, without which the raise may not be applied.
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
 
-    spawn_at_baseline(state, quota_usage::QuotaUsage::new(path).run(stop.clone()));
-    spawn_at_baseline(state, history_id::run(Arc::clone(state), Arc::clone(&path.writer), stop.clone()));
-    spawn_at_baseline(state, lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
-    spawn_at_baseline(state, events::EventRecorder::new(path).run(stop.clone()));
-    spawn_at_baseline(state, quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
-    spawn_at_baseline(state, copiers::run(Arc::clone(&path.member), Arc::clone(&state.stores), stop.clone()));
-    spawn_at_baseline(state, Arc::clone(&path.members).promote_new_members(stop.clone()));
+    spawn_duty(state, quota_usage::QuotaUsage::new(path).run(stop.clone()));
+    spawn_duty(state, lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
+    spawn_duty(state, events::EventRecorder::new(path).run(stop.clone()));
+    spawn_duty(state, quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));
+    spawn_duty(state, copiers::run(Arc::clone(&path.member), Arc::clone(&state.stores), stop.clone()));
+    spawn_duty(state, Arc::clone(&path.members).promote_new_members(stop.clone()));
     if let Some(policy) = config.auto_compaction {
-        spawn_at_baseline(state, auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
+        spawn_duty(state, auto_compaction::CompactionTask::new(path).run(policy, stop.clone()));
     }
     if let Some(interval) = config.corrupt_check_interval {
-        spawn_at_baseline(state, member_comparison::Comparer::new(path).run(interval, stop.clone()));
+        spawn_duty(state, member_comparison::Comparer::new(path).run(interval, stop.clone()));
     }
 }
 
-/// Spawns a task that begins once the member has reached the baseline version. Until then it ends with the runtime.
-pub fn spawn_at_baseline(state: &MemberState, task: impl Future<Output = ()> + Send + 'static) {
-    let member_list = Arc::clone(&state.member_list);
+/// Spawns a task that begins once the member has reached the baseline version, and a restored cluster has completed its
+/// first start. Until then it ends with the runtime.
+pub fn spawn_duty(state: &Arc<MemberState>, task: impl Future<Output = ()> + Send + 'static) {
+    let state = Arc::clone(state);
     let task = Box::pin(task);
     tokio::spawn(async move {
-        member_list.wait_for_baseline().await;
+        state.member_list.wait_for_baseline().await;
+        state.wait_for_restore().await;
         task.await;
     });
 }

@@ -64,6 +64,7 @@ impl Startup {
     /// Returns when the member is ready.
     async fn wait_until_ready(&self) -> Readiness {
         self.state.member_list.wait_for_baseline().await;
+        self.state.wait_for_restore().await;
         let mut reads = 0;
         loop {
             reads = if self.has_caught_up().await { reads + 1 } else { 0 };

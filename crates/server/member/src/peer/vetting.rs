@@ -170,6 +170,13 @@ fn check_hello(shared: &Shared, hello: &Hello) -> Option<String> {
             let agreement = agreement.as_deref().unwrap_or("1");
             agreement.parse::<Partitioning>().map_or_else(|_| agreement.to_owned(), |has| has.describe())
         };
+        if text(&hello.partitioning) == text(&shared.own.partitioning) {
+            return Some(format!(
+                "different partitions: those of {} and {} begin at different revisions, so they were not restored \
+                 from the same snapshot with the same --bump-revision: restore the wrong one again",
+                shared.me.name, hello.name
+            ));
+        }
         return Some(format!(
             "different partitions: {} has {}, {} has {}; all members of a new cluster need the same --partitions and \
              --partition-rule: restart the misconfigured member with an empty data directory",

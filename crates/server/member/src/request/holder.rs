@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base::{GroupId, NodeId};
 use bytes::Bytes;
+use node::revision_oracle::split_authorized;
 use procedures::remote::{Call, HolderError, Reply, Service, inspect, read, snapshot};
 use procedures::{procedure, split};
 
@@ -40,6 +41,9 @@ impl Holder {
         if !self.accepts(call) || lacks_state(&GroupId::META) || call.partitions.iter().any(lacks_state) {
             return Err(HolderError::NotHere);
         }
+        if !is_step_of_restore(call) && self.state.is_restoring() {
+            Box::pin(self.state.admit_after_restore()).await?;
+        }
         let (partitions, body) = (&call.partitions[..], call.body.clone());
         // A learner is a holder like any other, except for writes and their steps.
         let is_for_write = matches!(call.service, Service::Write | Service::Procedure);
@@ -67,6 +71,11 @@ impl Holder {
         !call.partitions.contains(&GroupId::META)
             && (matches!(call.service, Service::Snapshot | Service::Split) || is_held())
     }
+}
+
+/// Whether the first start of a restored cluster may need a call: it is a step of a procedure, and no client's write.
+fn is_step_of_restore(call: &Call) -> bool {
+    call.service == Service::Procedure || call.service == Service::Write && split_authorized(&call.body).0.is_none()
 }
 
 impl Handler for Holder {
