@@ -42,7 +42,7 @@ impl Commits {
     pub async fn ticket(&self, context: &Context) -> Result<(Revision, Option<Bytes>), Error> {
         self.authorizer.allow(context, || vec![Need::User]).await?;
         self.node.read_point(OnLearner::Reject).await?;
-        let Some(history) = history_id::settled(&self.state).await? else { return Ok((Revision(0), None)) };
+        let history = history_id::settled(&self.state).await?;
         let since = match self.state.stores.routing.layout() {
             Layout::Single => mvcc::state(&*self.state.stores.cluster())?.revision,
             Layout::Partitioned(_) => self.node.read_barrier(Vec::new(), OnLearner::Reject).await?,

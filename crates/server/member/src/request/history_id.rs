@@ -31,11 +31,10 @@ pub(crate) fn applied(state: &MemberState) -> Result<Option<HistoryId>, Error> {
 }
 
 /// Like [`applied`], but waits until there is an ID.
-pub(super) async fn settled(state: &MemberState) -> Result<Option<HistoryId>, Error> {
+pub(super) async fn settled(state: &MemberState) -> Result<HistoryId, Error> {
     let deadline = Instant::now() + COMMIT_TIMEOUT;
     loop {
-        let history = applied(state)?;
-        if history.is_some() {
+        if let Some(history) = applied(state)? {
             return Ok(history);
         }
         if Instant::now() >= deadline {

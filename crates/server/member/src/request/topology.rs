@@ -155,8 +155,8 @@ impl TopologyEditor {
         reports: Reports,
         decide: impl Fn(&Cluster) -> Result<Proposal<T>, Error>,
     ) -> Result<(Cluster, Proposal<T>), Error> {
-        let history = history_id::settled(&self.state).await?.map(|_| history_id::random());
-        self.replace(context, reports, history, decide).await
+        history_id::settled(&self.state).await?;
+        self.replace(context, reports, Some(history_id::random()), decide).await
     }
 
     async fn replace<T, E: From<Error>>(

@@ -32,9 +32,8 @@ impl MemberState {
     /// Whether clients and duties must wait, because the cluster was restored and has not completed its first start.
     /// That start itself uses the node client, the writer and the holders, which therefore cannot wait.
     pub fn is_restoring(&self) -> bool {
-        let was_ready = self.readiness.borrow().is_reached();
         // Requests report a damaged store themselves, and its repair must not wait.
-        !was_ready && matches!(progress(self), Ok(Progress::Pending | Progress::Diverged(_)))
+        !self.was_ready() && matches!(progress(self), Ok(Progress::Pending | Progress::Diverged(_)))
     }
 
     /// Waits until this member is no longer [restoring](Self::is_restoring).
