@@ -13,15 +13,18 @@ const WALKS: u64 = 600;
 fn exhaust(protocol: CommitProtocol, size: Size) {
     let searches: Vec<_> = searches(protocol).into_iter().filter(|config| config.size == size).collect();
     assert!(!searches.is_empty(), "{protocol} has no search of size {size:?}");
+    let mut failures = Vec::new();
     for config in searches {
         let start = std::time::Instant::now();
         let report = run(&config);
-        if let Some(counterexample) = &report.counterexample {
-            panic!("{protocol} {}:\n{counterexample}", config.name);
-        }
         println!("{protocol} {} {} {:?}", config.name, report.states, start.elapsed());
-        assert!(report.is_exhausted && report.missed.is_empty(), "{protocol} {}: {report:?}", config.name);
+        if let Some(counterexample) = &report.counterexample {
+            failures.push(format!("{}:\n{counterexample}", config.name));
+        } else if !report.is_exhausted || !report.missed.is_empty() {
+            failures.push(format!("{}: {report:?}", config.name));
+        }
     }
+    assert!(failures.is_empty(), "{protocol} {}", failures.join("\n"));
 }
 
 fn check_walks(seeds: Range<u64>) {
