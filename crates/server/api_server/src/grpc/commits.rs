@@ -39,10 +39,7 @@ impl pb::commits_server::Commits for CommitsService {
     async fn ticket(&self, request: Request<pb::TicketRequest>) -> Result<Response<pb::TicketResponse>, Status> {
         let context = self.authorizer.context(&request);
         let (revision, ticket) = self.commits.ticket(&context).await?;
-        Ok(Response::new(pb::TicketResponse {
-            header: self.state.header(revision),
-            ticket: ticket.unwrap_or_default(),
-        }))
+        Ok(Response::new(pb::TicketResponse { header: self.state.header(revision), ticket }))
     }
 
     async fn commit(&self, request: Request<pb::CommitRequest>) -> Result<Response<pb::CommitResponse>, Status> {

@@ -39,7 +39,7 @@ codec!(struct Ticket { history, since, rules });
 
 impl Commits {
     /// The current revision, and a ticket. It needs only group 0.
-    pub async fn ticket(&self, context: &Context) -> Result<(Revision, Option<Bytes>), Error> {
+    pub async fn ticket(&self, context: &Context) -> Result<(Revision, Bytes), Error> {
         self.authorizer.allow(context, || vec![Need::User]).await?;
         self.node.read_point(OnLearner::Reject).await?;
         let history = history_id::settled(&self.state).await?;
@@ -48,7 +48,7 @@ impl Commits {
             Layout::Partitioned(_) => self.node.read_barrier(Vec::new(), OnLearner::Reject).await?,
         };
         let since = since.max(State::FRESH.revision);
-        Ok((since, Some(self.encode_ticket(history, since))))
+        Ok((since, self.encode_ticket(history, since)))
     }
 
     /// Runs a transaction with a record, and also returns a new ticket. [`Reject::RecordExpired`] means that the old
