@@ -3,9 +3,9 @@
 //! Invariant: coordinators, participants, state machines, responses and the rules for reads are the production code.
 //! They are compared with one store that executes the same requests in revision order.
 //!
-//! `world` has the transitions, `leaders` and `clients` what the node does around the production code, `replica` and
-//! `history` the invariants, and `heal` termination. `old_logs` adds the transactions with locks that earlier releases
-//! have left open. `lagging` salvages and refounds the earlier states of a walk.
+//! `world` has the transitions, `leaders` and `clients` what the node does around the production code, `replica`,
+//! `results` and `history` the invariants, and `heal` termination. `old_logs` adds the transactions with locks that
+//! earlier releases have left open. `lagging` salvages and refounds the earlier states of a walk.
 //!
 //! The oracle is abstract, because `crate::revision_oracle` checks it: it receives a request at once, and its messages
 //! to a leader arrive in order. Each partition has one replica. A new leader keeps any prefix of the unapplied log, and
@@ -21,6 +21,7 @@ mod memo;
 mod old_logs;
 mod replica;
 mod requests;
+mod results;
 mod sets;
 mod situations;
 mod trace;
