@@ -12,7 +12,6 @@ use crate::support::client::get_request;
 use crate::support::cluster::{Cluster, peer_url};
 use crate::support::damage::{BLOCK, files, invert, limit_address_space, limited, written};
 use crate::support::files::copy;
-use crate::support::history_id::history_id;
 use crate::support::members::renew;
 use crate::support::repairs::{
     Pairs, fill, flush_all, has_all, key, read_all, recover_words, restored, stop, wait_for_repairs,
@@ -228,8 +227,6 @@ mod slow {
                 cluster.restart(at);
             }
             cluster.wait_ready().await;
-            // A repair needs a cluster version that is only reached some time after the start.
-            history_id(&cluster.client(2)).await;
             let pairs = fill(&cluster, 0..KEYS, 2000, &mut seed(857)).await;
             flush_all(&cluster).await;
             stop(&mut cluster, 2).await;

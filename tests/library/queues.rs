@@ -32,7 +32,7 @@ impl std::error::Error for Undelivered {
     }
 }
 
-/// Opens a queue, as soon as the cluster has reached its version.
+/// Opens a queue, with retries.
 async fn open(db: &Client, name: &str, settings: QueueSettings) -> Queue {
     eventually(name, || async { db.queue(name, settings).await.map_err(|error| error.to_string()) }).await
 }

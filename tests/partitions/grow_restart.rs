@@ -104,8 +104,6 @@ async fn check_catching_up(missed_megabytes: usize) -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(3, &["--partitions=1"]).await;
     let leader = cluster.leader().await;
     let (behind, other, client) = ((leader + 1) % 3, (leader + 2) % 3, cluster.client(leader));
-    // A member that is down would keep the cluster version from rising.
-    partition_grow(&cluster, leader, &["--to", "2", "--dry-run"]).await;
     cluster.kill(behind);
     let expected = populate(&client).await;
     if missed_megabytes > 0 {

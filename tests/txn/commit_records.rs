@@ -34,8 +34,7 @@ async fn recorded(client: &Client, key: &str, txn: TxnRequest) -> CommitRequest 
     static NEXT_ID: AtomicU64 = AtomicU64::new(0);
     let ticket = eventually("a ticket", || async {
         let response = CommitsClient::new(client.channel()).ticket(TicketRequest {}).await;
-        let ticket = response.map_err(|status| status.to_string())?.into_inner().ticket;
-        if ticket.is_empty() { Err("the cluster version is too low".to_owned()) } else { Ok(ticket) }
+        Ok(response.map_err(|status| status.to_string())?.into_inner().ticket)
     })
     .await;
     let id = format!("{:016}", NEXT_ID.fetch_add(1, Ordering::Relaxed)).into();
@@ -340,8 +339,6 @@ mod slow {
             let holders = cluster.holders().await;
             let client = cluster.client(holders.empty[0]);
             let other = usize::from(partition_of(&cluster, 0, "k").await == "1");
-            // The cluster version rises only while all members run.
-            putting(&client, "k").await;
             cluster.kill(holders.leaders[other]);
             eventually("a put", || async { client.put("k", "v").await.map_err(|status| status.to_string()) }).await;
             let request = putting(&client, "k").await;
