@@ -1,7 +1,5 @@
-//! Checks the dependencies between crates: each may use only lower layers, and asynchronous libraries stay above the
-//! purity line.
-//!
-//! `ARCHITECTURE.md` shows the layers. Add a new dependency to the table below in a commit of its own.
+//! Checks the dependencies between crates: each may use only its own folder and the earlier ones, and asynchronous
+//! libraries stay out of the deterministic crates. `ARCHITECTURE.md` describes the folders.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,142 +8,56 @@ use serde_json::Value;
 
 use super::Violation;
 
-/// Every crate of the project and the crates of the project it may depend on, tests included.
-const ALLOWED: &[(&str, &[&str])] = &[
-    ("base", &[]),
-    ("check", &[]),
-    // For the tests of any crate that decodes bytes.
-    ("fuzz", &["base"]),
-    ("kernel", &["base"]),
-    ("txn", &["base", "fuzz"]),
-    // It applies the entries of transactions over several groups.
-    ("mvcc", &["base", "txn", "fuzz"]),
-    ("placement", &["base", "fuzz"]),
-    ("watch_hub", &["base", "mvcc"]),
-    ("node", &["base", "kernel", "mvcc", "placement", "txn", "fuzz", "watch_hub"]),
-    ("jobs", &["base", "mvcc"]),
-    ("explore", &["base", "kernel", "mvcc", "node", "placement", "txn"]),
-    ("durable", &[]),
-    ("duty", &[]),
-    ("platform", &[]),
-    ("storage", &["base", "platform", "kernel", "mvcc", "durable", "fuzz", "test_machine"]),
-    ("api", &[]),
-    ("etcd_files", &["base", "mvcc", "api", "fuzz"]),
-    ("archive", &["durable", "tls", "api", "base", "fuzz"]),
-    ("client", &["api", "tls", "fake_server"]),
-    ("tls", &["base", "durable"]),
-    (
-        "member",
-        &[
-            "base",
-            "platform",
-            "duty",
-            "kernel",
-            "mvcc",
-            "txn",
-            "node",
-            "watch_hub",
-            "placement",
-            "storage",
-            "api",
-            "tls",
-            "fuzz",
-        ],
-    ),
-    (
-        "api_server",
-        &[
-            "base",
-            "mvcc",
-            "txn",
-            "node",
-            "watch_hub",
-            "placement",
-            "jobs",
-            "storage",
-            "api",
-            "tls",
-            "connect",
-            "member",
-            "fuzz",
-        ],
-    ),
-    (
-        "offline",
-        &["base", "kernel", "mvcc", "node", "placement", "jobs", "durable", "storage", "api", "etcd_files", "member"],
-    ),
-    ("edge", &["base", "mvcc", "node", "watch_hub", "storage", "api", "tls", "connect", "member", "api_server"]),
-    ("server", &["base", "kernel", "mvcc", "node", "placement", "storage", "member", "api_server", "offline"]),
-    ("sim", &["base", "kernel", "mvcc", "txn", "placement", "node", "watch_hub", "jobs", "storage", "check"]),
-    // For tests only.
-    ("fake_server", &[]),
-    ("test_machine", &[]),
-    // The command-line tools. They do not depend on `node` or `member`, so they compile in parallel with those.
-    ("connect", &["base", "platform", "api", "client", "tls", "fake_server"]),
-    ("ctl", &["base", "platform", "duty", "mvcc", "placement", "api", "archive", "client", "txn", "jobs", "connect"]),
-    ("check_cluster", &["base", "mvcc", "api", "check", "connect"]),
-    ("bench", &["base", "platform", "mvcc", "api", "tls", "connect", "fake_server"]),
-    // The binary. It uses xtask only in tests.
-    (
-        "sinew",
-        &[
-            "base",
-            "platform",
-            "kernel",
-            "node",
-            "placement",
-            "storage",
-            "api",
-            "member",
-            "edge",
-            "offline",
-            "server",
-            "check",
-            "tls",
-            "txn",
-            "sim",
-            "connect",
-            "ctl",
-            "bench",
-            "check_cluster",
-            "mvcc",
-            "jobs",
-            "archive",
-            "fake_server",
-            "test_machine",
-            "xtask",
-            "client",
-            "etcd_files",
-            "durable",
-        ],
-    ),
-    ("xtask", &[]),
+/// The folders of `crates`, in order. The last is the binary itself.
+const FOLDERS: [&str; 7] = ["core", "os", "client", "server", "verify", "tools", "sinew"];
+
+/// The crates that the tests of any crate may use, and no other code.
+const TEST_HELPERS: [&str; 4] = ["fuzz", "fake_server", "test_machine", "xtask"];
+
+/// What the order of the folders would allow: these crates or folders, what they must not use, and why.
+const FORBIDDEN: &[(&[&str], &[&str], &str)] = &[
+    (&["kernel", "mvcc"], &["kernel", "mvcc"], "consensus and the state machine know nothing of each other"),
+    (&["check"], &["core", "os", "client", "server"], "the checker shares no code with the store"),
+    (&["client", "tools"], &["node", "procedures", "server", "sim"], "clients compile in parallel with the server"),
 ];
 
-/// Crates that may use sockets, tasks and protobuf.
-const ASYNC_CRATES: &[&str] = &[
-    "api",
-    "api_server",
-    "bench",
-    "check_cluster",
-    "client",
-    "connect",
-    "ctl",
-    "edge",
-    "etcd_files",
-    "archive",
-    "fake_server",
-    "member",
-    "offline",
-    "platform",
-    "server",
-    "sinew",
-    "tls",
-    "xtask",
-];
+/// The crates and folders that the simulator runs, or that judge its results.
+const DETERMINISTIC: [&str; 5] = ["core", "storage", "sim", "explore", "check"];
 
-/// Libraries that only those crates may use; `tonic-health` and the like count as `tonic`.
+/// Libraries that those must not use; `tonic-health` and the like count as `tonic`.
 const ASYNC_LIBRARIES: &[&str] = &["tokio", "tonic", "prost", "hyper", "h2", "tower", "axum"];
+
+/// A crate of the workspace.
+#[derive(Clone, Copy)]
+struct Crate<'a> {
+    name: &'a str,
+    /// Its position in [`FOLDERS`], if it is in one.
+    folder: Option<usize>,
+}
+
+impl<'a> Crate<'a> {
+    fn new(package: &'a str, root: &Path, directory: &Path) -> Self {
+        let folder = FOLDERS.iter().position(|folder| directory.starts_with(root.join("crates").join(folder)));
+        Self { name: short_name(package), folder }
+    }
+
+    /// Whether the list names this crate or its folder.
+    fn is_in(self, names: &[&str]) -> bool {
+        names.contains(&self.name) || self.folder.is_some_and(|folder| names.contains(&FOLDERS[folder]))
+    }
+
+    /// Why this crate must not depend on `target`, if it must not.
+    fn objection(self, target: Self, is_for_tests: bool) -> Option<&'static str> {
+        if TEST_HELPERS.contains(&target.name) {
+            return (!is_for_tests).then_some("only tests may use it");
+        }
+        if target.folder > self.folder {
+            return Some("it may use only its own folder and the earlier ones");
+        }
+        let rule = FORBIDDEN.iter().find(|(users, targets, _)| self.is_in(users) && target.is_in(targets));
+        rule.map(|(.., reason)| *reason)
+    }
+}
 
 /// The packages of the workspace, from `cargo metadata`, without asking the network.
 ///
@@ -169,30 +81,26 @@ pub fn metadata(root: &Path) -> Result<Value, String> {
 /// # Errors
 /// The metadata does not have the shape that cargo documents.
 pub fn check(metadata: &Value) -> Result<Vec<Violation>, String> {
+    let root = Path::new(text(metadata, "workspace_root")?);
     let mut violations = Vec::new();
     for package in array(metadata, "packages")? {
-        let name = short_name(text(package, "name")?);
+        let user = Crate::new(text(package, "name")?, root, Path::new(text(package, "manifest_path")?));
+        let name = user.name;
         let manifest = PathBuf::from(format!("Cargo.toml of {name}"));
-        let Some((_, allowed)) = ALLOWED.iter().find(|(known, _)| *known == name) else {
-            let message =
-                format!("crate {name} is not in the table of dependencies: add it there and to ARCHITECTURE.md");
+        if user.folder.is_none() && name != "xtask" {
+            let message = format!("{name} is in none of the folders of crates: {}", FOLDERS.join(", "));
             violations.push(Violation::new(manifest, 0, message));
             continue;
-        };
+        }
         for dependency in array(package, "dependencies")? {
-            let target = short_name(text(dependency, "name")?);
-            let ours = ALLOWED.iter().any(|(known, _)| *known == target);
-            if ours && target != name && !allowed.contains(&target) {
-                violations.push(Violation::new(
-                    &manifest,
-                    0,
-                    format!("{name} must not depend on {target}: it may use only lower layers"),
-                ));
-            }
-            if is_async(target) && !ASYNC_CRATES.contains(&name) {
-                let message =
-                    format!("{name} must not depend on {target}: sockets and tasks live above the purity line");
-                violations.push(Violation::new(&manifest, 0, message));
+            let target = text(dependency, "name")?;
+            let objection = match dependency["path"].as_str() {
+                Some(path) => user.objection(Crate::new(target, root, Path::new(path)), dependency["kind"] == "dev"),
+                None if is_async(target) && user.is_in(&DETERMINISTIC) => Some("it must stay deterministic"),
+                None => None,
+            };
+            if let Some(reason) = objection {
+                violations.push(Violation::new(&manifest, 0, format!("{name} must not depend on {target}: {reason}")));
             }
         }
     }
@@ -224,29 +132,57 @@ mod tests {
 
     use super::*;
 
-    fn messages(name: &str, dependency: &str) -> Vec<String> {
-        let metadata = json!({"packages": [{"name": name, "dependencies": [{"name": dependency}]}]});
+    /// The violations of a crate at `user` below `crates`, which depends on a library or on the crate at `target`.
+    fn messages(user: &str, target: &str, kind: Option<&str>) -> Vec<String> {
+        let name = |path: &str| path.rsplit('/').next().map(str::to_owned);
+        let path = target.contains('/').then(|| format!("/root/crates/{target}"));
+        let package = json!({
+            "name": name(user),
+            "manifest_path": format!("/root/crates/{user}/Cargo.toml"),
+            "dependencies": [{"name": name(target), "path": path, "kind": kind}],
+        });
+        let metadata = json!({"workspace_root": "/root", "packages": [package]});
         check(&metadata).expect("well-formed").into_iter().map(|violation| violation.message).collect()
     }
 
     #[test]
-    fn a_dependency_on_a_higher_layer_is_refused() {
-        assert_eq!(messages("kernel", "mvcc"), ["kernel must not depend on mvcc: it may use only lower layers"]);
-        assert_eq!(messages("node", "storage"), ["node must not depend on storage: it may use only lower layers"]);
-        assert_eq!(messages("api", "server"), ["api must not depend on server: it may use only lower layers"]);
-        assert!(messages("server", "node").is_empty());
+    fn a_dependency_on_a_later_folder_is_refused() {
+        let expected = ["node must not depend on storage: it may use only its own folder and the earlier ones"];
+        assert_eq!(messages("core/node", "server/storage", None), expected);
+        assert_eq!(messages("core/node", "server/storage", Some("dev")), expected);
+        assert!(messages("server/member", "core/node", None).is_empty());
+        assert!(messages("server/member", "server/storage", None).is_empty());
     }
 
     #[test]
-    fn tokio_below_the_purity_line_is_refused() {
-        assert_eq!(messages("storage", "tonic-health").len(), 1);
-        assert_eq!(messages("node", "tokio").len(), 1);
-        assert!(messages("server", "tokio").is_empty());
-        assert!(messages("base", "tokenizer").is_empty());
+    fn forbidden_pairs_are_refused() {
+        for (user, target) in [
+            ("core/kernel", "core/mvcc"),
+            ("core/mvcc", "core/kernel"),
+            ("verify/check", "core/base"),
+            ("tools/ctl", "server/member"),
+            ("client/connect", "core/node"),
+        ] {
+            assert_eq!(messages(user, target, None).len(), 1, "{user} may use {target}");
+        }
     }
 
     #[test]
-    fn an_unlisted_crate_is_refused() {
-        assert_eq!(messages("surprise", "bytes").len(), 1);
+    fn only_tests_may_use_the_test_helpers() {
+        assert!(messages("core/mvcc", "verify/fuzz", Some("dev")).is_empty());
+        assert_eq!(messages("tools/ctl", "verify/fuzz", None).len(), 1);
+    }
+
+    #[test]
+    fn tokio_in_a_deterministic_crate_is_refused() {
+        assert_eq!(messages("server/storage", "tonic-health", None).len(), 1);
+        assert_eq!(messages("core/node", "tokio", None).len(), 1);
+        assert!(messages("server/server", "tokio", None).is_empty());
+        assert!(messages("core/base", "tokenizer", None).is_empty());
+    }
+
+    #[test]
+    fn a_crate_outside_the_folders_is_refused() {
+        assert_eq!(messages("surprise", "bytes", None).len(), 1);
     }
 }

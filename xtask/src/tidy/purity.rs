@@ -1,14 +1,14 @@
-//! Rule: crates below the purity line use no clock, file, socket, thread, environment or randomness, except in tests.
+//! Rule: the crates in `crates/core` use no clock, file, socket, thread, environment or randomness, except in tests.
 //!
-//! This checks the paths that a file names. The type bans in each pure crate's `clippy.toml` catch uses through
+//! This checks the paths that a file names. The type bans in that folder's `clippy.toml` catch uses through
 //! aliases.
 
 use super::Violation;
 use super::paths::paths;
 use super::source::SourceFile;
 
-/// The crates below the line.
-pub const PURE_CRATES: &[&str] = &["base", "kernel", "mvcc", "node", "placement", "jobs", "txn", "watch_hub"];
+/// The folder of the pure crates.
+const CORE: &str = "crates/core";
 
 /// What they must not name, and what to do instead.
 const BANNED: &[(&str, &str)] = &[
@@ -34,7 +34,7 @@ const ROOTS: &[&str] = &["std", "rand", "getrandom"];
 /// Every banned name that non-test code of a pure crate mentions.
 #[must_use]
 pub fn check(file: &SourceFile) -> Vec<Violation> {
-    if !PURE_CRATES.contains(&file.crate_name()) {
+    if !file.path.starts_with(CORE) {
         return Vec::new();
     }
     let mut violations = Vec::new();
@@ -45,7 +45,7 @@ pub fn check(file: &SourceFile) -> Vec<Violation> {
         for (banned, instead) in BANNED {
             let inside = path.strip_prefix(banned).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
             if inside {
-                let message = format!("{path} below the purity line: {instead}");
+                let message = format!("{path} in the pure core: {instead}");
                 violations.push(Violation::new(&file.path, line, message));
             }
         }

@@ -28,12 +28,13 @@ impl SourceFile {
         Self { path: path.into(), text, code, test_lines }
     }
 
-    /// The crate the file belongs to: the folder below `crates/`, or the first folder (`xtask`, `tests`).
+    /// The crate the file belongs to: its directory in a folder of `crates`, or the first directory (`xtask`, `tests`).
     #[must_use]
     pub fn crate_name(&self) -> &str {
         let mut parts = self.path.iter().filter_map(|part| part.to_str());
         match parts.next() {
-            Some("crates") => parts.next().unwrap_or(""),
+            Some("crates") if self.path.starts_with("crates/sinew") => "sinew",
+            Some("crates") => parts.nth(1).unwrap_or(""),
             Some(first) => first,
             None => "",
         }
