@@ -1,4 +1,4 @@
-//! Fenced locks and elections. `raw::queue` does the waiting.
+//! Fenced locks and elections. `raw::lock_queue` does the waiting.
 //!
 //! Invariant: each acquisition has its own lease, so revoking that leaves the queue whatever is still in flight.
 
@@ -12,7 +12,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::lease::Lease;
 use crate::raw::requests::owned;
-use crate::raw::{Feature, queue};
+use crate::raw::{Feature, lock_queue};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
@@ -49,10 +49,10 @@ impl Client {
         self.require(Feature::Fences).await?;
         let lease = self.lease(ttl).await?;
         let holder = tokio::select! {
-            holder = queue::acquire(self.connection(), &name, lease.id(), value) => holder.map_err(Error::of_read)?,
+            holder = lock_queue::acquire(self.connection(), &name, lease.id(), value) => holder.map_err(Error::of_read)?,
             () = lease.lost() => None,
         };
-        let Some(queue::Holder { pair, revision }) = holder.filter(|_| !lease.is_lost()) else {
+        let Some(lock_queue::Holder { pair, revision }) = holder.filter(|_| !lease.is_lost()) else {
             let message = format!("the lease or the key was lost while waiting for the lock {}", name.escape_ascii());
             return Err(Error::new(ErrorKind::FenceLost, message));
         };
@@ -64,7 +64,7 @@ impl Client {
 
     /// The value of the current holder of a lock or an election, if there is one.
     pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
-        Ok(self.first_of(queue::first(&owned(name))).await?.map(|pair| pair.value))
+        Ok(self.first_of(lock_queue::first(&owned(name))).await?.map(|pair| pair.value))
     }
 }
 

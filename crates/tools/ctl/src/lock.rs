@@ -12,7 +12,7 @@ use clap::Args;
 use connect::signals::stop;
 use connect::{Client, Failure, Settings};
 use sinew_client::raw::lease::KeptLease;
-use sinew_client::raw::queue::{self, Holder};
+use sinew_client::raw::lock_queue::{self, Holder};
 use sinew_client::raw::{Call, Connection, Kind, Session, require_leader};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -127,7 +127,7 @@ async fn acquire(
     let connection = Connection::new(client);
     let lease = KeptLease::grant(&connection, &client.call_options(Kind::Read), ttl_s).await?;
     let failure = tokio::select! {
-        holder = queue::acquire(&connection, name, lease.id, value) => match holder {
+        holder = lock_queue::acquire(&connection, name, lease.id, value) => match holder {
             Ok(Some(holder)) => return Ok((lease, holder)),
             Ok(None) => Failure::Request(connect::client::describe(&Status::unknown(if_deleted))),
             Err(error) => error.into(),

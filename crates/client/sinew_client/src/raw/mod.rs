@@ -8,7 +8,7 @@
 //! - `feature`: checks that a server honours an option. `server_error`: the only code that matches error texts.
 //! - `watcher`: resumes the watches of tools. `follow`: a watch that knows up to which revision it is complete.
 //! - `history`: notices a restored cluster.
-//! - `lease`: renewals. `queue`: locks and elections. `work_stream`: the workers of jobs.
+//! - `lease`: renewals. `lock_queue`: locks and elections. `work_stream`: the workers of jobs.
 //! - `txn`: an open transaction, which has a `snapshot` and `writes`. `scan`: the pages of a list.
 //! - `records`: finds the outcome of a commit whose response was lost. `additions`: adds tasks to queues.
 
@@ -21,7 +21,7 @@ mod feature;
 pub mod follow;
 pub mod history;
 pub mod lease;
-pub mod queue;
+pub mod lock_queue;
 pub mod records;
 pub mod requests;
 mod retry;
