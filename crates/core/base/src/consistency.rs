@@ -1,6 +1,6 @@
 //! The consistency levels that a request can name in its metadata, and their text form.
 //!
-//! Clients and servers share these types. `node::consistency` decides whether a member's state meets a level.
+//! Clients and servers share these types. `procedures::consistency` decides whether a member's state meets a level.
 
 use std::fmt;
 use std::str::FromStr;

@@ -25,9 +25,6 @@ pub const TXN_OPS_MAX: usize = 128;
 pub const TXN_DEPTH_MAX: usize = 16;
 /// Payload bytes of one log entry: a request and its envelope.
 pub const ENTRY_BYTES_MAX: usize = REQUEST_BYTES_CEILING + GRPC_OVERHEAD_BYTES;
-/// The entry size limit below cluster version [`LARGE_ENTRIES`](crate::ClusterVersion::LARGE_ENTRIES): the first
-/// release accepts no more.
-pub const ENTRY_BYTES_FIRST: usize = REQUEST_BYTES_MAX + GRPC_OVERHEAD_BYTES;
 /// Payload bytes in one append message; a single larger entry travels alone.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Entries in one append message.

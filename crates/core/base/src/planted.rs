@@ -430,20 +430,12 @@ defects! {
     UncheckedClock = "B3",
     /// A cluster that has compacted the archive's last revision counts as continuing it.
     CompactionAsContinuity = "B4",
-    /// A request obtains its revision before its locks.
-    RevisionBeforeLocks = "X1",
     /// A range that is read locks its first key alone.
     RangeLocksFirstKey = "X2",
     /// What a transaction has only read is unlocked as soon as it has prepared.
     ReadLocksUntilVote = "X3",
     /// Locks are released when the end of a transaction is appended, although a later entry may survive without it.
     UnlockedAtAppend = "X4",
-    /// A request that waits for a lock never wounds its holder.
-    NoWound = "X5",
-    /// Only cross-partition transactions wound younger ones.
-    WritesDoNotWound = "X6",
-    /// A vote counts when its entry is appended.
-    VoteBeforeApplied = "X7",
     /// The end of a transaction is appended while revisions are in flight.
     EndOvertakesRevisions = "X8",
     /// Recovery proposes an abort without asking what was accepted.
@@ -472,18 +464,8 @@ defects! {
     FinishedVoteRefused = "X20",
     /// A new leader does not lock the keys of the transactions that prepared before its election.
     LocksNotRebuilt = "X21",
-    /// Locks are released although the log has refused the end of their transaction.
-    UnlockedWithoutAppend = "X22",
-    /// No revisions are reserved after the prepares of a batch.
-    BlockWithoutPadding = "X25",
     /// The requests of a batch do not see the writes of the earlier ones.
     BatchIgnoresOwnWrites = "X26",
-    /// A transaction runs again when the connection to the coordinator of its batch is lost.
-    LostDelegationRetried = "X27",
-    /// A batch uses parallel commit although its partitions have different voters.
-    BatchDecidedInPartitions = "X28",
-    /// The requests of an aborted batch all run alone, however many of them conflict.
-    ReturnedRequestsPileUp = "X29",
     /// An ordered transaction commits although its votes have different revisions.
     RevisionsMayDiffer = "X30",
     /// A queued record votes without regard to the earlier ones.
@@ -520,8 +502,6 @@ defects! {
     RevisionCountedOnce = "X46",
     /// A leader names a transaction however many others conflict with it.
     UnboundedQueue = "X47",
-    /// A batch is aborted after a second although all its participants have leaders.
-    BatchTimesOut = "X48",
     /// A leader prepares a transaction for which its node has no disk space.
     PrepareIgnoresQuota = "X49",
     /// A settlement reports that a commit has not happened, without preventing it.
@@ -576,8 +556,6 @@ defects! {
     RecordsNotInherited = "G17",
     /// A new revision oracle assumes that the entries of its predecessors have changed no permissions.
     OracleForgetsAuthIndex = "A1",
-    /// A batch of transactions is not checked against the auth index.
-    BatchIgnoresAuthIndex = "A2",
     /// The fence of a switch does not raise the auth index.
     FenceKeepsAuthIndex = "A3",
 }
@@ -601,26 +579,6 @@ pub fn plant(defect: Option<Defect>) {
 #[inline]
 pub fn planted(defect: Defect) -> bool {
     IS_AVAILABLE && ACTIVE.get() == Some(defect)
-}
-
-/// A value that only a planted defect stores. Without debug assertions it is zero-sized and always empty.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct DefectState<T>([Option<T>; STATE_SLOTS]);
-
-const STATE_SLOTS: usize = if IS_AVAILABLE { 1 } else { 0 };
-
-impl<T: Copy> DefectState<T> {
-    /// Stores `value` if defects can be planted in this build.
-    #[must_use]
-    pub const fn new(value: Option<T>) -> Self {
-        Self([value; STATE_SLOTS])
-    }
-
-    /// The stored value.
-    #[must_use]
-    pub fn get(self) -> Option<T> {
-        self.0.first().copied().flatten()
-    }
 }
 
 impl Defect {

@@ -70,8 +70,6 @@ thresholds! {
     FrontierRuns = 4096, 1..=3;
     /// Bytes of waiting writes from which a round starts before the previous one has ended.
     QueuedBytes = 64 * 1024, 64..=2048;
-    /// Undecided cross-partition transactions that a node coordinates itself; with more, they run in batches.
-    ConcurrentTransactions = 4, 0..=1;
     /// Bytes of large values in the average count bucket. The production value is part of the data format.
     BucketBytes = 512 * 1024, 16..=256;
     /// Bytes of rows after which a batch of the state machine takes no further command.

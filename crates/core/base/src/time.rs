@@ -1,4 +1,4 @@
-//! Time as a plain number. The host passes the time with every call; code below the purity line reads no clock.
+//! Time as a plain number. The host passes the time with every call; the pure core reads no clock.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;

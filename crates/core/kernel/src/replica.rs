@@ -398,13 +398,6 @@ impl Replica {
         self.config.replica
     }
 
-    /// Whether an entry can be committed only behind the entries that preceded it in its leader's log (the Log Matching
-    /// property of Raft). A protocol that adopts single entries from voters does not promise that.
-    #[must_use]
-    pub fn has_log_matching(&self) -> bool {
-        self.config.protocol.keeps_stamps()
-    }
-
     /// How far the log is known to be decided.
     #[must_use]
     pub const fn commit_index(&self) -> Index {

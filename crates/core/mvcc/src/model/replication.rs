@@ -63,7 +63,7 @@ impl ReplicationChange {
             | Self::StandbyReport(..)
             | Self::NumberedFence(..)
             | Self::NumberedCommit(..) => ClusterVersion::BASELINE,
-            Self::Restored(..) => ClusterVersion(7),
+            Self::Restored(..) => ClusterVersion::RESTORES,
         }
     }
 }

@@ -167,8 +167,8 @@ pub enum Condition {
     /// It can lead.
     #[default]
     Healthy,
-    /// It has no disk space for writes.
-    DiskFull,
+    /// It has no disk space for writes, or waits for a leader of release 0.6 to raise the cluster version.
+    RefusesWrites,
     /// It is shutting down. No later condition replaces this one.
     Stopping,
 }

@@ -211,7 +211,7 @@ fn only_the_partitions_that_rely_on_a_peer_wake() {
 fn a_node_that_is_not_healthy_leads_no_partition() {
     let mut cluster = settled(|_| setup(6));
     let steps = [
-        (Condition::DiskFull, [3, 0, 3]),
+        (Condition::RefusesWrites, [3, 0, 3]),
         (Condition::Healthy, [2, 2, 2]),
         (Condition::Stopping, [3, 0, 3]),
         (Condition::Healthy, [3, 0, 3]),

@@ -48,7 +48,7 @@ impl LeaderTransfer {
             let is_full = !self.state.disk.log_has_space();
             let refuses_writes =
                 is_full || self.state.disk.space_level() == SpaceLevel::Short || old_leader::is_followed(&self.state);
-            let condition = if refuses_writes { Condition::DiskFull } else { Condition::Healthy };
+            let condition = if refuses_writes { Condition::RefusesWrites } else { Condition::Healthy };
             if condition != reported {
                 reported = condition;
                 self.mailbox.notify(Event::ConditionChanged(condition));
