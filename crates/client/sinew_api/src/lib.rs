@@ -2,7 +2,7 @@
 //!
 //! Everything below `gen/` is generated from `proto/` by `cargo xtask codegen` and committed. Byte fields are
 //! `bytes::Bytes`, so a decoded request borrows from the buffer it arrived in. Wire types stop in `member`:
-//! nothing below the purity line may use this crate. Only [`ErrorCode`], [`methods`] and `client_load` are handwritten.
+//! nothing in `crates/core` may use this crate. Only [`ErrorCode`], [`methods`] and `client_load` are handwritten.
 
 #![expect(
     clippy::allow_attributes,

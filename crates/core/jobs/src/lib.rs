@@ -23,7 +23,7 @@
 //! | [`cron`], [`schedule`] | cron expressions; scheduled jobs |
 //! | [`count`], [`verify`] | a job's progress, and whether every task is accounted for |
 //!
-//! The crate is in layer 2 of ARCHITECTURE.md: it uses no clock, file, thread or OS randomness. Its hosts are the
+//! The crate is pure: it uses no clock, file, thread or OS randomness. Its hosts are the
 //! command line, the server and the simulator.
 
 pub mod agenda;

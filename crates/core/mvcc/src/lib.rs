@@ -26,7 +26,7 @@
 //!
 //! What only the logs of earlier releases need is in [`legacy`], a part of `apply`.
 //!
-//! The crate is in layer 1: it uses no clock, file, thread or randomness.
+//! The crate is pure: it uses no clock, file, thread or randomness.
 
 pub mod apply;
 pub mod metadata;

@@ -24,8 +24,7 @@
 //! | [`protocol`], `config` | plain data: events, effects and peer messages; the configuration |
 //! | [`moves`] | the steps of a move outside the planner, which the model checker shares |
 //!
-//! [`consistency`] is independent of [`Node`], and decides how recent the state of a read must be. Requests that take
-//! several steps are in the crate `procedures`.
+//! Requests that take several steps are in the crate `procedures`.
 //!
 //! `budget` sets the rate of background work, and `failover` starts elections when a peer's process has stopped. The
 //! hosts call `measure` to sample data and load for the planner, and `refound` to recover a lost partition.
@@ -39,7 +38,6 @@
 pub mod budget;
 mod cluster_version;
 mod config;
-pub mod consistency;
 mod elastic;
 mod failover;
 mod forward;

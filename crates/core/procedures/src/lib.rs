@@ -11,12 +11,14 @@
 //! | [`remote`] | reads, watches, inspects and saves the partitions that other members hold |
 //! | [`host`] | what all of these need from the member that runs them |
 //! | `call` | chooses and retries holders |
+//! | [`consistency`] | decides how recent the state of a read must be |
 //! | [`routing`] | finds the partitions of a request |
 //! | [`recipe`] | the queue behind locks and elections |
 //! | [`backup`] | carries the partition layout and the revisions over to a restored cluster |
 
 pub mod backup;
 mod call;
+pub mod consistency;
 pub mod host;
 pub mod procedure;
 pub mod read;

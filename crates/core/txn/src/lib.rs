@@ -22,7 +22,7 @@
 //! - `summary`, `id_map`: finished transactions in little memory.
 //!
 //! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from the
-//! revision oracle, through the host. The crate is in layer 1 of ARCHITECTURE.md. Not handled here: deadlines, which
+//! revision oracle, through the host. The crate is pure. Not handled here: deadlines, which
 //! are the host's, and when a queued record votes and writes, which depends on its operations.
 
 mod apply;

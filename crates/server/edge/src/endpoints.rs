@@ -9,7 +9,7 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use member::clock;
 use member::metrics::edge::{CopyGauges, EdgeGauges};
-use node::consistency::Recency;
+use procedures::consistency::Recency;
 
 use crate::reads;
 use crate::standing::{Caller, LinkState};

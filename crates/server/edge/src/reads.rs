@@ -20,7 +20,7 @@ use mvcc::{
     Chunk, Engine as _, Limits, Need, RangeRequest, RangeResult, RangeStream, ReadError, Reject, ResponseLimit, Right,
     ScanLimit, SortOrder, SortTarget, Span, Txn, View,
 };
-use node::consistency::Recency;
+use procedures::consistency::Recency;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::{Response, Status};

@@ -32,7 +32,7 @@ use member::shared::clients::{Connection, ConnectionId};
 use member::shared::fair_queue::Permit;
 use member::shared::requester::Requester;
 use mvcc::{Command, Need, Right, Span};
-use node::consistency::Recency;
+use procedures::consistency::Recency;
 use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use base::{Consistency, Instant, Revision};
-use node::consistency::Recency;
+use procedures::consistency::Recency;
 
 /// Confirmations that may wait for the cursor. A further one replaces the last.
 const UNCONFIRMED_MAX: usize = 1024;

@@ -59,6 +59,7 @@ struct Queue {
 }
 
 impl Additions {
+    /// Creates it for one client thread.
     pub fn new(path: &RequestPath) -> Self {
         Self { access: Arc::new(QueueAccess::new(path)), samples: Mutex::default() }
     }

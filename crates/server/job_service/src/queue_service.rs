@@ -43,6 +43,7 @@ enum Change {
 }
 
 impl QueuesService {
+    /// Creates the service for one client thread.
     pub fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         Self { authorizer: Arc::clone(&path.authorizer), additions: Arc::clone(additions) }
     }

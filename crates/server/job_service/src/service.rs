@@ -58,6 +58,7 @@ pub struct JobsService {
 }
 
 impl JobsService {
+    /// Creates the service for one client thread.
     pub fn new(path: &RequestPath, additions: &Arc<Additions>) -> Self {
         let backend = Arc::new(Backend::new(path));
         Self {

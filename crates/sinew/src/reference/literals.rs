@@ -7,7 +7,7 @@ use std::path::Path;
 use xtask::tidy::source::{SourceFile, is_generated, whole_words};
 
 /// Crates that are not linked into the binary.
-const TEST_CRATES: [&str; 4] = ["explore", "fake_server", "fuzz", "test_machine"];
+const TEST_CRATES: [&str; 4] = ["verify/explore", "verify/fake_server", "verify/fuzz", "verify/test_machine"];
 
 /// A string literal outside tests that consists of letters, digits, `_` and `-`.
 pub(super) struct Literal {
@@ -21,8 +21,8 @@ pub(super) struct Literal {
 impl Literal {
     /// Whether it is in the code of a member or an edge.
     pub(super) fn is_in_server(&self) -> bool {
-        let crates = ["member", "api_server", "edge", "offline", "server"];
-        crates.iter().any(|name| self.location.starts_with(&format!("crates/{name}/")))
+        let crates = ["member", "job_service", "api_server", "edge", "offline", "server"];
+        crates.iter().any(|name| self.location.starts_with(&format!("crates/server/{name}/")))
     }
 
     /// Whether it comes directly after one of these pieces of code.

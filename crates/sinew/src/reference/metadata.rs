@@ -139,7 +139,7 @@ pub(super) fn page(literals: &[Literal]) -> Result<String, String> {
 
 fn is_key(literal: &Literal) -> bool {
     let is_served = literal.is_in_server()
-        || ["crates/core/node/", "crates/core/base/", "crates/client/sinew_api/"]
+        || ["crates/core/node/", "crates/core/procedures/", "crates/core/base/", "crates/client/sinew_api/"]
             .iter()
             .any(|path| literal.location.starts_with(path));
     let has_prefix = ["sinew-", "grpc-"].iter().any(|prefix| literal.text.starts_with(prefix));

@@ -15,10 +15,10 @@ use base::{ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, Replic
 use bytes::Bytes;
 use kernel::{LoadRequest, Mark, Member, Membership, Position, Record, Recovered, Remains};
 use mvcc::{Engine, GroupEngine, ListCounts, MemEngine, Space, State, View};
-use node::consistency::Freshness;
 use node::measure::{Meter, RequestSample};
 use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, moves};
 use placement::Topology;
+use procedures::consistency::Freshness;
 use storage::wal::{TornTail, WalIdentity, WalOptions};
 use storage::{Disk, KnownPeers, MemDisk, Starts, Wal, WalReader};
 

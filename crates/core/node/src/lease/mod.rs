@@ -66,7 +66,8 @@ impl LeaseRequestKind {
     }
 
     /// For a request for a copy: its partition, and the number that it must exceed.
-    pub(crate) const fn wanted_copy(self) -> Option<(GroupId, u64)> {
+    #[must_use]
+    pub const fn wanted_copy(self) -> Option<(GroupId, u64)> {
         match self {
             Self::EnsureCopy { partition, newer_than } => Some((partition, newer_than)),
             Self::SubmitCopy { partition } => Some((partition, 0)),

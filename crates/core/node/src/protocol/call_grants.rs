@@ -35,7 +35,8 @@ impl CallGrants {
     }
 
     /// The epoch and the grants of these partitions. One that is not listed may have been granted any revision.
-    pub(crate) fn of(&self, partitions: &[GroupId]) -> (Index, Grants) {
+    #[must_use]
+    pub fn of(&self, partitions: &[GroupId]) -> (Index, Grants) {
         let mut grants = Grants::default();
         for partition in partitions {
             let position = self.last.binary_search_by_key(partition, |(listed, _)| *listed);
@@ -45,7 +46,8 @@ impl CallGrants {
     }
 
     /// The body of a call: the grants, if there are any, and then the encoded request.
-    pub(crate) fn prepend(grants: Option<Self>, request: Bytes) -> Bytes {
+    #[must_use]
+    pub fn prepend(grants: Option<Self>, request: Bytes) -> Bytes {
         let Some(grants) = grants else { return request };
         let mut out = Vec::with_capacity(64 + request.len());
         put!(&mut out, PREFIX, grants);
@@ -54,7 +56,7 @@ impl CallGrants {
     }
 
     /// The reverse of [`Self::prepend`].
-    pub(crate) fn split(body: Bytes) -> Result<(Option<Arc<Self>>, Bytes), DecodeError> {
+    pub fn split(body: Bytes) -> Result<(Option<Arc<Self>>, Bytes), DecodeError> {
         if body.first() != Some(&PREFIX) {
             return Ok((None, body));
         }

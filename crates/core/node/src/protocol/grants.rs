@@ -48,7 +48,8 @@ impl Grants {
     }
 
     /// The highest revision that a partition may have been granted.
-    pub(crate) fn last_of(&self, group: GroupId) -> Revision {
+    #[must_use]
+    pub fn last_of(&self, group: GroupId) -> Revision {
         let unnamed = self.last.get(&UNNAMED).filter(|_| !planted(Defect::UnnamedGrantIgnored));
         self.last.get(&group).max(unnamed).copied().unwrap_or_default()
     }
@@ -67,7 +68,7 @@ pub struct KnownGrants {
 
 impl KnownGrants {
     /// Adds a response of the oracle: its epoch, its current revision, and the grants that this copy lacked.
-    pub(crate) fn record(&mut self, epoch: Index, revision: Revision, last: Vec<(GroupId, Revision)>) {
+    pub fn record(&mut self, epoch: Index, revision: Revision, last: Vec<(GroupId, Revision)>) {
         if epoch > self.epoch {
             (self.epoch, self.since) = (epoch, revision);
         }
@@ -90,14 +91,15 @@ impl KnownGrants {
     }
 
     /// Replaces this copy, unless `other` is an older one.
-    pub(crate) fn update(&mut self, other: Self) {
+    pub fn update(&mut self, other: Self) {
         if other.through >= self.through {
             *self = other;
         }
     }
 
     /// [`Self::for_holder`] for a call.
-    pub(crate) fn for_call(&self, partitions: &[GroupId], revision: Revision) -> Option<CallGrants> {
+    #[must_use]
+    pub fn for_call(&self, partitions: &[GroupId], revision: Revision) -> Option<CallGrants> {
         let (epoch, grants) = self.for_holder(partitions, revision)?;
         Some(CallGrants { revision, epoch, last: grants.last.into_iter().collect() })
     }

@@ -81,7 +81,8 @@ impl Authorization {
     }
 
     /// The reverse of [`Self::mark`].
-    pub(crate) fn split(payload: &Bytes) -> (Option<Self>, Bytes) {
+    #[must_use]
+    pub fn split(payload: &Bytes) -> (Option<Self>, Bytes) {
         let mut reader = Reader::new(payload.clone());
         let (Ok(AUTHORIZED), Ok(index)) = (reader.u8("mark"), reader.varint("index")) else {
             return (None, payload.clone());
@@ -103,7 +104,9 @@ impl Authorization {
         (Some(Self { index: Index(index), names, unchecked_bytes }), payload.slice(reader.position()..))
     }
 
-    pub(crate) const fn unchecked_bytes(&self) -> u64 {
+    /// The space that the leader of a part must have to spare.
+    #[must_use]
+    pub const fn unchecked_bytes(&self) -> u64 {
         self.unchecked_bytes
     }
 }

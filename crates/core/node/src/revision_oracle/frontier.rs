@@ -53,7 +53,8 @@ impl Frontier {
     }
 
     /// Only open transactions can still write at or below this revision.
-    pub(crate) const fn reached(&self) -> Revision {
+    #[must_use]
+    pub const fn reached(&self) -> Revision {
         Revision(self.reached)
     }
 

@@ -98,7 +98,7 @@ impl Locator {
     }
 
     /// Sets the partitions whose local replicas may be read; see
-    /// [`Freshness::readable`](node::consistency::Freshness::readable).
+    /// [`Freshness::readable`](crate::consistency::Freshness::readable).
     pub fn set_readable(&mut self, partitions: impl IntoIterator<Item = GroupId>) {
         self.readable = Some(partitions.into_iter().collect());
     }

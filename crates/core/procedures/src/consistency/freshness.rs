@@ -28,8 +28,8 @@ use txn::{OpenWrites, Span};
 
 use super::confirmations::Confirmations;
 use super::level::{Recency, least_revision, refresh_interval};
-use crate::protocol::KnownGrants;
-use crate::revision_oracle::Frontier;
+use node::protocol::KnownGrants;
+use node::revision_oracle::Frontier;
 
 /// How often eventual reads of several partitions through holders request the current revision. Otherwise an idle
 /// partition, whose holder does not learn of new revisions, would hold them back for ever.
@@ -285,7 +285,7 @@ impl Freshness {
         }
     }
 
-    /// Like [`Self::passed`], for a barrier that has passed open transactions; see [`crate::Response::KeysReadyAt`].
+    /// Like [`Self::passed`], for a barrier that has passed open transactions; see [`node::Response::KeysReadyAt`].
     pub fn passed_keys(&mut self, groups: &[GroupId], revision: Revision, open: &[(GroupId, Arc<OpenWrites>)]) {
         for group in groups {
             let Some(partition) = self.partitions.get_mut(group) else { continue };

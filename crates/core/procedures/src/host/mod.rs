@@ -19,9 +19,9 @@ use mvcc::View;
 use txn::Span;
 
 use crate::call::Caller;
+use crate::consistency::Freshness;
 use crate::routing::Routing;
 pub use error::{Failure, HostError};
-use node::consistency::Freshness;
 pub(crate) use wait::within;
 pub use wait::{if_leader_responds, retry_moved, wait_for_move};
 

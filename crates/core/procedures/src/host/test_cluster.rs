@@ -19,8 +19,8 @@ use txn::Span;
 
 use super::{Failure, HostError, PageMemory};
 use crate::call::{Call, CallError, CallFailure, Caller, HolderError, Locator, Reply};
+use crate::consistency::Freshness;
 use crate::routing::Routing;
-use node::consistency::Freshness;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Error {

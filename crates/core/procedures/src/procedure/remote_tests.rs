@@ -13,9 +13,9 @@ use super::leases::seal;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
 use super::{AttachedKeys, RuleRefusal, WriteHost, add_rule, attached_keys, authorize_leases};
+use crate::consistency::Freshness;
 use crate::host::test_cluster::Error;
 use crate::host::{Failure, Member as _};
-use node::consistency::Freshness;
 use node::revision_oracle::Authorization;
 
 const LEASE: LeaseId = LeaseId(7);

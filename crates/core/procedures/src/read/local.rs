@@ -1,6 +1,6 @@
 //! Opens a view of the local replicas that is as recent as a read requires.
 //!
-//! For a read that names a consistency level, [`node::consistency`] decides whether the local state suffices. If it
+//! For a read that names a consistency level, [`crate::consistency`] decides whether the local state suffices. If it
 //! does not, the read waits for replication or passes a read barrier.
 //!
 //! Invariant: a view of several partitions is returned only in the epoch of the layout that the read was routed by.
@@ -13,9 +13,9 @@ use mvcc::Reject;
 use placement::Reach;
 
 use super::host::{ReadHost, ReadView};
+use crate::consistency::{Plan, Recency, Refresh, Scope};
 use crate::host::{Failure, HostError, if_leader_responds, within};
 use crate::routing::Layout;
-use node::consistency::{Plan, Recency, Refresh, Scope};
 
 /// How long a read waits for a revision to be replicated to this member before it contacts the leader.
 const REPLICATION_TIMEOUT: Duration = Duration::from_millis(50);

@@ -5,7 +5,7 @@
 //!                      └─ otherwise ────────────────► a snapshot at holders; see `remote::read`
 //! ```
 //!
-//! The host then authorizes the read and runs it on that [`Source`]. [`node::consistency`] decides what a level needs.
+//! The host then authorizes the read and runs it on that [`Source`]. [`crate::consistency`] decides what a level needs.
 //!
 //! Invariant: a linearizable read sees everything that any member acknowledged before it arrived. A read of several
 //! partitions sees all of them at the same revision, and a read of the latest state never fails as compacted. A view
@@ -19,12 +19,12 @@ mod local;
 
 use base::{Consistency, Revision};
 
+use crate::consistency::{Recency, Refresh, Scope};
 use crate::host::{HostError as _, retry_moved};
 pub use crate::remote::read::Subject;
 use crate::remote::read::{self as remote, Snapshot, learns_rules};
 use crate::routing::Layout;
 pub use host::{ReadHost, ReadView};
-use node::consistency::{Recency, Refresh, Scope};
 
 /// The state that a read sees.
 pub enum Source {

@@ -33,7 +33,7 @@ pub trait SplitHost: Member {
     fn admit(&self, target: GroupId, space_bytes: u64) -> Result<(), Reject>;
 
     /// Sends one [`node::Request::Propose`] to the local node, and waits until the entry is applied here. The outcome
-    /// is not for a client, and must not affect [`node::consistency::Freshness`]. Requests reach the node in the
+    /// is not for a client, and must not affect [`crate::consistency::Freshness`]. Requests reach the node in the
     /// order in which their futures are first polled.
     fn propose(&self, group: GroupId, payload: Bytes) -> impl Future<Output = Result<Outcome, HolderError>>;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use base::{Ack, GroupId, Instant, NodeId, Revision};
 use mvcc::View;
-use node::consistency::Freshness;
 use parking_lot::Mutex;
+use procedures::consistency::Freshness;
 use procedures::host::{Member, PageMemory};
 use procedures::remote::{Call, CallFailure, Caller, Locator, Reply, Service};
 use procedures::routing::Routing;

@@ -14,8 +14,8 @@ use mvcc::{
     Chunk, EventBudget, EventPage, EventQuery, Need, OpResult, OutcomeResult, RangeRequest, RangeResponse, RangeResult,
     RangeStream, Reject, ResponseLimit, Right, ScanLimit, SortOrder, SortTarget, Span, Txn, TxnResult, View,
 };
-use node::consistency::Recency;
 use parking_lot::Mutex;
+use procedures::consistency::Recency;
 use procedures::host::{Member as _, retry_moved};
 use procedures::read::{ReadView, Source, Subject};
 use procedures::remote::read::{self as remote, Snapshot, Stream};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use api::sinew::v1 as pb;
 use base::{Consistency, HistoryId, Revision};
 use mvcc::{Command, CopyProgress, OutcomeResult, Replication, ReplicationChange};
-use node::consistency::Recency;
+use procedures::consistency::Recency;
 use procedures::read::ReadView;
 
 use super::{Authorizer, BlockingReads, Context, NodeClient, OnLearner, Writer, history_id};

@@ -1,8 +1,8 @@
 //! How recent the local replicas are, for all threads of a member. [`Freshness`] has the rules.
 
 use base::{GroupId, Revision};
-use node::consistency::Freshness;
 use parking_lot::Mutex;
+use procedures::consistency::Freshness;
 use tokio::sync::Notify;
 
 /// The member's [`Freshness`], and the tasks that wait for it.

@@ -21,9 +21,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use base::{Fault, GroupId, NodeId, Revision};
 use mvcc::{Engine, EventCache, GroupEngine, Joined, ReadError, Reject, Space, State, View};
-use node::consistency::Freshness;
 use parking_lot::RwLock;
 use placement::{PartitionId, PartitionMap, Partitioning, Reach, Role, Table, Topology};
+use procedures::consistency::Freshness;
 use storage::LsmEngine;
 use tokio::sync::watch;
 

@@ -1,8 +1,8 @@
 //! Tests of which stores can be read while replicas move and partitions are split.
 
 use base::Consistency;
-use node::consistency::Plan;
 use placement::{Division, Growth};
+use procedures::consistency::Plan;
 use storage::EngineOptions;
 
 use procedures::routing::Layout;

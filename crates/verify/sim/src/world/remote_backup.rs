@@ -11,9 +11,9 @@ use std::task::{Context, Poll, Waker};
 
 use base::{Fault, Instant, NodeId, Revision};
 use mvcc::{Batch, Engine as _, MemEngine, View};
-use node::consistency::Freshness;
 use node::{Request, Response};
 use placement::{Partitioning, Table};
+use procedures::consistency::Freshness;
 use procedures::remote::read;
 use procedures::remote::snapshot::{Download, Pins, SnapshotHost, serve};
 use procedures::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};

@@ -7,9 +7,9 @@ use mvcc::partial::{Found, Query};
 use mvcc::{Joined, ListCounts, ReadError, Reject};
 
 use super::message::AuthVersion;
+use crate::consistency::Refresh;
 use crate::host::Member;
 use crate::remote::{CallError, Caller, HolderError};
-use node::consistency::Refresh;
 use node::protocol::{CallGrants, KnownGrants};
 
 /// Why a read failed. `E` is the error of the [`RemoteReadHost`].

@@ -1,4 +1,4 @@
-//! Carries out the plan for the consistency level of a remote read; see [`node::consistency`].
+//! Carries out the plan for the consistency level of a remote read; see [`crate::consistency`].
 //!
 //! Invariant: a level is never weakened. A weak level becomes a lowest acceptable revision. A holder that is complete
 //! up to it needs no leader; any other passes a read barrier or fails.
@@ -11,8 +11,8 @@ use mvcc::{Reject, State};
 use super::host::{Error, RemoteReadHost};
 use super::message::{At, Request};
 use super::scatter::scatter;
+use crate::consistency::{HolderPlan, Recency, Refresh};
 use crate::host::if_leader_responds;
-use node::consistency::{HolderPlan, Recency, Refresh};
 
 /// Gets the current revision, and has a holder of each partition settle at it. Reads with bounded staleness can then
 /// use that revision without a leader.

@@ -17,8 +17,8 @@ use super::message::{At, Request};
 use super::scatter::{Header, scatter};
 use super::stream::Stream;
 use super::txn;
+use crate::consistency::Recency;
 use crate::routing::{self, Routing};
-use node::consistency::Recency;
 
 /// The maximum number of attempts for a read that compactions or new rules overtake.
 const ATTEMPTS_MAX: usize = 8;

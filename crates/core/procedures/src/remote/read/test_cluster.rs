@@ -14,11 +14,11 @@ use placement::{Division, PartitionId, PartitionMap, PartitionSplit, Reach, Tabl
 use txn::Span;
 
 use super::{AuthVersion, Error, RemoteReadHost, serve};
+use crate::consistency::{Freshness, Refresh};
 use crate::host::Member as _;
 use crate::host::test_cluster::{self, Base, Error as HostError, Scenario, deref_to_base};
 use crate::remote::{Call, CallFailure, HolderError, Holders, Locator, Reply};
 use crate::routing::Routing;
-use node::consistency::{Freshness, Refresh};
 use node::protocol::{CallGrants, KnownGrants};
 
 pub(super) const MEMBERS: u64 = 4;

@@ -21,10 +21,10 @@ use placement::Reach;
 use super::message::{At, Request};
 use super::test_cluster::{Cluster, MEMBERS, Member, NO_LEADER};
 use super::{Error, RemoteReadHost as _, Snapshot, Stream, Subject, make_visible, serve};
+use crate::consistency::Recency;
 use crate::host::{Member as _, test_cluster};
 use crate::remote::Caller as _;
 use crate::routing::Routing;
-use node::consistency::Recency;
 use node::protocol::CallGrants;
 
 type Failed = Error<test_cluster::Error>;
