@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use http::{Extensions, HeaderMap};
+use http::{Extensions, HeaderMap, HeaderValue};
 use mvcc::Identity;
 
 /// The common name of a client's certificate. If certificates identify users (`--client-cert-auth`), the listener adds
@@ -47,17 +47,17 @@ pub const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 /// The header set by a JSON-to-gRPC proxy, and by edges. The proxy's certificate does not identify the caller.
 pub const PROXY_HEADER: &str = "grpcgateway-accept";
 
-/// Removes `Bearer`, which HTTP clients may write in any case.
-fn without_scheme(value: &str) -> &str {
+/// The token in a header, without `Bearer`, which HTTP clients may write in any case.
+pub(super) fn token_of(header: &HeaderValue) -> &str {
+    // A value that is not text must count as an invalid token, not as a missing one.
+    let value = header.to_str().unwrap_or("?");
     value.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer")).map_or(value, |(_, token)| token)
 }
 
 impl Caller {
     pub(crate) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
         let token = TOKEN_HEADERS.iter().find_map(|name| headers.get(*name));
-        // A value that is not text must count as an invalid token, not as a missing one.
-        let token = token.map(|value| value.to_str().unwrap_or("?"));
-        let token = token.map(|token| without_scheme(token).into());
+        let token = token.map(|header| token_of(header).into());
         let certificate = extensions.get::<CertificateName>().filter(|_| !headers.contains_key(PROXY_HEADER));
         Self {
             token,
@@ -71,8 +71,6 @@ impl Caller {
 
 #[cfg(test)]
 mod tests {
-    use http::HeaderValue;
-
     use super::*;
 
     fn caller(headers: &[(&'static str, &'static [u8])], certificate: Option<&str>) -> Caller {

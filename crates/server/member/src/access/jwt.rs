@@ -15,6 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use mvcc::Identity;
 use serde_json::{Value, json};
 
+use super::TokenExpiry;
 use crate::clock;
 use crate::errors::{self, Error};
 
@@ -165,8 +166,8 @@ impl Jwt {
         Ok(format!("{message}.{}", BASE64.encode(signature)))
     }
 
-    /// The token's identity, if the token is valid now.
-    pub(super) fn verify(&self, token: &str) -> Option<Identity> {
+    /// The token's identity and expiry, if the token is valid now.
+    pub(super) fn verify(&self, token: &str) -> Option<(Identity, TokenExpiry)> {
         let (message, signature) = token.rsplit_once('.')?;
         // Anyone can send a token, so only signed text may reach the JSON parser.
         if !self.is_signed(message.as_bytes(), &BASE64.decode(signature).ok()?) {
@@ -181,12 +182,13 @@ impl Jwt {
         let now_s = clock::unix_seconds() as f64;
         let second = |name: &str| claims.get(name).map(|time| time.as_f64());
         // Without `exp` a token never expires, as in etcd; an `exp` that is not a number makes it invalid.
-        let is_expired = second("exp").is_some_and(|end| end.is_none_or(|end| end <= now_s));
+        let expiry_s = second("exp").unwrap_or(Some(f64::INFINITY))?;
         let is_early = second("nbf").is_some_and(|begin| begin.is_none_or(|begin| begin > now_s));
         let revision = claims.get("revision")?;
         let revision = revision.as_u64().or_else(|| revision.as_f64().map(|revision| revision as u64))?;
         let user = claims.get("username")?.as_str()?.to_owned();
-        (!is_expired && !is_early).then_some(Identity { user, revision })
+        let expiry = TokenExpiry::At { unix_ms: (expiry_s * 1000.0) as u64 };
+        (now_s < expiry_s && !is_early).then_some((Identity { user, revision }, expiry))
     }
 }
 
@@ -198,6 +200,10 @@ mod tests {
 
     fn identity() -> Identity {
         Identity { user: "alice".to_owned(), revision: 7 }
+    }
+
+    fn holder(jwt: &Jwt, token: &str) -> Option<Identity> {
+        jwt.verify(token).map(|(identity, _)| identity)
     }
 
     fn pem(label: &str, der: &[u8]) -> Vec<u8> {
@@ -230,12 +236,12 @@ mod tests {
         for (at, jwt) in all.iter().enumerate() {
             let token = jwt.sign(&identity()).expect("signed");
             for (other_at, other) in all.iter().enumerate() {
-                assert_eq!(other.verify(&token), (at == other_at).then(identity), "{jwt:?} read by {other:?}");
+                assert_eq!(holder(other, &token), (at == other_at).then(identity), "{jwt:?} read by {other:?}");
             }
         }
         // The public key alone can verify, but not sign.
         let reader = Jwt::new("ES256", TTL, None, Some(pem("PUBLIC KEY", public.as_ref()))).expect("a key");
-        assert_eq!(reader.verify(&all[4].sign(&identity()).expect("signed")), Some(identity()));
+        assert_eq!(holder(&reader, &all[4].sign(&identity()).expect("signed")), Some(identity()));
         assert!(reader.sign(&identity()).is_err());
         let other = EcdsaKeyPair::generate(&signature::ECDSA_P256_SHA256_FIXED_SIGNING).expect("a pair");
         let other = pem("PRIVATE KEY", other.to_pkcs8v1().expect("DER").as_ref());
@@ -248,7 +254,7 @@ mod tests {
         let both = include_bytes!("../../../../client/tls/tests/certificates/mislabelled.pem").to_vec();
         let signer = Jwt::new("RS256", TTL, Some(both.clone()), Some(both.clone())).expect("a pair");
         let reader = Jwt::new("RS256", TTL, None, Some(both)).expect("a certificate");
-        assert_eq!(reader.verify(&signer.sign(&identity()).expect("signed")), Some(identity()));
+        assert_eq!(holder(&reader, &signer.sign(&identity()).expect("signed")), Some(identity()));
     }
 
     #[test]
@@ -275,7 +281,10 @@ mod tests {
         assert_eq!(jwt.verify(&with_signature(format!("{none}.{claims}"))), None, "signed, but names another method");
         let signed = |claims: &str| with_signature(format!("{header}.{}", BASE64.encode(claims)));
         // Claims as other programs issue them for etcd.
-        assert_eq!(jwt.verify(&signed(r#"{"username":"alice","revision":7.0}"#)), Some(identity()));
+        let until = |unix_ms| Some((identity(), TokenExpiry::At { unix_ms }));
+        assert_eq!(jwt.verify(&signed(r#"{"username":"alice","revision":7.0}"#)), until(u64::MAX));
+        let expiring = signed(r#"{"username":"alice","revision":7,"exp":99999999999.5}"#);
+        assert_eq!(jwt.verify(&expiring), until(99_999_999_999_500));
         for wrong in
             ["{}", r#"{"revision":7}"#, r#"{"username":"alice"}"#, r#"{"username":"a","revision":7,"exp":"x"}"#]
         {
@@ -288,7 +297,7 @@ mod tests {
         let jwt = shared("HS256", TTL);
         let token = jwt.sign(&identity()).expect("signed");
         fuzz::Fuzz::new("jwt", env!("CARGO_MANIFEST_DIR")).seed(token.clone()).run(|input| {
-            let who = std::str::from_utf8(input).ok().and_then(|token| jwt.verify(token));
+            let who = std::str::from_utf8(input).ok().and_then(|token| holder(&jwt, token));
             assert!(who.is_none_or(|who| who == identity()));
         });
         // Arbitrary claims with a valid signature.

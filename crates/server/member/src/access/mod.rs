@@ -24,7 +24,9 @@ mod token;
 mod token_keys;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use http::HeaderValue;
 use mvcc::{Auth, Identity, Reject};
 
 use crate::errors::{self, Denial, Error};
@@ -37,6 +39,18 @@ use token_keys::TokenKeys;
 pub use audit::AuditLog;
 pub use caller::CertificateName;
 pub use config::{AccessConfig, TokenKind};
+
+/// When a valid token expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenExpiry {
+    /// At a fixed time.
+    At {
+        /// The largest value if it never does.
+        unix_ms: u64,
+    },
+    /// Once this member has not seen it for this long.
+    Idle(Duration),
+}
 
 /// The authentication and audit state that is consulted before a client's request is served.
 pub struct Access {
@@ -90,20 +104,31 @@ impl Access {
             let identity = |name: &Arc<str>| Identity { user: name.to_string(), revision: auth.revision() };
             return Ok(caller.certificate.as_ref().map(identity));
         };
-        let known = match &self.kind {
-            TokenKind::Jwt(keys) => {
-                let signed = keys.current().verify(token);
-                // Some calls only require a user, and would not notice that this one was deleted.
-                if signed.as_ref().is_some_and(|who| who.revision < auth.revision() && auth.user(&who.user).is_none()) {
-                    return Err(Reject::OldAuthRevision.into());
-                }
-                signed.map(|signed| auth.at_current_revision(signed))
-            }
-            TokenKind::Simple | TokenKind::None => self.simple.verify(auth, token),
-        };
-        let identity = known.ok_or(Denial::InvalidToken)?;
+        let (identity, _) = self.verify(auth, token)?;
         caller.authenticated.get_or_init(|| identity.clone());
         Ok(Some(identity))
+    }
+
+    /// The holder and the expiry of the token in a header, if this member accepts it. That counts as a use of it.
+    pub fn verify_header(&self, auth: &Auth, header: &HeaderValue) -> Option<(Identity, TokenExpiry)> {
+        self.verify(auth, caller::token_of(header)).ok()
+    }
+
+    fn verify(&self, auth: &Auth, token: &str) -> Result<(Identity, TokenExpiry), Error> {
+        match &self.kind {
+            TokenKind::Jwt(keys) => {
+                let (signed, expiry) = keys.current().verify(token).ok_or(Denial::InvalidToken)?;
+                // Some calls only require a user, and would not notice that this one was deleted.
+                if signed.revision < auth.revision() && auth.user(&signed.user).is_none() {
+                    return Err(Reject::OldAuthRevision.into());
+                }
+                Ok((auth.at_current_revision(signed), expiry))
+            }
+            TokenKind::Simple | TokenKind::None => {
+                let identity = self.simple.verify(auth, token).ok_or(Denial::InvalidToken)?;
+                Ok((identity, TokenExpiry::Idle(self.simple.ttl)))
+            }
+        }
     }
 
     /// Identifies the caller of a stream that is already open, whether or not its token has expired since.

@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 
 /// Issues and verifies simple tokens.
 pub(super) struct SimpleTokens {
-    ttl: Duration,
+    pub(super) ttl: Duration,
     uses: Mutex<Uses>,
 }
 

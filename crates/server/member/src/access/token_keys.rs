@@ -157,12 +157,12 @@ mod tests {
         std::fs::write(&file, "").expect("written");
         assert!(keys.refresh().is_some_and(|refreshed| refreshed.is_err_and(|reason| reason.contains("priv-key"))));
         assert_eq!(keys.refresh(), None, "an error is reported once");
-        assert_eq!(keys.current().verify(&token), Some(who.clone()), "the previous key stays in use");
+        assert_eq!(keys.current().verify(&token).unzip().0, Some(who.clone()), "the previous key stays in use");
         std::fs::write(&file, "two").expect("written");
         assert_eq!(keys.refresh(), Some(Ok(())));
         assert_eq!(keys.current().verify(&token), None, "tokens of the replaced key are invalid");
         let token = keys.current().sign(&who).expect("signed");
-        assert_eq!(keys.current().verify(&token), Some(who));
+        assert_eq!(keys.current().verify(&token).unzip().0, Some(who));
     }
 
     #[test]
