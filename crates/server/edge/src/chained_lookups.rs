@@ -4,7 +4,6 @@
 //! caller may read itself.
 
 use api::sinew::v1 as pb;
-use api_server::grpc::key_ranges::KeyRanges;
 use api_server::grpc::readers::requested_span;
 use base::{HistoryId, Instant};
 use bytes::Bytes;
@@ -73,7 +72,7 @@ fn response(
     begun: Instant,
 ) -> Option<pb::ReadersResponse> {
     let access = |reader: &Reader| {
-        let ranges = KeyRanges::from_wire(&permissions.readable(reader)?.to_wire(), span);
+        let ranges = permissions.readable(reader)?.within(span);
         Some(pb::ReaderAccess { reader: Some(reader.to_wire()), ranges: ranges.to_wire(), ..Default::default() })
     };
     // The other edge forwards the requests with a token that is reported as invalid, so nothing is lost.

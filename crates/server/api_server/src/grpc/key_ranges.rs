@@ -65,6 +65,14 @@ impl KeyRanges {
         self.0.iter().map(range).collect()
     }
 
+    /// The keys of the set that `span` has.
+    #[must_use]
+    pub fn within(&self, span: &Span) -> Self {
+        let span = Interval::of(span);
+        let clipped = self.0.iter().map(|interval| interval.clone().clipped_to(&span));
+        Self(clipped.filter(|interval| !interval.is_empty()).collect())
+    }
+
     /// Whether the set has no key.
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -115,6 +123,7 @@ mod tests {
     fn check(held: [&Span; 2], within: &Span, wanted: &[Span]) {
         let ranges = KeyRanges::new(held.map(Span::clone), within);
         assert_eq!(KeyRanges::from_wire(&ranges.to_wire(), &Span::all()), ranges);
+        assert_eq!(KeyRanges::new(held.map(Span::clone), &Span::all()).within(within), ranges);
         let is_held = |key: &[u8]| within.contains(key) && held.iter().any(|span| span.contains(key));
         assert_eq!(ranges.is_empty(), !KEYS.map(str::as_bytes).into_iter().any(is_held), "{held:?} in {within:?}");
         for span in wanted {
