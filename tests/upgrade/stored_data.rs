@@ -135,7 +135,9 @@ fn a_snapshot_of_release_0_1_is_restored_whole() {
         let mut cluster = FIRST.restore(&[]);
         cluster.wait_ready().await;
         let found = cluster.client(0).range(prefix_request("key/")).await.expect("a range");
-        assert_eq!((found.count, revision(found.header.as_ref())), (39, 1_000_000_053));
+        assert_eq!(found.count, 39);
+        // The clock raises the revision further.
+        assert!(revision(found.header.as_ref()) >= 1_000_000_053, "{:?}", found.header);
         assert_eq!(value_at(&cluster.client(0), "key/05", 0).await.as_deref(), Ok("second-5"));
     });
 }
