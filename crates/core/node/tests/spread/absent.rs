@@ -310,7 +310,11 @@ fn no_partition_is_raised_above_the_version_of_a_node_that_does_not_hold_it() {
         (NodeId(id), Host::start(setup, id, |_| membership(1..=6), START))
     };
     let mut cluster = Cluster::of((1..=6).map(start).collect());
+    // A majority would raise a cluster that is still unused.
+    cluster.loses = Box::new(|message| matches!(message, PeerMessage::Understands(_)));
     cluster.leads_at(GroupId::META, NodeId(1));
+    cluster.grant(NodeId(1), LEASE, 600);
+    cluster.loses = Box::new(|_| false);
     cluster.run_for(seconds(10));
     let stores = cluster.hosts.values().flat_map(|host| host.stores.values());
     let versions: BTreeSet<_> = stores.map(|store| store.machine.cluster_version()).collect();

@@ -1,6 +1,6 @@
 //! When a leader appends the outcomes of transactions.
 
-use base::NodeId;
+use base::{GroupId, NodeId};
 use kernel::{Body, Protocol};
 use node::{Event, PeerMessage, TxnCounts};
 use txn::{CommitProtocol, Entry, Message};
@@ -12,6 +12,7 @@ use crate::world::Cluster;
 
 const LEADER: NodeId = NodeId(1);
 const COORDINATOR: NodeId = NodeId(2);
+const ORACLE: NodeId = NodeId(3);
 
 pub(crate) fn is_finish(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Transaction(Message::Propose(_, Entry::Finish(..))))
@@ -20,7 +21,10 @@ pub(crate) fn is_finish(message: &PeerMessage) -> bool {
 /// A cluster with committed transactions on the keys `0..count`, whose outcomes have not reached the leader.
 fn decided(count: usize) -> Cluster {
     let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
-    cluster.groups().for_each(|group| cluster.leads_at(group, LEADER));
+    cluster.leads_at(GroupId::META, ORACLE);
+    for group in cluster.partitions() {
+        cluster.leads_at(group, LEADER);
+    }
     cluster.loses = Box::new(is_finish);
     for key in 0..count {
         let ticket = cluster.request(COORDINATOR, both(&key.to_string(), ALWAYS));

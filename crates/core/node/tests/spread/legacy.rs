@@ -27,8 +27,10 @@ fn cluster() -> Cluster {
     for group in cluster.partitions() {
         cluster.leads_at(group, LEADER);
     }
-    cluster.loses =
-        Box::new(|it| matches!(it, PeerMessage::Transaction(Message::Response(_, id, _)) if id.node == OLD));
+    cluster.loses = Box::new(|message| {
+        let PeerMessage::Transaction(Message::Response(_, id, response)) = message else { return false };
+        id.node == OLD && matches!(response, txn::Response::Prepared(_))
+    });
     cluster
 }
 

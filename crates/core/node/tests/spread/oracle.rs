@@ -20,6 +20,11 @@ fn is_response(message: &PeerMessage) -> bool {
     matches!(message, PeerMessage::Oracle { message: Message::Time { .. } | Message::Confirmed { .. }, .. })
 }
 
+/// Whether it is a response, or the revision of a transaction, which follows that on the same connection.
+fn is_from_oracle(message: &PeerMessage) -> bool {
+    is_response(message) || matches!(message, PeerMessage::Oracle { message: Message::Ordered { .. }, .. })
+}
+
 /// Runs a put at a learner of group 0. Returns its duration, and whether the oracle's leader has confirmed itself.
 fn put_at_learner(cluster: &mut Cluster) -> (Duration, bool) {
     let began = cluster.now;
@@ -48,7 +53,7 @@ fn the_leader_confirms_itself_while_the_voters_are_silent_to_a_requester() {
 }
 
 /// Starts a transaction, and holds back all responses of the oracle for `delay`. The coordinator's prepares are never
-/// repeated. Returns whether it commits when the responses arrive, or only those to the first copies.
+/// repeated. Returns whether it commits when only the responses to the first copies arrive, or else only the last.
 fn commits_after(delay: Duration, only_first: bool) -> bool {
     let leader = NodeId(2);
     let mut cluster = Cluster::new(Protocol::Raft, 3, 2);
@@ -57,18 +62,20 @@ fn commits_after(delay: Duration, only_first: bool) -> bool {
         cluster.leads_at(group, leader);
     }
     cluster.sent.clear();
-    cluster.loses = Box::new(is_response);
+    cluster.loses = Box::new(is_from_oracle);
     let ticket = cluster.request(NodeId(3), both("k", ALWAYS));
     cluster.run_for(Duration::from_millis(20));
-    let early = cluster.sent.iter().filter(|message| is_response(message)).count();
+    let early = cluster.sent.iter().filter(|message| is_from_oracle(message)).count();
     cluster.loses = Box::new(|message| {
-        is_response(message) || matches!(message, PeerMessage::Transaction(txn::Message::Propose(..)))
+        is_from_oracle(message) || matches!(message, PeerMessage::Transaction(txn::Message::Propose(..)))
     });
     cluster.run_for(delay);
     let mut responses = std::mem::take(&mut cluster.sent);
-    responses.retain(is_response);
+    responses.retain(is_from_oracle);
     if only_first {
         responses.truncate(early);
+    } else {
+        responses.drain(..responses.iter().rposition(is_response).unwrap());
     }
     for response in responses {
         cluster.event(leader, Event::Peer(ORACLE, response));
