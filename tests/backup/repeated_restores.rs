@@ -110,8 +110,8 @@ fn a_snapshot_of_one_partition_is_restored_twice() {
 fn a_snapshot_of_hashed_partitions_is_restored_twice_with_two_of_three_members() {
     run(async {
         let flags = ["--partitions", "4", "--partition-rule", "=keys"];
-        let (_source, file) = source(&flags, &[]).await;
-        check_two_restores(&file, (2, 3), &flags).await;
+        let (_source, file) = source(&flags, &[&["partition", "rule", "add", "later/=2"]]).await;
+        check_two_restores(&file, (2, 3), &["--partitions", "4"]).await;
     });
 }
 

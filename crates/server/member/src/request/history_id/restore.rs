@@ -4,7 +4,7 @@
 //! Invariant: once [`MemberState::is_restoring`] is false, the replicas of this member are those of the cluster, and
 //! have no revision that an earlier restore may have used. Every step can be repeated, also by another leader.
 
-use base::{Fault, Revision};
+use base::{Fault, GroupId, Revision};
 use mvcc::metadata::replication::restore::Restore;
 use mvcc::snapshot::restore::first_revision;
 use mvcc::{Command, Compact, Replication, ReplicationChange};
@@ -131,7 +131,8 @@ async fn raise_partitions(state: &MemberState, writer: &Writer, revision: Revisi
     if mvcc::reserved_revisions(&*state.stores.cluster())?.is_none() {
         return Err(Error::unavailable("sinew: the revision oracle has not reserved any revisions yet"));
     }
-    writer.write(&Context::MEMBER, &Command::ReserveRevisions(revision)).await?;
+    // The writer would add the number of partition rules, and the oracle recognizes only the plain command.
+    writer.node.propose(GroupId::META, Command::ReserveRevisions(revision).encode()).await?;
     // An earlier attempt may have compacted only some partitions. A higher floor reaches all.
     let floor = writer.node.skip_revisions().await?;
     if floor < revision {
