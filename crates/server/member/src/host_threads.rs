@@ -265,6 +265,7 @@ impl HostThreads<'_> {
                 let listeners = to_async(peer_listeners)?;
                 let inbox = Rc::<Inbox>::default();
                 let dependencies = Dependencies {
+                    data_format,
                     member_list,
                     failure,
                     node_status: Arc::clone(&node_status),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::NodeId;
+use base::{ClusterVersion, NodeId};
 use parking_lot::Mutex;
 use storage::starts::LatestStarts;
 use storage::{KnownPeers, Starts};
@@ -40,6 +40,8 @@ pub(crate) struct OwnData {
 
 /// The parts of the server that peer connections use.
 pub(crate) struct Dependencies {
+    /// The format of the data directory at the start.
+    pub(crate) data_format: ClusterVersion,
     pub(crate) member_list: Arc<MemberList>,
     pub(crate) failure: Arc<Failure>,
     pub(crate) node_status: Arc<NodeStatus>,
@@ -82,6 +84,8 @@ pub(crate) struct Shared {
     pub(crate) accepted: Cell<usize>,
     /// Set while the other members are being queried about an unknown node.
     pub(crate) is_querying_members: Cell<bool>,
+    /// The format of the data directory at the start.
+    pub(crate) data_format: ClusterVersion,
     pub(crate) standings: RefCell<Standings>,
 }
 

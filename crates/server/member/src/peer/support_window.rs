@@ -82,7 +82,8 @@ impl Standing {
 /// Records an announcement, and reports a peer that it shows to be too old.
 fn on_announced(shared: &Shared, id: NodeId, name: &str, supported: ClusterVersion) {
     shared.member_list.record_support(id, supported);
-    let version = shared.member_list.cluster_version();
+    // After a crash, the replica is behind the format until it has applied its log again.
+    let version = shared.member_list.cluster_version().max(shared.data_format);
     let standing = Standing::of(supported, version);
     if shared.standings.borrow_mut().insert(id, standing) == Some(standing) {
         return;
@@ -91,7 +92,7 @@ fn on_announced(shared: &Shared, id: NodeId, name: &str, supported: ClusterVersi
         [supported, ClusterVersion::PREVIOUS, ClusterVersion::LATEST].map(ClusterVersion::release);
     let problem = match standing {
         Standing::Accepted => return,
-        Standing::Unsupported if must_stop(shared) => {
+        Standing::Unsupported if must_stop(shared, version) => {
             let reason = format!(
                 "member {name} runs Sinew {theirs}, but a rolling upgrade to {own} must start from {previous}. Upgrade \
                  all members to {previous} first, or stop all members and start them with {own}. This member's data \
@@ -107,10 +108,10 @@ fn on_announced(shared: &Shared, id: NodeId, name: &str, supported: ClusterVersi
 }
 
 /// At the baseline, no release of the unsupported peers can open this member's directory, so it waits for them.
-fn must_stop(shared: &Shared) -> bool {
+fn must_stop(shared: &Shared, format: ClusterVersion) -> bool {
     let standings = shared.standings.borrow();
     let may_vote = |node| standings.get(&node) != Some(&Standing::Unsupported);
-    !shared.member_list.is_at_baseline() && !shared.node_status.meta_membership().has_quorum_on(may_vote)
+    !meets_baseline(format) && !shared.node_status.meta_membership().has_quorum_on(may_vote)
 }
 
 #[cfg(test)]

@@ -73,6 +73,7 @@ impl Transport {
         inbox: Rc<Inbox>,
     ) -> Self {
         let Dependencies {
+            data_format,
             member_list,
             failure,
             node_status,
@@ -102,6 +103,7 @@ impl Transport {
             call_connections: distributor,
             accepted: Cell::new(0),
             is_querying_members: Cell::new(false),
+            data_format,
             standings: RefCell::default(),
         });
         tokio::task::spawn_local(keep_renewing(Rc::clone(&shared)));
