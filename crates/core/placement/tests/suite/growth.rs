@@ -132,9 +132,10 @@ fn a_growth_needs_space_for_a_copy_and_waits_for_it() {
         Err(Refusal::Split(obstacle)) => Some(obstacle),
         other => other.map(|_| None).unwrap(),
     };
-    fake.node(2).quota_bytes = 320 * MIB;
-    assert_matches!(obstacle(&fake), Some(Obstacle::Quota { node: NodeId(2), .. }));
-    (fake.node(2).quota_bytes, fake.node(3).free_bytes) = (340 * MIB, Some(263 * MIB));
+    // A copy replaces its source, so it needs no quota on a holder.
+    fake.node(2).quota_bytes = 200 * MIB;
+    assert_eq!(obstacle(&fake), None);
+    fake.node(3).free_bytes = Some(263 * MIB);
     assert_matches!(obstacle(&fake), Some(Obstacle::Disk { node: NodeId(3), .. }));
     fake.node(3).free_bytes = Some(264 * MIB);
     fake.change(|cluster| cluster.grow(&map(2, &[]), 4, &[], None));
@@ -143,6 +144,10 @@ fn a_growth_needs_space_for_a_copy_and_waits_for_it() {
     fake.run(10);
     assert_matches!(fake.cluster().waiting(), Some(Waiting::Split(Obstacle::Disk { .. })));
     fake.join("", WEIGHT);
+    fake.node(4).quota_bytes = 100 * MIB;
+    fake.run(10);
+    assert_matches!(fake.cluster().waiting(), Some(Waiting::Split(_)), "the new node lacks the quota");
+    fake.node(4).quota_bytes = 1000 * MIB;
     start(&mut fake);
     assert_eq!(fake.topology.rows[&GroupId(3)].replica_on(NodeId(3)), None);
 }
