@@ -82,12 +82,15 @@ pub(crate) fn check_tools(release: ClusterVersion) {
         let cluster = Cluster::start(3).await;
         wait_for_format(&cluster, ClusterVersion::LATEST).await;
         let folder = tempfile::tempdir().expect("a directory");
-        let check = |arguments: &str, expected: &str| {
-            let ended = Cli::program(program(release))
+        let command = |arguments: &str| {
+            Cli::program(program(release))
                 .args(arguments.split(' '))
                 .current_dir(folder.path())
                 .args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints", &cluster.nodes[0].endpoint()])
-                .run();
+                .run()
+        };
+        let check = |arguments: &str, expected: &str| {
+            let ended = command(arguments);
             assert!(ended.status.success() && ended.output.contains(expected), "{arguments}: {}", ended.output);
         };
         check("put greeting hello", "OK\n");
@@ -95,7 +98,10 @@ pub(crate) fn check_tools(release: ClusterVersion) {
         check("lease grant 600", "granted with TTL(600s)");
         check("member list", "started, n2");
         check("endpoint health --cluster", "is healthy");
-        check("snapshot save saved", "saved");
+        // It cannot verify a snapshot of a later cluster version, and must not leave one as if it had.
+        let saved = command("snapshot save saved");
+        assert!(!saved.status.success() && saved.output.contains("the cluster version is 7"), "{}", saved.output);
+        assert!(!folder.path().join("saved").exists());
         check("del greeting", "1\n");
         check("compaction 3", "compacted revision 3");
     });

@@ -125,6 +125,7 @@ async fn refused_upgrade(flags: &[&str]) {
     absent.program = None;
     cluster.nodes.push(absent);
     cluster.restart(4);
+    cluster.wait_ready().await;
     wait_for_format(&cluster, ClusterVersion::LATEST).await;
 }
 
