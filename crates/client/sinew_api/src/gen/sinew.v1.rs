@@ -24,7 +24,7 @@ pub struct TicketResponse {
     /// The response header.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<super::super::etcdserverpb::ResponseHeader>,
-    /// An opaque position in the history of the cluster. It is empty below cluster version 6.
+    /// An opaque position in the history of the cluster.
     #[prost(bytes = "bytes", tag = "2")]
     pub ticket: ::prost::bytes::Bytes,
 }
@@ -3991,7 +3991,7 @@ pub struct AdmitRequest {
     /// The highest cluster version that it supports.
     #[prost(uint32, tag = "7")]
     pub cluster_version: u32,
-    /// Its settings that should agree on all members, each as FLAG=VALUE; empty before release 0.6.
+    /// Its settings that should agree on all members, each as FLAG=VALUE.
     #[prost(string, repeated, tag = "8")]
     pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4214,7 +4214,7 @@ pub struct Node {
     #[prost(message, optional, tag = "20")]
     pub long_wait: ::core::option::Option<LongWait>,
     /// Only in Availability, for the root role: the settings that should agree on all members, each as FLAG=VALUE. Empty
-    /// if it is unreachable or older than release 0.6.
+    /// if it is unreachable.
     #[prost(string, repeated, tag = "22")]
     pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Only in Availability: a clause for each of its background duties that keeps failing, with the reason.
@@ -4615,7 +4615,7 @@ pub mod grow_request {
         /// Ends automatic splits and merges, and drops the one in progress.
         #[prost(message, tag = "10")]
         AutoOff(super::CancelGrowth),
-        /// Divides one partition at all of these keys, in one split. Needs cluster version 5.
+        /// Divides one partition at all of these keys, in one split.
         #[prost(message, tag = "11")]
         AtKeys(super::SplitKeys),
     }
@@ -4923,7 +4923,7 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("sinew.v1.Nodes", "Configure"));
             self.inner.unary(req, path, codec).await
         }
-        /// Like Configure, but also replaces the zones that are preferred for leaders. Needs cluster version 6.
+        /// Like Configure, but also replaces the zones that are preferred for leaders.
         pub async fn configure_leaders(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfigureLeadersRequest>,
@@ -5076,7 +5076,7 @@ pub mod nodes_server {
             tonic::Response<super::NodeChangeResponse>,
             tonic::Status,
         >;
-        /// Like Configure, but also replaces the zones that are preferred for leaders. Needs cluster version 6.
+        /// Like Configure, but also replaces the zones that are preferred for leaders.
         async fn configure_leaders(
             &self,
             request: tonic::Request<super::ConfigureLeadersRequest>,
@@ -5829,10 +5829,10 @@ pub struct Transaction {
     /// The time from the request to the decision, or until now if it is undecided, in microseconds.
     #[prost(uint64, tag = "9")]
     pub took_us: u64,
-    /// The groups that store its decision; none under parallel commit. Only a batch is decided in group 0.
+    /// The groups that store its decision; none under parallel commit. Only a batch in an old log names group 0.
     #[prost(uint64, repeated, tag = "10")]
     pub deciding_groups: ::prost::alloc::vec::Vec<u64>,
-    /// Whether it is known to be queued by its revision instead of taking locks, as from cluster version 6.
+    /// Whether it is known to be queued by its revision. One from an old log may hold locks instead.
     #[prost(bool, tag = "11")]
     pub ordered: bool,
     /// Whether a false compare ended it at once, because its failure branch is empty. Its parts then show an abort.
@@ -5857,19 +5857,19 @@ pub struct TransactionPart {
     /// The partition's leader, if it was queried. The remaining fields are set only in that case.
     #[prost(uint64, tag = "4")]
     pub leader: u64,
-    /// Transactions that it waits for; if it is ordered, the earliest eight.
+    /// Transactions that it waits for; at most the earliest eight.
     #[prost(string, repeated, tag = "5")]
     pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Transactions that wait for it; if it is ordered, at most eight.
+    /// Transactions that wait for it; at most eight.
     #[prost(string, repeated, tag = "6")]
     pub waiting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The number of further transactions that wait for it.
     #[prost(uint64, tag = "13")]
     pub waiting_omitted: u64,
-    /// The number of single-partition requests that wait for its locks.
+    /// The number of single-partition requests that wait for its locks; 0 if it is ordered.
     #[prost(uint64, tag = "7")]
     pub waiting_writes: u64,
-    /// When it was named or acquired its locks, in microseconds since the leader received it.
+    /// When it was admitted and named, in microseconds since the leader received it.
     #[prost(uint64, optional, tag = "8")]
     pub locked_us: ::core::option::Option<u64>,
     /// When it received its revision.
@@ -5900,7 +5900,7 @@ pub mod transaction_part {
     pub enum State {
         /// It has not prepared, or it is forgotten.
         Unknown = 0,
-        /// It is queued, or holds its locks.
+        /// It is queued, or is from an old log and holds locks.
         Prepared = 1,
         /// It is committed.
         Committed = 2,
@@ -5945,7 +5945,7 @@ pub mod transaction_part {
     )]
     #[repr(i32)]
     pub enum Step {
-        /// It has finished, takes locks, or is unknown.
+        /// It has finished, is unknown, or is from an old log and holds locks.
         None = 0,
         /// It waits at the leader for its admission.
         Waiting = 1,
@@ -6795,8 +6795,8 @@ pub mod queues_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Creates queues, and follows their tasks. It needs cluster version 6. Tasks are added with `TaskAddition`. Workers use
-    /// `Jobs.Work`, and `Jobs.Change` pauses, resumes, retries or removes a whole queue.
+    /// Creates queues, and follows their tasks. Tasks are added with `TaskAddition`. Workers use `Jobs.Work`, and
+    /// `Jobs.Change` pauses, resumes, retries or removes a whole queue.
     #[derive(Debug, Clone)]
     pub struct QueuesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7073,8 +7073,8 @@ pub mod queues_server {
             tonic::Status,
         >;
     }
-    /// Creates queues, and follows their tasks. It needs cluster version 6. Tasks are added with `TaskAddition`. Workers use
-    /// `Jobs.Work`, and `Jobs.Change` pauses, resumes, retries or removes a whole queue.
+    /// Creates queues, and follows their tasks. Tasks are added with `TaskAddition`. Workers use `Jobs.Work`, and
+    /// `Jobs.Change` pauses, resumes, retries or removes a whole queue.
     #[derive(Debug)]
     pub struct QueuesServer<T> {
         inner: Arc<T>,
@@ -7468,20 +7468,19 @@ pub struct CopyProgress {
     #[prost(string, tag = "5")]
     pub problem: ::prost::alloc::string::String,
     /// A duty of the process that keeps failing, as a clause with its remedy; empty if there is none. Every report
-    /// replaces it, even one without a revision. The server removes control characters, and keeps 1,024 bytes. It is
-    /// ignored below cluster version 5.
+    /// replaces it, even one without a revision. The server removes control characters, and keeps 1,024 bytes.
     #[prost(string, tag = "6")]
     pub failure: ::prost::alloc::string::String,
     /// Only for a standby: the history ID of its source, or 0 if that is unknown. The first one is kept, and a report with
-    /// another one succeeds but changes nothing. It is ignored below cluster version 5.
+    /// another one succeeds but changes nothing.
     #[prost(uint64, tag = "7")]
     pub source_history_id: u64,
 }
 /// Requests the state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicationStatusRequest {
-    /// Includes every change that was committed before the call, and waits for the history ID if the cluster is about to
-    /// get one. Release 0.4 ignores it.
+    /// Includes every change that was committed before the call, and waits for the history ID if the cluster has not
+    /// committed one yet.
     #[prost(bool, tag = "1")]
     pub linearizable: bool,
 }
@@ -7497,7 +7496,7 @@ pub struct ReplicationStatusResponse {
     /// The ID of the cluster in whose favour this one is fenced; 0 if it is not fenced.
     #[prost(uint64, tag = "3")]
     pub fenced_for: u64,
-    /// A random number that is new after every founding, restore and recovery; 0 below cluster version 5.
+    /// A random number that is new after every founding, restore and recovery; 0 until it is committed.
     #[prost(uint64, tag = "4")]
     pub history_id: u64,
     /// The history that this cluster follows as a standby, or followed until its import was finished; 0 if it is unknown.
@@ -7506,7 +7505,7 @@ pub struct ReplicationStatusResponse {
     /// The history ID of the cluster `fenced_for`; 0 if it is unknown.
     #[prost(uint64, tag = "6")]
     pub fenced_for_history_id: u64,
-    /// The number of the last fence. It rises whenever a lifted fence is set again, and is 0 below cluster version 5.
+    /// The number of the last fence. It rises whenever a lifted fence is set again.
     #[prost(uint64, tag = "7")]
     pub fence_number: u64,
     /// Whether the switch is committed, so that the cluster `fenced_for` may accept writes.
@@ -7545,8 +7544,7 @@ pub struct FenceRequest {
     /// Lifts the fence even if the switch is committed.
     #[prost(bool, tag = "3")]
     pub force: bool,
-    /// The history ID of `standby`, or 0 if it has none. Fails if the fence is set for another history. It is ignored
-    /// below cluster version 5.
+    /// The history ID of `standby`, or 0 if it has none. Fails if the fence is set for another history.
     #[prost(uint64, tag = "4")]
     pub standby_history_id: u64,
     /// Unless it is 0, a commit succeeds only under the fence with this number.
