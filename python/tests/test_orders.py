@@ -1,4 +1,7 @@
-"""Orders add tasks while members and workers are killed. participant/orders.py specifies what each process does."""
+"""Orders add tasks while members and workers are killed. participant/orders.py specifies what each process does.
+
+Each committed order must have one result, and no aborted one may run.
+"""
 
 import subprocess
 from collections.abc import Iterator

@@ -1,4 +1,12 @@
-"""The failures that a long-running service meets. Every scenario runs against the Python and the Rust library."""
+"""The failures that a long-running service meets. Every scenario runs against the Python and the Rust library.
+
+A scenario sends commands such as `cache c/` to a driver in each language, and a failure has a verdict for each.
+participant/driver.py lists the commands; the Rust driver is in the example `participant` of sinew_client.
+
+The run prints each failover time: from the offer of a healthy member until a read, the cache and the watch have a new
+value. That time depends on the machine, so only the general timeout limits it. The name with several addresses exists
+in a mount namespace, which needs root.
+"""
 
 import shutil
 import time

@@ -1,4 +1,8 @@
-"""Processes share a bank, a lock and a job under faults. participant/bank.py specifies what each of them does."""
+"""Processes share a bank, a lock and a job under faults. participant/bank.py specifies what each of them does.
+
+While members are killed and paused, each transfer and task must be applied once, and no process may write after it has
+lost the lock.
+"""
 
 import subprocess
 import sys

@@ -1,6 +1,7 @@
 """Switches writing clients from etcd to Sinew with `sinew migrate`, and checks that no acknowledged write is lost.
 
 See servers.py for the environment. The clients' pause is printed but not checked, because it depends on the machine.
+To measure it, set SINEW_TEST_BINARY to an optimized build.
 """
 
 import subprocess

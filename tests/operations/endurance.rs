@@ -2,6 +2,13 @@
 //!
 //! In each round, a node joins, that node leaves, and the third member restarts, each under the same amount of load.
 //! The load then pauses for a sample. Only processes that never restart are measured, because a restart hides a leak.
+//!
+//! The load is a sliding log under `partition auto`, leases, watches, a schedule, and a backup with a retention. The
+//! test fails if the mean of a measure in the last quarter is more than a fifth above that in the second, or if splits,
+//! merges, compactions, jobs or the backup have stopped. Idle CPU time is relative to that of a new, empty member.
+//!
+//! In a run of a few minutes, buffers and the archive are still filling, which also counts as growth. Some bounded
+//! buffers, such as the index of the write-ahead log, take more than an hour to fill.
 
 use std::collections::BTreeSet;
 use std::fs;
