@@ -135,13 +135,13 @@ mod tests {
     /// The violations of a crate at `user` below `crates`, which depends on a library or on the crate at `target`.
     fn messages(user: &str, target: &str, kind: Option<&str>) -> Vec<String> {
         let name = |path: &str| path.rsplit('/').next().map(str::to_owned);
-        let path = target.contains('/').then(|| format!("/root/crates/{target}"));
+        let path = target.contains('/').then(|| format!("/workspace/crates/{target}"));
         let package = json!({
             "name": name(user),
-            "manifest_path": format!("/root/crates/{user}/Cargo.toml"),
+            "manifest_path": format!("/workspace/crates/{user}/Cargo.toml"),
             "dependencies": [{"name": name(target), "path": path, "kind": kind}],
         });
-        let metadata = json!({"workspace_root": "/root", "packages": [package]});
+        let metadata = json!({"workspace_root": "/workspace", "packages": [package]});
         check(&metadata).expect("well-formed").into_iter().map(|violation| violation.message).collect()
     }
 
