@@ -100,3 +100,12 @@ pub fn run(config: &Config) -> Report {
     };
     breadth::run::<world::State>(&config, STATES_MAX).report(&config.goals, is_reached)
 }
+
+/// Replays a scenario, in which each step is a prefix of its description. Returns the violation, if any.
+///
+/// # Panics
+/// If a step is not enabled when its turn comes.
+#[must_use]
+pub fn follow(config: &Config, scenario: &[&str]) -> Option<String> {
+    breadth::follow::<world::State>(config, scenario).err()
+}

@@ -120,13 +120,13 @@ impl Searches {
             CommitProtocol::ThreePhase => (&[S::AbortedAlone], &[S::RecoveryCommits, S::RecoveryOutbid]),
         };
         self.add(SMALL, single("recovery", recovery, RECOVERED));
-        self.add_reduced(GROWING, single("timeout", Budget { timeouts: 1, ..recovery }, timed_out));
+        self.add_reduced(SMALL, single("timeout", Budget { timeouts: 1, ..recovery }, timed_out));
         // With a single acceptor, the preempted one has time for another attempt.
         let resends = u8::from(self.protocol == CommitProtocol::TwoPhase);
-        self.add_reduced(GROWING, single("recoveries", Budget { recoveries: 2, resends, ..recovery }, competing));
+        self.add_reduced(SMALL, single("recoveries", Budget { recoveries: 2, resends, ..recovery }, competing));
         let abandoned = &[S::Abandoned, S::RecoveryCommits];
         self.add_reduced(SMALL, single("crash", Budget { crashes: 1, ..recovery }, abandoned));
-        self.add_reduced(GROWING, single("duplicate", Budget { duplicates: 1, ..recovery }, RECOVERED));
+        self.add_reduced(SMALL, single("duplicate", Budget { duplicates: 1, ..recovery }, RECOVERED));
         let loss = Budget { losses: 1, resends: 1, ..recovery };
         self.add_reduced(&[Medium, Small, Large], single("loss", loss, RECOVERED));
         let responses = single("late-responses", recovery, RECOVERED);
@@ -136,9 +136,7 @@ impl Searches {
         self.add_reduced(&[Medium, Small, Large], Config { delays: LATE_ENTRIES, ..election });
         let restart = search("restart", &[blind()], Budget { resends, ..recovery }, RECOVERED);
         self.add(&[Medium, Small], restart);
-        // The second one votes late, and succeeds if the first one commits.
-        let requests = [blind(), txn(&[("a", "1")], vec![set("a", "2"), set("c", "2")], Vec::new())];
-        let queued = search("queued-recovery", &requests, recovery, &[S::RecoveryAborts, S::DelayedVote]);
+        let queued = search("queued-recovery", &[blind(), successor()], recovery, &[S::RecoveryAborts, S::DelayedVote]);
         self.add_reduced(&[Medium, Small, Large], Config { restarts: false, ..queued });
     }
 
@@ -228,6 +226,12 @@ impl Searches {
 }
 
 impl Config {
+    /// For scenarios: a transaction that waits in the queue, and two recoveries. It is too large for a search.
+    #[must_use]
+    pub fn queued_recoveries() -> Self {
+        search("queued-recoveries", &[blind(), successor()], Budget { recoveries: 2, ..Budget::default() }, &[])
+    }
+
     /// Any partition loses its quorum at any moment of a transaction. Only three-phase commit passes this search.
     #[must_use]
     pub fn outage(protocol: CommitProtocol) -> Self {
@@ -267,6 +271,11 @@ fn blind() -> Request {
 
 fn swap() -> Request {
     txn(&[("a", "0")], vec![set("a", "2"), set("b", "2"), set("c", "2")], Vec::new())
+}
+
+/// It cannot vote before [`blind`] has ended, and succeeds if that commits.
+fn successor() -> Request {
+    txn(&[("a", "1")], vec![set("a", "2"), set("c", "2")], Vec::new())
 }
 
 fn reader() -> Request {

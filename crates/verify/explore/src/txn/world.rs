@@ -151,21 +151,24 @@ impl Model for State {
     }
 
     fn describe(&self, step: &Step) -> String {
-        let detail = match *step {
-            Step::Deliver(packet) | Step::Lose(packet) | Step::Duplicate(packet) | Step::Inherit(packet) => {
-                describe_message(&self.net[packet].message)
-            }
-            Step::Grant(partition) | Step::LoseRevision(partition) => format!("{:?}", self.leaders[partition].inbox[0]),
-            Step::Apply(partition) => {
-                let logged = &self.leaders[partition].log[0];
-                match logged.unstamped() {
-                    Command::Transaction(entry) => describe_entry(&entry),
-                    command => format!("{command:?}"),
-                }
-            }
-            _ => String::new(),
+        let about = |verb: &str, packet: usize| {
+            let Packet { from, message, .. } = &*self.net[packet];
+            format!("{verb} {from}: {}", describe_message(message))
         };
-        format!("{step:?} {detail}")
+        match *step {
+            Step::Deliver(packet) => about("Deliver", packet),
+            Step::Lose(packet) => about("Lose", packet),
+            Step::Duplicate(packet) => about("Duplicate", packet),
+            Step::Inherit(packet) => about("Inherit", packet),
+            Step::Grant(partition) | Step::LoseRevision(partition) => {
+                format!("{step:?} {:?}", self.leaders[partition].inbox[0])
+            }
+            Step::Apply(partition) => match self.leaders[partition].log[0].unstamped() {
+                Command::Transaction(entry) => format!("{step:?} {}", describe_entry(&entry)),
+                command => format!("{step:?} {command:?}"),
+            },
+            _ => format!("{step:?}"),
+        }
     }
 
     fn take_situations(&mut self) -> u32 {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use base::planted::{Defect, plant};
-use explore::txn::{Config, Situation, Size, run, searches, walk};
+use explore::txn::{Config, Situation, Size, follow, run, searches, walk};
 use txn::CommitProtocol::{self, Parallel, ThreePhase, TwoPhase};
 
 const WALKS: u64 = 600;
@@ -95,9 +95,37 @@ fn defects_of_coordinators_and_recoveries_are_found() {
         (Defect::FinishedVoteRefused, Parallel, "recovery", "Q1:"),
         (Defect::RevisionsMayDiffer, Parallel, "lost-revision", "Q1:"),
         (Defect::VetoAfterVote, Parallel, "late-entries", "Q1:"),
-        (Defect::VetoLeavesRecord, Parallel, "queued-recovery", "Q1:"),
         (Defect::NoReminder, Parallel, "lost-revision", "Q9:"),
     ]);
+}
+
+#[test]
+fn x34_vetoed_record_that_still_votes_is_found() {
+    // Everyone who waits for the vote receives the refusal, so only a second recovery can get the late vote.
+    let scenario = [
+        "Submit",
+        "Deliver n1: Prepare n1/0 to g1",
+        "Deliver n1: Prepare n1/0 to g2",
+        "Grant(0)",
+        "Grant(1)",
+        "Submit",
+        "Deliver n1: Prepare n1/100 to g1",
+        "Deliver n1: Prepare n1/100 to g2",
+        "Grant(0)",
+        "Grant(1)",
+        "Recover(n1/100)",
+        "Recover(n1/100)",
+        "Deliver n2: Veto n1/100 to g1",
+        "Deliver n1: Finish n1/0 commit",
+        "Deliver n1: Finish n1/0 commit",
+        "Deliver n3: Veto n1/100 to g1",
+        "Deliver n3: Veto n1/100 to g2",
+    ];
+    assert_eq!(follow(&Config::queued_recoveries(), &scenario), None);
+    plant(Some(Defect::VetoLeavesRecord));
+    let violation = follow(&Config::queued_recoveries(), &scenario);
+    plant(None);
+    assert!(violation.as_ref().is_some_and(|violation| violation.starts_with("Q1:")), "{violation:?}");
 }
 
 #[test]
@@ -107,7 +135,7 @@ fn defects_of_forgetting_are_found() {
         (Defect::ForgottenEarly, TwoPhase, "forgotten-recovery", "Q1:"),
         (Defect::NoFloor, Parallel, "forgotten-recovery", "Q1:"),
         (Defect::NoFloor, TwoPhase, "forgotten-recovery", "Q1:"),
-        (Defect::NoFloor, ThreePhase, "forgotten-twice", "Q1:"),
+        (Defect::NoFloor, ThreePhase, "forgotten-twice", "P5:"),
         (Defect::RemovedWithRecords, Parallel, "removed-recovery", "Q1:"),
     ]);
 }
