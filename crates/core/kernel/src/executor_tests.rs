@@ -165,20 +165,6 @@ fn a_probe_below_the_commit_index_does_not_block_later_appends() {
     assert_eq!((replica.last_index(), replica.accepted), (Index(5), new));
 }
 
-#[test]
-fn a_leader_continues_after_the_staged_entries_even_below_the_match() {
-    let (mut replica, own) = (candidate(), ballot(2, 1));
-    let (keep_to, adopt) = (Index(4), Vec::new());
-    replica.lead_with(LogPlan { keep_to, adopt, restamp_from: None, accepted: None, fetch_from: None });
-    let _ = replica.ready(Lsn(3));
-    let (matched, hint) = (Index(3), Position { index: Index(1), stamp: own });
-    let reply = Body::AppendReply { ok: true, matched, hint, promised: own, confirm_seq: 1, priority: 0 };
-    replica.step(NOW, message(own, reply));
-    let sent = replica.ready(Lsn(4)).messages;
-    let continues = |sent: &Message| matches!(sent.body, Body::Append { prev, .. } if prev.index == Index(1));
-    assert!(sent.iter().any(continues), "{sent:?}");
-}
-
 /// Known bug 32 (`testscripts/README.md`): no message may exhaust a counter.
 #[test]
 fn impossible_messages_are_dropped_and_counted() {

@@ -278,10 +278,7 @@ impl Replica {
         peer.is_quiesced = false;
         peer.priority = reply.priority;
         if reply.ok {
-            // A follower of release 0.3 accepts only what connects to its staged entries, even if they are committed.
-            let is_staged = reply.hint.stamp == reply.ballot;
-            let matched = if is_staged { reply.matched.min(reply.hint.index) } else { reply.matched };
-            if peer.acknowledged(matched, reply.hint.index.min(last), base) {
+            if peer.acknowledged(reply.matched, reply.hint.index.min(last), base) {
                 if reply.matched > self.commit {
                     self.advance_commit();
                 }
