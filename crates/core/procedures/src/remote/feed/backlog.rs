@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
-use bytes::Bytes;
 use mvcc::{Change, Event, EventBudget, EventPage, EventQuery};
 
 use super::message::{History, Part, deleted_sizes, size_of_change};
@@ -77,19 +76,13 @@ impl Backlog {
         requests
     }
 
-    /// Adds one response, which has no gap. Release 0.5 ends its parts at different revisions. They are cut to the
-    /// shortest, so that one call can continue them all.
+    /// Adds one response, which has no gap. Its parts end at the same revision, so one call can continue them all.
     pub(super) fn receive(&mut self, parts: Vec<(GroupId, Part)>) {
-        let Some(through) = parts.iter().map(|(_, part)| part.through).min() else { return };
-        let is_cut = parts.iter().any(|(_, part)| part.through > through);
         for (partition, part) in parts {
             let cursor = self.cursors.get_mut(&partition).expect("only its own partitions are requested");
-            cursor.through = through;
-            for mut change in part.changes.into_iter().flatten().take_while(|change| change.revision <= through) {
+            cursor.through = part.through;
+            for mut change in part.changes.into_iter().flatten() {
                 change.events.shrink_to_fit();
-                if is_cut {
-                    detach(&mut change);
-                }
                 cursor.bytes += size_of_change(&change);
                 self.changes.insert((change.revision, partition), change);
             }
@@ -141,14 +134,6 @@ impl Backlog {
     }
 }
 
-/// Copies the pairs out of their response, which they would otherwise keep in memory.
-fn detach(change: &mut Change) {
-    for pair in change.events.iter_mut().flat_map(|event| std::iter::once(&mut event.kv).chain(&mut event.prev_kv)) {
-        pair.key = Bytes::copy_from_slice(&pair.key);
-        pair.value = Bytes::copy_from_slice(&pair.value);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use mvcc::{EventKind, KeyValue, Span};
@@ -180,8 +165,7 @@ mod tests {
     fn pages_have_whole_revisions_and_only_the_holder_that_is_behind_is_called_again() {
         let query = EventQuery { span: Span::all(), from: Revision(1), prev_kv: false };
         let mut backlog = Backlog::new(&[1, 2, 3].map(GroupId), &query);
-        // This holder runs release 0.5.
-        backlog.receive(vec![part(1, &[2, 3, 8], 9), part(3, &[3, 5], 6)]);
+        backlog.receive(vec![part(1, &[2, 3], 6), part(3, &[3, 5], 6)]);
         backlog.receive(vec![part(2, &[3, 7, 12], 15)]);
         assert_eq!(page(&mut backlog), [(2, 1), (3, 1), (3, 2), (3, 3)]);
         assert!(!backlog.needs_calls(UNTIL));

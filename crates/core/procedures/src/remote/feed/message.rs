@@ -38,7 +38,7 @@ pub(super) struct History {
     /// The last revision of interest.
     pub(super) until: Revision,
     pub(super) budget: EventBudget,
-    /// The holder withholds a revision that deletes more values than this. `None` below cluster version 6.
+    /// The holder withholds a revision that deletes more values than this. `None` if the caller reserves no memory.
     pub(super) deleted_bytes_max: Option<usize>,
 }
 
