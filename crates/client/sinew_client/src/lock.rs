@@ -49,7 +49,9 @@ impl Client {
         self.require(Feature::Fences).await?;
         let lease = self.lease(ttl).await?;
         let holder = tokio::select! {
-            holder = lock_queue::acquire(self.connection(), &name, lease.id(), value) => holder.map_err(Error::of_read)?,
+            holder = lock_queue::acquire(self.connection(), &name, lease.id(), value) => {
+                holder.map_err(Error::of_read)?
+            }
             () = lease.lost() => None,
         };
         let Some(lock_queue::Holder { pair, revision }) = holder.filter(|_| !lease.is_lost()) else {

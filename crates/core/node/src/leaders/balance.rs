@@ -247,7 +247,7 @@ impl Tenure {
     }
 }
 
-/// Whether leaders move by their reach. In release 0.4 they do so only under a placement table.
+/// Whether leaders move by their reach.
 pub(super) fn is_enabled(turn: &Turn) -> bool {
     turn.config.spreads_leaders() || counts_all_members() && turn.config.leader_policy() != Some(LeaderPolicy::Manual)
 }
@@ -289,7 +289,7 @@ fn movable_groups(turn: &Turn, includes_group_0: bool) -> Vec<GroupId> {
     meta.into_iter().chain(partitions).filter(is_movable).map(|group| group.id).collect()
 }
 
-/// Whether the reach counts learners too.
+/// Whether the reach counts learners too. Only a planted defect makes this false.
 fn counts_all_members() -> bool {
     !planted(Defect::ReachOfVotersOnly)
 }

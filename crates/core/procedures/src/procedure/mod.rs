@@ -1,8 +1,8 @@
 //! Requests that take several steps, most of them only on a cluster with several partitions.
 //!
-//! Each procedure is an `async fn` that reaches the outside world only through a [`WriteHost`]. It has no runtime, clock or
-//! IO, so its requests are a function of the responses that it receives. The server runs it as part of the client's
-//! call, and the simulator polls it between events.
+//! Each procedure is an `async fn` that reaches the outside world only through a [`WriteHost`]. It has no runtime,
+//! clock or IO, so its requests are a function of the responses that it receives. The server runs it as part of the
+//! client's call, and the simulator polls it between events.
 //!
 //! | file | procedure |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! Pages of leases, and the locks for which they contend.
 //!
-//! The store has no table of locks. A contender is a key `NAME/LEASE` that is attached to that lease (`procedures::recipe`),
-//! so locks are found through their leases, without scanning the keys.
+//! The store has no table of locks. A contender is a key `NAME/LEASE` that is attached to that lease
+//! (`procedures::recipe`), so locks are found through their leases, without scanning the keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

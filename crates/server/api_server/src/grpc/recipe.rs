@@ -1,5 +1,5 @@
-//! The queue behind locks and elections, on any [`Store`]. [`procedures::recipe`] builds the transactions and interprets
-//! their results; the simulator runs the same code.
+//! The queue behind locks and elections, on any [`Store`]. [`procedures::recipe`] builds the transactions and
+//! interprets their results; the simulator runs the same code.
 
 use std::future::Future;
 

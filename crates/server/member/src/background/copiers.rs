@@ -1,4 +1,5 @@
-//! Runs a copier for each group that this member leads and that has a step of a split to take; see [`procedures::split`].
+//! Runs a copier for each group that this member leads and that has a step of a split to take; see
+//! [`procedures::split`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

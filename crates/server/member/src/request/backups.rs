@@ -1,5 +1,5 @@
-//! Provides the contents of a snapshot file, from the local replicas or through [`procedures::remote::snapshot`], and keeps
-//! the views that other members' snapshots have pinned.
+//! Provides the contents of a snapshot file, from the local replicas or through [`procedures::remote::snapshot`], and
+//! keeps the views that other members' snapshots have pinned.
 //!
 //! Invariant: the contents include every partition, and either every acknowledged write or this member's whole log. A
 //! member that can provide neither fails instead.

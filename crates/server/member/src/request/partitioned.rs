@@ -1,5 +1,5 @@
-//! Runs the multi-step requests of a partitioned cluster. The logic is in [`procedures::procedure`], which the simulator runs
-//! too; this file only connects it to the node, the permissions and the quota.
+//! Runs the multi-step requests of a partitioned cluster. The logic is in [`procedures::procedure`], which the
+//! simulator runs too; this file only connects it to the node, the permissions and the quota.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! The path of a read: validate, throttle, open the state, authorize, read, confirm the authorization, and check that
 //! no switch has superseded the cluster.
 //!
-//! [`procedures::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do not
-//! enlarge those of local reads. A read that a split interrupts starts again.
+//! [`procedures::read`] decides which [`Source`] a read sees. The futures of a remote one are boxed, so that they do
+//! not enlarge those of local reads. A read that a split interrupts starts again.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The host of the copier of a split. The logic is in [`procedures::split`], which the simulator runs too; this file only
-//! connects it to the node, the stores, the quota and the log.
+//! The host of the copier of a split. The logic is in [`procedures::split`], which the simulator runs too; this file
+//! only connects it to the node, the stores, the quota and the log.
 
 use std::sync::Arc;
 use std::time::Duration;

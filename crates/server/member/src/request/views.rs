@@ -1,5 +1,5 @@
-//! Connects [`procedures::read`], which the simulator runs too, to the stores and the limits on reads. [`Views`] opens views
-//! of all keys for hashes, statistics and health checks; those fail unless this member holds every partition.
+//! Connects [`procedures::read`], which the simulator runs too, to the stores and the limits on reads. [`Views`] opens
+//! views of all keys for hashes, statistics and health checks; those fail unless this member holds every partition.
 //!
 //! Invariant: a read is safe to repeat, so none of its errors is reported as an unknown outcome.
 
