@@ -12,6 +12,7 @@ use tonic::{Code, Status};
 use crate::support::cli::Cli;
 use crate::support::client::{Client, get_request, prefix_request, put_op, revision};
 use crate::support::cluster::Cluster;
+use crate::support::damage::forget_source;
 use crate::support::environment::is_reference;
 use crate::support::http;
 use crate::support::metrics::metrics;
@@ -149,14 +150,6 @@ fn the_alarm_of_a_full_member_survives_kill_9() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     });
-}
-
-/// Deletes the record of what a directory was restored from, so that members with different data form one cluster.
-fn forget_source(data_dir: &std::path::Path) {
-    let engine = storage::LsmEngine::open(data_dir.join("engine"), Default::default()).expect("an engine");
-    let rows = engine.groups().into_iter().map(|space| (space.placed(b"mrestore"), None)).collect();
-    mvcc::Engine::write(&engine, mvcc::Batch::joined([mvcc::Batch { rows }])).expect("a write");
-    engine.flush_all().expect("a flush");
 }
 
 /// Members that were started from these states: each is a list of values of one key.

@@ -12,6 +12,7 @@ use crate::support::cli::Cli;
 use crate::support::client::{Client, revision};
 use crate::support::cluster::Cluster;
 use crate::support::commands::prints;
+use crate::support::damage::forget_source;
 use crate::support::http;
 use crate::support::metrics::metrics;
 use crate::support::scenario::{eventually, run};
@@ -139,14 +140,6 @@ fn every_member_reports_the_whole_store_whatever_it_holds() {
         })
         .await;
     });
-}
-
-/// Deletes the record of what a directory was restored from, so that members with different data form one cluster.
-fn forget_source(data_dir: &std::path::Path) {
-    let engine = storage::LsmEngine::open(data_dir.join("engine"), Default::default()).expect("an engine");
-    let rows = engine.groups().into_iter().map(|space| (space.placed(b"mrestore"), None)).collect();
-    mvcc::Engine::write(&engine, mvcc::Batch::joined([mvcc::Batch { rows }])).expect("a write");
-    engine.flush_all().expect("a flush");
 }
 
 #[test]

@@ -97,3 +97,11 @@ pub(crate) fn flip(directory: &Path, value: &[u8]) {
     assert!(!found.is_empty(), "the value is not in {}", directory.display());
     found.iter().for_each(|(file, offset)| drop(invert(file, *offset, 1)));
 }
+
+/// Deletes the record of what a directory was restored from, so that members with different data form one cluster.
+pub(crate) fn forget_source(data_dir: &Path) {
+    let engine = storage::LsmEngine::open(data_dir.join("engine"), Default::default()).expect("an engine");
+    let rows = engine.groups().into_iter().map(|space| (space.placed(b"mrestore"), None)).collect();
+    mvcc::Engine::write(&engine, mvcc::Batch::joined([mvcc::Batch { rows }])).expect("a write");
+    engine.flush_all().expect("a flush");
+}
