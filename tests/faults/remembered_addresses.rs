@@ -50,7 +50,8 @@ impl Mocks {
         let mocks = Self { server, port, name_server, folder };
         mocks.write("hosts", HOSTS);
         mocks.write("nsswitch.conf", "hosts: files dns\n");
-        mocks.write("resolv.conf", &format!("nameserver {address}\nsearch .\noptions timeout:30 attempts:1\n"));
+        // Without `ndots`, a failed query would be repeated for the search list, and count as another lookup.
+        mocks.write("resolv.conf", &format!("nameserver {address}\nsearch .\noptions timeout:30 attempts:1 ndots:2\n"));
         Some(mocks)
     }
 
