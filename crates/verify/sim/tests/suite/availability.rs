@@ -121,7 +121,7 @@ fn a_leader_that_trusts_a_coordinator_that_receives_nothing_is_found() {
 
 #[test]
 fn failover_takes_no_longer_with_many_partitions_than_with_one() {
-    const SEEDS: u32 = 8;
+    const SEEDS: u32 = 16;
     let mean = |partitions| {
         let gaps = (0..SEEDS).zip([Outage::Killed, Outage::Paused].into_iter().cycle()).map(|(seed, outage)| {
             let config = Config { nodes: 3, ..Config::new(seed.into()).with_partitions(partitions) };
@@ -130,7 +130,8 @@ fn failover_takes_no_longer_with_many_partitions_than_with_one() {
         gaps.sum::<Duration>() / SEEDS
     };
     let (one, many) = (mean(1), mean(16));
-    // Election timers are random, and a partition may need one more heartbeat interval.
+    // Election timers are random, and a partition may need one more heartbeat interval. In most seeds with a paused
+    // leader, its own transactions stay open for half an election timeout, so the mean needs many seeds.
     assert!(many <= one + Scenario::ELECTION_TIMEOUT / 5, "{many:?} with 16 partitions, {one:?} with one");
 }
 
