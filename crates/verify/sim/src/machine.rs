@@ -474,23 +474,6 @@ impl Machine {
         }
     }
 
-    /// Creates its data directory with these records in the log, and with an empty engine.
-    pub(crate) fn store_logs(
-        &mut self,
-        shape: &Shape,
-        incarnation: u64,
-        batch: &[(GroupId, Vec<Record>)],
-    ) -> Result<(), Fault> {
-        let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: true };
-        let (mut wal, _) = Wal::open(Arc::new(self.disk.clone()), identity(self.id, incarnation), options)?;
-        let lsn = wal.next_lsn();
-        wal.append(lsn, batch)?;
-        wal.sync()?;
-        self.ledger.issue(lsn, batch);
-        self.ledger.synced(lsn);
-        Identity { incarnation, is_ready: true, holdings: None }.write(&self.disk)
-    }
-
     /// Starts the process from what is on the disk. `random` seeds what the server draws at random.
     pub(crate) fn start(
         &mut self,

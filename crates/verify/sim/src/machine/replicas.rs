@@ -51,6 +51,23 @@ impl Machine {
         self.replicas.replace(self.initial.replicas.clone());
     }
 
+    /// Creates its data directory with these records in the log, and with an empty engine.
+    pub(crate) fn store_logs(
+        &mut self,
+        shape: &Shape,
+        incarnation: u64,
+        batch: &[(GroupId, Vec<Record>)],
+    ) -> Result<(), Fault> {
+        let options = WalOptions { segment_bytes: shape.segment_bytes, may_create: true };
+        let (mut wal, _) = Wal::open(Arc::new(self.disk.clone()), identity(self.id, incarnation), options)?;
+        let lsn = wal.next_lsn();
+        wal.append(lsn, batch)?;
+        wal.sync()?;
+        self.ledger.issue(lsn, batch);
+        self.ledger.synced(lsn);
+        Identity { incarnation, is_ready: true, holdings: None }.write(&self.disk)
+    }
+
     /// The ID of its replica of a group.
     pub(crate) fn replica_id(&self, group: GroupId) -> Option<ReplicaId> {
         self.replicas.borrow().get(&group).copied()
