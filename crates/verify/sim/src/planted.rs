@@ -32,6 +32,8 @@ pub enum Aim {
     SlowNetwork,
     /// A lease ends while one of its partitions is silent, and all nodes restart before that one is back.
     StrandedLease,
+    /// A node's messages are held while it copies a lease to the partitions, and arrive after the lease has ended.
+    LateCopy,
     /// The partitions become silent one at a time, while the others continue.
     SilentPartition,
     /// The nodes are down in turn while the others retain no log, so that each needs snapshots of all groups at once.
@@ -152,6 +154,7 @@ impl Aim {
             Self::OldCopy => "old copy",
             Self::SlowNetwork => "slow network",
             Self::StrandedLease => "stranded lease",
+            Self::LateCopy => "late copy",
             Self::SilentPartition => "silent partition",
             Self::LaggingNodes => "lagging nodes",
         }
@@ -194,6 +197,14 @@ impl Aim {
                 push(3_000_000, Fault::Silence { group: GroupId(1 + config.seed % 4), for_us: 13_000_000 });
                 nodes().for_each(|node| push(15_000_000, Fault::Crash { node, power: false, down_us: 100_000 }));
             }
+            Self::LateCopy => {
+                // If the node leads group 0, it still has a majority to note the partitions, and is then replaced.
+                let others: Vec<NodeId> = nodes().filter(|other| *other != node).collect();
+                plan.operations = revoked_lease(config.clients, node, others[1]);
+                push(2_000_000, Fault::Clog { links: vec![(node, others[0])], for_us: 5_000_000 });
+                let links = others[1..].iter().map(|other| (node, *other)).collect();
+                push(2_400_000, Fault::Clog { links, for_us: 4_600_000 });
+            }
             Self::SilentPartition => {
                 for number in 0..4 {
                     push(number * 4_000_000, Fault::Silence { group: GroupId(1 + number), for_us: 3_000_000 });
@@ -224,6 +235,15 @@ fn lease_with_keys(client: u64, node: NodeId) -> Vec<PlannedOperation> {
     let intents = [Intent::Grant { ttl_s: 3 }].into_iter().chain((0..4).map(|key| Intent::Attach { key }));
     let times = (WARM_UP_US + 2_000_000..).step_by(200_000);
     intents.zip(times).map(|(intent, at)| PlannedOperation { at, client, node, timeout_us: 200_000, intent }).collect()
+}
+
+/// A client attaches keys to a lease two seconds after the warm-up, and later revokes the lease at another node.
+fn revoked_lease(client: u64, node: NodeId, other: NodeId) -> Vec<PlannedOperation> {
+    let operation = |at, node, timeout_us, intent| PlannedOperation { at, client, node, timeout_us, intent };
+    let mut operations = vec![operation(WARM_UP_US, node, 1_000_000, Intent::Grant { ttl_s: 10 })];
+    operations.extend((0..8).map(|key| operation(WARM_UP_US + 2_010_000, node, 20_000, Intent::Attach { key })));
+    operations.push(operation(WARM_UP_US + 5_000_000, other, 1_500_000, Intent::Revoke));
+    operations
 }
 
 const fn hunt(defect: Defect, protocol: Protocol, profile: Profile, seeds: u64) -> Hunt {
@@ -304,7 +324,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::ReadPassesUnvoted, By::Raft, On::Network, 40),
         hunt(D::RevisionCountedOnce, By::Raft, On::Network, 40),
         hunt(D::CopyWithoutNote, By::Raft, On::Network, 40),
-        hunt(D::EndForgotten, By::Raft, On::Network, 200),
+        targeted(D::EndForgotten, By::Raft, Aim::LateCopy, 60),
         hunt(D::RuleNotAnnounced, By::Raft, On::Network, 40),
         hunt(D::LostWriteNotApplied, By::Raft, On::Network, 40),
         hunt(D::PartitionMissing, By::Raft, On::Network, 40),

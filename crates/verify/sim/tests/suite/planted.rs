@@ -253,6 +253,12 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
+    fn a_copy_of_a_lease_that_arrives_after_its_end_is_found() {
+        hunted(Defect::EndForgotten, &[FailureKind::History, FailureKind::Backup]);
+    }
+
+    #[test]
+    #[ignore = "soak"]
     fn a_lease_that_counts_as_ended_in_an_absent_partition_is_found() {
         // The key of a lock may outlive its lease, so that contenders wait forever.
         hunted(Defect::AbsentPartitionEnded, &[FailureKind::Agreement, FailureKind::History, FailureKind::Liveness]);
