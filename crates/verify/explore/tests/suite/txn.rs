@@ -188,6 +188,7 @@ fn defects_beside_old_records_with_locks_are_found() {
         (Defect::EndAfterOldestRequest, Parallel, "old-leader", "P5:"),
         (Defect::LocksNotRebuilt, Parallel, "old-both-0", "P5:"),
         (Defect::OrderedBesideLocks, Parallel, "old-both-0", "P5:"),
+        (Defect::UnlockedAtAppend, Parallel, "old-election", "P5:"),
     ]);
 }
 
