@@ -140,7 +140,7 @@ fn a_commit_succeeds_only_for_the_history_and_the_number_of_the_fence() {
             assert_eq!(send(refused).await, Err(Code::FailedPrecondition), "{refused:?}");
         }
         assert!(!replication_status(&client).await.is_committed);
-        // The tools of release 0.4 send neither a history nor a number.
+        // The history and the number are optional.
         for accepted in [fence(1), fence(0), commit(1, second), commit(0, 0)] {
             assert_eq!(send(accepted).await, Ok(second), "{accepted:?}");
         }
@@ -197,7 +197,7 @@ fn following_events_continues_after_a_restore() {
 fn following_events_needs_no_history_id_and_repeats_none_for_a_lagging_member() {
     run(async {
         // Each response is the part of a list that the command must request. The second poll reaches a member that
-        // lags, and the fourth a restored cluster of release 0.4, which already has more events than the old one.
+        // lags, and the fourth a restored cluster, which already has more events than the old one.
         let script = [("old", 1..4), ("old", 3..3), ("old", 1..3), ("old", 2..4), ("new", 3..5), ("new", 1..5)];
         let server = fake_server::start(move |request, _| {
             let (list, numbers) = script.get(request).cloned().unwrap_or(("new", 4..5));

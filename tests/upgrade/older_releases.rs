@@ -11,7 +11,7 @@ use crate::support::load::Load;
 use crate::support::migrate::{migrate, start_follower, start_standby, write_and_await};
 use crate::support::partitions::SIXTEEN;
 use crate::support::releases::{
-    FIFTH, advice, install, prepare_with_release, program, refusal, start_as, start_with_release, wait_for_output,
+    FIFTH, advice, install, program, refusal, start_as, start_with_release, wait_for_output,
 };
 use crate::support::scenario::{eventually, run, seed};
 use crate::support::versions::{format, wait_for_format};
@@ -106,14 +106,13 @@ mod soak {
 
     #[test]
     #[ignore = "soak"]
-    fn a_standby_of_release_0_4_shows_that_it_cannot_copy_users() {
+    fn a_standby_shows_that_it_cannot_copy_the_users_of_release_0_4() {
         run(async {
             let source = start_with_release(ClusterVersion::FOURTH, 1, &[]).await;
-            let mut target = start_standby(&source, prepare_with_release(ClusterVersion::FOURTH, 1, &[])).await;
+            let target = start_standby(&source, Cluster::prepare(1, &[])).await;
             // That release exports no users, so they need the download of a snapshot.
             let follower = start_follower(&migrate(&source, &target), &[("TMPDIR", "/dev/null/missing")]);
             follower.prints("Caught up").await;
-            start_as(&mut target, 0, None).await;
             apply(&source, "user add alice --no-password").await;
             status_shows(&target, "cannot copy the users and roles").await;
             write_and_await(&source.client(0), &target.client(0), "later").await;

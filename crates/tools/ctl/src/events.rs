@@ -92,7 +92,7 @@ impl Cursor {
     /// Lists the events that no earlier call has returned.
     ///
     /// Each request includes the last known event. A member that lacks it lags or has another list, which is then read
-    /// from its beginning. The history ID cannot decide that: release 0.4 has none, and the recovery of a partition
+    /// from its beginning. The history ID cannot decide that, because the recovery of a partition
     /// changes it but continues the list.
     async fn next(&mut self, client: &Client, settings: &Settings) -> Result<ListEventsResponse, Failure> {
         let all = ListEventsRequest { after: 0, since_unix_ms: self.since_unix_ms };
@@ -113,7 +113,7 @@ impl Cursor {
 /// Prefers a member whose list is current to one that is cut off, or is left over from a replaced cluster.
 async fn list(client: &Client, settings: &Settings, request: ListEventsRequest) -> Result<ListEventsResponse, Failure> {
     let mut best = client.call(Kind::Read, request).await.map_err(|failure| match failure.server_error() {
-        Some(ServerError::Unimplemented) => Failure::Request("only Sinew 0.4 and later record events".to_owned()),
+        Some(ServerError::Unimplemented) => Failure::Request("only Sinew records events".to_owned()),
         _ => failure,
     })?;
     for endpoint in &settings.endpoints {

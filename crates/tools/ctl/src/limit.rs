@@ -200,7 +200,7 @@ async fn call<M: UnaryRequest>(client: &Client, kind: Kind, request: M) -> Resul
         match (status.code(), status.message().strip_prefix("sinew: ")) {
             (Code::InvalidArgument, Some(reason)) => Failure::Usage(reason.to_owned()),
             (Code::NotFound | Code::FailedPrecondition, Some(reason)) => Failure::Request(reason.to_owned()),
-            (Code::Unimplemented, _) => Failure::Request("the server has no limits: they need Sinew 0.4".to_owned()),
+            (Code::Unimplemented, _) => Failure::Request("only Sinew has limits".to_owned()),
             _ => error.into(),
         }
     })

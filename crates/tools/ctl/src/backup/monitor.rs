@@ -182,7 +182,7 @@ async fn report_changes(process: &Process<'_>) -> ! {
             match report(process, current.1.clone()).await {
                 Ok(is_accepted) => {
                     if std::mem::replace(&mut was_accepted, is_accepted) && !is_accepted {
-                        warn!("`sinew status` cannot show this backup: the cluster has an older member, or 16 others");
+                        warn!("`sinew status` cannot show this backup: the cluster already has 16 others");
                     }
                     reported = Some(current);
                     backoff.reset();

@@ -209,9 +209,7 @@ pub(super) async fn run(
     }
     let process = Process::new(arguments, settings, files).await?;
     if process.cluster.import_status().await?.is_none() {
-        return Err(Failure::Usage(
-            "the cluster is etcd or a release of Sinew before 0.3: use `sinew snapshot save --every`".to_owned(),
-        ));
+        return Err(Failure::Usage("the cluster is etcd: use `sinew snapshot save --every`".to_owned()));
     }
     let mut recorder = Recorder::new(&process).await?;
     info!(archive = %process.archive.location(), cluster = format_args!("{:x}", process.cluster.id()), "starting");

@@ -215,15 +215,9 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Whether the cluster must be admitted again although the watch works: the clocks were corrected, or an upgrade
-    /// has given it a history ID. Right after a flush, no compaction is likely to have removed the witness.
-    async fn is_outdated(&self) -> bool {
-        let Process { writer, clock, cluster, .. } = self.process;
-        let must_reset_time = writer.borrow().must_reset_time(self.end.unix_ms(), clock.estimate());
-        // A failed read is repeated after the next flush.
-        must_reset_time
-            || self.policy().is_some_and(|policy| policy.history_id == 0)
-                && matches!(timeout(READ_TIMEOUT, cluster.history()).await, Ok(Ok(Some(_))))
+    /// Whether the cluster must be admitted again although the watch works, because the clocks were corrected.
+    fn is_outdated(&self) -> bool {
+        self.process.writer.borrow().must_reset_time(self.end.unix_ms(), self.process.clock.estimate())
     }
 
     async fn first_of_chain(&self, gap: Gap) -> Result<Segment, Error> {
@@ -269,7 +263,7 @@ impl<'a> Recorder<'a> {
             let is_last = (failure.is_some() || is_stopping) && self.has_news(&pending, true);
             if is_last || self.is_due(&pending, flushed) {
                 flushed = Instant::now();
-                if !self.flush(&mut pending).await? || !is_last && self.is_outdated().await {
+                if !self.flush(&mut pending).await? || !is_last && self.is_outdated() {
                     return Ok(Outcome::Outdated);
                 }
                 advanced = Instant::now();

@@ -150,9 +150,8 @@ async fn download(process: &Process<'_>) -> Result<Downloaded, Error> {
     let file = scratch.path().join(FILE_NAME);
     let downloaded = process.files.download(&file, &process.settings).await;
     let (cluster, revision) = downloaded.map_err(|failure| Error::Unavailable(failure.reason()))?;
-    // A cluster without a history ID can still be rolled back to release 0.4, which must then find the snapshot.
-    let is_compressed = before.history_id.is_some();
-    let name = SnapshotName { sequence: before.sequence, unix_ms: process.now_ms().await?, revision, is_compressed };
+    let unix_ms = process.now_ms().await?;
+    let name = SnapshotName { sequence: before.sequence, unix_ms, revision, is_compressed: true };
     if cluster != process.cluster.id() || revision < before.reached.revision {
         let reason =
             format!("the member has sent one of cluster {cluster:x} at revision {revision}, which is outdated");

@@ -13,7 +13,7 @@ use crate::store::{Error, Store};
 /// Prints a line to standard error, which concurrent steps share.
 pub(super) type Print<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
 
-/// The history IDs of the two clusters. etcd has none, and neither has a cluster below version 5.
+/// The history IDs of the two clusters. A source that is etcd, or below cluster version 5, has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Histories {
     pub(super) source: Option<HistoryId>,
@@ -72,7 +72,8 @@ impl Context<'_> {
         Ok(self.is_own_fence(&self.source.replication_status().await?))
     }
 
-    /// Whether a switch to the target may be committed. Release 0.4, whose fences have no number, does not reveal it.
+    /// Whether a switch to the target may be committed. A source of release 0.4, whose fences have no number, does not
+    /// reveal it.
     pub(super) async fn may_be_committed(&self) -> Result<bool, Error> {
         let status = self.source.replication_status().await?;
         Ok(self.is_own_fence(&status) && (status.is_committed || status.fence_number == 0))
@@ -89,8 +90,7 @@ pub(super) async fn status(target: &Store) -> Result<ImportStatusResponse, Error
                 .to_owned(),
         )),
         None => Err(Error::fatal(
-            "the target is etcd or an older release of Sinew, so it cannot import. --endpoints must name the standby, \
-             and --from the source"
+            "the target is etcd, so it cannot import. --endpoints must name the standby, and --from the source"
                 .to_owned(),
         )),
     }

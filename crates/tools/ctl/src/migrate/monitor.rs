@@ -75,9 +75,8 @@ impl<'a> Monitor<'a> {
         self.maybe_report(CopyProgress { source_history_id: history.get(), ..self.no_progress() }).await
     }
 
-    /// Below cluster version 5, a report without a revision would only erase the lag.
     async fn maybe_report(&self, report: CopyProgress) -> Result<(), Error> {
-        if self.is_confirmed.get() && self.target.history().await?.is_some() {
+        if self.is_confirmed.get() {
             self.target.report(report).await?;
         }
         Ok(())

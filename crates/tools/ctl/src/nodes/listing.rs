@@ -35,7 +35,7 @@ impl Listing {
         Ok(Self { response: client.call(Kind::Read, ListNodesRequest {}).await? })
     }
 
-    /// Like [`Listing::fetch`]; `None` if the server is etcd or an older release.
+    /// Like [`Listing::fetch`]; `None` if the server is etcd.
     pub(crate) async fn fetch_if_supported(client: &Client) -> Result<Option<Self>, Failure> {
         Self::if_supported(client.call(Kind::Read, ListNodesRequest {}).await)
     }

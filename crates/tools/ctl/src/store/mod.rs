@@ -174,8 +174,8 @@ impl Store {
         self.cluster.get().unwrap_or(0)
     }
 
-    /// The history ID, from a linearizable read; `None` for etcd and below cluster version 5. It is not cached, because
-    /// a restore or a recovery changes it behind the same endpoints.
+    /// The history ID, from a linearizable read; `None` for etcd and for a source below cluster version 5. It is not
+    /// cached, because a restore or a recovery changes it behind the same endpoints.
     pub(crate) async fn history(&self) -> Result<Option<HistoryId>, Error> {
         Ok(HistoryId::new(self.replication_status().await?.history_id))
     }
@@ -220,7 +220,7 @@ impl Store {
         self.with_link(async |link| self.revision_at(link).await).await
     }
 
-    /// The state of the import; `None` if the server is etcd or an older release.
+    /// The state of the import; `None` for etcd and for a source before release 0.3.
     pub(crate) async fn import_status(&self) -> Result<Option<ImportStatusResponse>, Error> {
         match self.call(ImportStatusRequest::default()).await {
             Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
@@ -228,10 +228,10 @@ impl Store {
         }
     }
 
-    /// Records the progress of a copy. Returns false if the cluster is not fully upgraded to a release that stores it.
+    /// Records the progress of a copy. Returns false if the cluster already has the maximum number of backups.
     pub(crate) async fn report(&self, progress: CopyProgress) -> Result<bool, Error> {
         match self.call(ReportProgressRequest { progress: Some(progress) }).await {
-            Err(error) if matches!(error.code(), Some(Code::Unimplemented | Code::FailedPrecondition)) => Ok(false),
+            Err(error) if error.code() == Some(Code::FailedPrecondition) => Ok(false),
             response => response.map(|_| true),
         }
     }

@@ -13,7 +13,8 @@ use super::{Error, Link, Store};
 use crate::quote::{counted, printable, quoted};
 
 impl Store {
-    /// The settings, with every change that completed before the call. `None` for etcd and releases before 0.4.
+    /// The settings, with every change that completed before the call. `None` for etcd and for a source before release
+    /// 0.4.
     pub(crate) async fn settings(&self) -> Result<Option<Settings>, Error> {
         let read = self.with_link(async |link| {
             // A member lists what it has applied.

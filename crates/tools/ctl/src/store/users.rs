@@ -84,7 +84,7 @@ impl Store {
         Ok(Users { users, roles })
     }
 
-    /// The users with their password hashes, and the roles. `None` for etcd and releases before 0.5.
+    /// The users with their password hashes, and the roles. `None` for etcd and for a source before release 0.5.
     pub(crate) async fn exported_users(&self) -> Result<Option<ImportUsersRequest>, Error> {
         match self.call(ExportUsersRequest {}).await {
             Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
