@@ -39,7 +39,7 @@ const REQUESTS: &[Key] = &[
         "sinew-commit",
         "`parallel`, `two-phase`, `three-phase`",
         "The [commit protocol](../transactions.md#commit-protocols) of a cross-partition write. Overrides \
-         `--commit-protocol`. Below cluster version 6, it also keeps the write out of batches",
+         `--commit-protocol`",
     ],
     [
         "sinew-fence",

@@ -19,7 +19,7 @@ pub struct SnapshotName {
     pub unix_ms: u64,
     /// The revision of its contents.
     pub revision: i64,
-    /// Whether the object is the file in gzip. Release 0.4 ignores such objects, because their names differ.
+    /// Whether the object is the file in gzip. Release 0.4 stored uncompressed snapshots.
     pub is_compressed: bool,
 }
 

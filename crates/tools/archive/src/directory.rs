@@ -29,9 +29,9 @@ const DRAFT_SUFFIX: &str = ".part";
 /// An unlocked draft is abandoned at this age. A younger one may be about to be locked, or be written by a machine
 /// whose locks are not visible here.
 const UNLOCKED_AGE: Duration = Duration::from_secs(5);
-/// Release 0.4 and some file systems do not lock drafts. That of a snapshot is then abandoned at this age.
+/// Some file systems do not lock drafts. That of a snapshot is then abandoned at this age.
 const SNAPSHOT_DRAFT_AGE: Duration = Duration::from_secs(10 * 60);
-/// The same for a segment. Release 0.4 reuses the names of these drafts, so a mistake could publish a partial one.
+/// The same for a segment.
 const SEGMENT_DRAFT_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// An archive in a directory.

@@ -47,7 +47,7 @@ pub enum Witness {
 pub struct Observation {
     /// The ID that etcd's API reports.
     pub cluster_id: u64,
-    /// Absent below cluster version 5.
+    /// Absent if the cluster reports none, which the policy records as 0.
     pub history_id: Option<HistoryId>,
     /// The current revision.
     pub revision: i64,
@@ -94,7 +94,7 @@ pub struct Writer {
     adopt: Adopt,
     retention: Option<Duration>,
     snapshot_every: Duration,
-    /// The last policy that the archive had. A process of release 0.4 omits it from its segments.
+    /// The last policy that the archive had. Segments of release 0.4 have none.
     stored: Option<Policy>,
     /// A future date ends a chain only once, in case another process keeps recording such dates.
     may_reset_time: bool,

@@ -1,6 +1,6 @@
 //! Compares the settings that the members report, which `member::shared::settings` lists.
 //!
-//! Invariant: a member that does not report a setting, because it is down or of an older release, is not compared.
+//! Invariant: a member that does not report a setting, because it is down or of the previous release, is not compared.
 
 use std::collections::BTreeMap;
 

@@ -99,7 +99,6 @@ fn idle_traffic_does_not_grow_with_the_number_of_partitions() {
     assert_eq!(idle_traffic(&mut settled(|_| colocated(4))), [("group 0", 240)].into());
 }
 
-/// A member of release 0.3 with `--spread-partitions` pings all others, and gives no partition to such a node.
 #[test]
 fn a_node_that_colocates_responds_to_pings_with_a_reach_of_0() {
     let mut cluster = settled(|_| colocated(6));

@@ -1,7 +1,7 @@
 //! Draws the history ID, and waits for it (decision 0049). `background::history_id` commits the first one, after the
 //! steps of [`restore`] if the cluster was restored.
 //!
-//! Invariant: a cluster is never reported to have no ID. A caller would take it for an older release, and use weaker
+//! Invariant: a cluster is never reported to have no ID. A caller would take it for etcd, and use weaker
 //! checks just after a restore.
 
 pub(crate) mod restore;
