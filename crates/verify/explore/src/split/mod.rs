@@ -1,8 +1,8 @@
 //! Model checker for splits and merges: a partition, or group 0, is copied into two targets, or two partitions into
 //! one, while clients use them.
 //!
-//! Invariant: the checked code is the code that a node runs: `procedures::split::Copier`, the machines of `mvcc` and the
-//! transitions of `placement::Topology`. `world` has the copiers and the topology, `clients` the requests,
+//! Invariant: the checked code is the code that a node runs: `procedures::split::Copier`, the machines of `mvcc` and
+//! the transitions of `placement::Topology`. `world` has the copiers and the topology, `clients` the requests,
 //! `transactions` those across partitions, `commits` those with commit records, `invariants` what they must observe,
 //! and `store` one group.
 //!

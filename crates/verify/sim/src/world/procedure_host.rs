@@ -1,5 +1,5 @@
-//! The simulator's implementation of `procedures::host::Member` and of `procedures::procedure::WriteHost`. It reads the machine's
-//! stores directly, and queues everything else as a step for the world to execute.
+//! The simulator's implementation of `procedures::host::Member` and of `procedures::procedure::WriteHost`. It reads the
+//! machine's stores directly, and queues everything else as a step for the world to execute.
 //!
 //! The file of each other feature implements its subtrait for the same [`SimHost`].
 

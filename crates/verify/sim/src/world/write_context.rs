@@ -1,4 +1,5 @@
-//! The simulator's implementation of `procedures::procedure::WriteContext`. A sender has a name, but no token or password.
+//! The simulator's implementation of `procedures::procedure::WriteContext`. A sender has a name, but no token or
+//! password.
 
 use std::time::Duration;
 
