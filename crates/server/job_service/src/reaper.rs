@@ -2,7 +2,7 @@
 //!
 //! Invariant: the reaper holds no essential state. A new leader continues from what it reads, and it is harmless if two
 //! members briefly act as leader. A round reads only what has changed or is due. Without jobs, the reaper writes
-//! nothing and wakes no partition; see [`Definitions`]. It uses the time that most members agree on.
+//! nothing and wakes no partition; see `Definitions`. It uses the time that most members agree on.
 //!
 //! The reaper acts as root on definitions that users write. All its steps stay under `sinew-jobs/`.
 

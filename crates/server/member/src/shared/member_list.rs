@@ -4,7 +4,7 @@
 //! from the same flags, so bootstrapping needs no coordinator. The cluster assigns the ID of a member that is added
 //! later. Membership recorded in the log takes precedence over the flags.
 //!
-//! The list also has the cluster version, and with it the condition for serving: [`MemberList::is_at_baseline`].
+//! The list also has the cluster version, and with it the condition for serving: `MemberList::is_at_baseline`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
