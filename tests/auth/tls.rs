@@ -11,6 +11,7 @@ use crate::support::certificates::{CLIENT_URLS, Certificates, PEER_URLS, with_tl
 use crate::support::cli::Cli;
 use crate::support::client::{Client, prefix_request};
 use crate::support::cluster::Cluster;
+use crate::support::damage::forget_source;
 use crate::support::environment::binary;
 use crate::support::http;
 use crate::support::ports::{free_port, free_ports};
@@ -266,6 +267,7 @@ fn restored_members_compare_their_data_whatever_clients_need() {
             let flags = node.flags.chunks(2).filter(|pair| own.contains(&pair[0].as_str())).flatten();
             let restored = Cli::new(["snapshot", "restore"]).arg(file).args(flags).run_split();
             says(&restored, 0, "Restored member");
+            forget_source(&node.data_dir);
             node.flags.extend([certificates.flags(""), certificates.flags("peer-")].concat());
         }
         (0..3).for_each(|at| cluster.restart(at));
