@@ -115,29 +115,33 @@ def test_task_outlasts_a_compaction(db: Client, server: Cluster) -> None:
     assert job.results() == [b"1"] and counter.value(db) == 1
 
 
-def test_transaction_that_spans_a_restore_runs_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_transaction_that_spans_a_new_history_runs_again(tmp_path: Path, is_restored: bool) -> None:
     seen: list[sinew.KeyValue] = []
 
-    def restore(value: str) -> None:
+    def start_history(value: str) -> None:
         with server.killed(0):
             shutil.rmtree(tmp_path / "m0")
-            run(BINARY, "snapshot", "restore", tmp_path / "snapshot", *server.identity(0))
+            if is_restored:
+                run(BINARY, "snapshot", "restore", tmp_path / "snapshot", *server.identity(0))
         server.cli("put", "original", value)
 
     def copy(tx: Transaction) -> None:
         tx["copy"] = tx["original"]
         seen.extend(tx.list("original"))
         if len(seen) == 1:
-            restore("new")
+            start_history("new")
             # Otherwise the commit could be sent on the broken connection, and have an unknown outcome.
             db.get("original")
 
     with Cluster(tmp_path, command=[BINARY, "serve", "--unsafe-no-fsync"]) as server:
         server.cli("snapshot", "save", str(tmp_path / "snapshot"))
-        restore("old")
+        start_history("old")
         with server.connect() as db:
             db.transact(copy)
-            assert db.get("copy") == b"new" and seen[0].mod_revision == seen[1].mod_revision
+            assert db.get("copy") == b"new"
+            # A new founding repeats the revisions, so only the history ID shows the change.
+            assert (seen[0].mod_revision == seen[1].mod_revision) != is_restored
 
 
 def test_lost_commit_is_unavailable_after_the_timeout(

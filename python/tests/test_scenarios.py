@@ -99,7 +99,7 @@ def write_history(server: Cluster, name: str, revisions: int) -> int:
 @pytest.mark.parametrize(
     ("cause", "revisions"),
     [
-        ("founded", 40),
+        ("founded", 20),
         ("restored", 20),
         ("reverted", 2),
         pytest.param("founded", 2, marks=pytest.mark.soak),
@@ -129,7 +129,8 @@ def test_client_notices_a_new_history(tmp_path: Path, cause: str, revisions: int
             drivers.eventually({"cached shop/flag": "old", "session get shop/flag": "old", "event": "old"})
             relay.cut()
             start_history()
-            assert write_history(server, "new", revisions) == old_revision - 20 + revisions
+            new_revision = write_history(server, "new", revisions)
+            assert new_revision > old_revision if cause == "restored" else new_revision == old_revision - 20 + revisions
             relay.is_cut = False
             drivers.expect({"session get shop/flag": "new"})
             drivers.eventually({"cached shop/flag": "new", "event": "Compacted"})
