@@ -13,5 +13,6 @@ mod last_copies;
 mod links;
 mod lost_entries;
 mod names;
+mod needed_copies;
 mod regressions;
 mod remembered_addresses;

@@ -18,6 +18,8 @@ impl ClusterVersion {
     pub const BASELINE: Self = Self(6);
     /// The first leader of a restored cluster has every member check its data, and raises the revision.
     pub const RESTORES: Self = Self(7);
+    /// A node's report names its damaged replicas.
+    pub const REPORTED_DAMAGE: Self = Self(7);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

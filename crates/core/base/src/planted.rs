@@ -256,6 +256,10 @@ defects! {
     LeadersChaseLoad = "E10",
     /// The leader zones apply to the partitions, but not to group 0.
     OracleIgnoresZones = "E11",
+    /// A replica that is damaged or lacks its state counts as usable.
+    DamagedReplicaCounts = "E12",
+    /// A partition is founded again from a replica that lacks its state.
+    RecoveryWithoutState = "E13",
     /// A deposed leader continues to expire leases by its own clock.
     StaleExpiry = "K1",
     /// A new leader keeps the lease deadlines that it tracked earlier, ignoring renewals at the previous leader.

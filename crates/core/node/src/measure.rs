@@ -133,12 +133,11 @@ impl Meter {
         live.retain(|group, _| *group != GroupId::META || !map.has_several());
         let added_max = usize::from(PARTITIONS_MAX).saturating_sub(map.partitions().len());
         Ok(Measures {
-            copy_bytes_per_second: 0,
-            disk_bytes: BTreeMap::new(),
             data: self.measure_data(now, &live, added_max)?,
             halvings: self.largest_halvings(added_max),
             load: self.measure_load(now, &auto, map, requests),
             unused,
+            ..Measures::default()
         })
     }
 

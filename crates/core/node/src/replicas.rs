@@ -11,10 +11,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use base::GroupId;
+use base::planted::{Defect, planted};
+use base::{GroupId, Index};
 
 use crate::config::GroupStart;
-use crate::moves::replica_change;
+use crate::group::Group;
+use crate::moves::{ReplicaChange, replica_change};
 use crate::partitioned::Partitioned;
 use crate::protocol::Effect;
 use crate::snapshot::Transfers;
@@ -40,7 +42,7 @@ impl Replicas {
         for id in topology.rows.keys().copied().chain(held).filter(|id| *id != GroupId::META).collect::<BTreeSet<_>>() {
             let held = turn.groups.get(id).map(|group| group.replica.replica_id());
             let Some(change) = replica_change(&topology, turn.config.id, id, held) else { continue };
-            if !self.changing.insert(id) {
+            if is_impossible(change, turn.groups.get(id)) || !self.changing.insert(id) {
                 continue;
             }
             if let Some(group) = turn.groups.remove(id) {
@@ -72,4 +74,13 @@ impl Replicas {
         started.expect("a new replica has no log, and the timeouts of the running ones");
         partitioned.add_partition(turn, id);
     }
+}
+
+/// Whether a change is a recovery from a replica that has lost its state and the beginning of its log. The operator's
+/// call may not have known that. The replica then stays as it is, and with it the data that its host has set aside.
+fn is_impossible(change: ReplicaChange, held: Option<&Group>) -> bool {
+    let is_incomplete = |group: &Group| group.replica.lacks_state() && group.replica.base_index() > Index(0);
+    matches!(change, ReplicaChange::Recover { .. })
+        && held.is_some_and(is_incomplete)
+        && !planted(Defect::RecoveryWithoutState)
 }

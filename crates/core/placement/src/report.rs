@@ -3,8 +3,9 @@
 //! Invariant: a report replaces the previous one. The memberships in it are committed and everything else is a hint, so
 //! it may be lost, repeated or late.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use base::planted::{Defect, planted};
 use base::{Code, DecodeError, GroupId, Index, NodeId, Reader, ReplicaId, codec, put};
 
 use crate::cut::{Cut, Halving};
@@ -48,6 +49,8 @@ pub struct Measures {
     pub halvings: BTreeMap<GroupId, Vec<Halving>>,
     /// An estimate of the size of each replica on disk.
     pub disk_bytes: BTreeMap<GroupId, u64>,
+    /// Its replicas that have known damage or lack their state, including that of group 0.
+    pub damaged: BTreeSet<GroupId>,
 }
 
 /// The data or the load of one partition.
@@ -92,6 +95,14 @@ impl Report {
         self.weight == 0
     }
 
+    /// Whether its replica of a group is *usable*: it has its state and no known damage, so others can be copied from
+    /// it. A placeholder proves nothing.
+    #[must_use]
+    pub fn is_usable(&self, group: GroupId) -> bool {
+        let is_damaged = self.measures.as_ref().is_some_and(|measures| measures.damaged.contains(&group));
+        !self.is_placeholder() && (!is_damaged || planted(Defect::DamagedReplicaCounts))
+    }
+
     /// The size of one of its replicas on disk, or without compression if that is not reported.
     #[must_use]
     pub fn disk_bytes(&self, replica: &ReplicaReport) -> u64 {
@@ -132,15 +143,19 @@ impl Code for Report {
     }
 }
 
-/// The measures end their report, so that they can end before the halvings or the sizes on disk.
+/// The measures end their report, so that they can end before any of their last three fields.
 impl Code for Measures {
     fn put(&self, out: &mut Vec<u8>) {
         put!(out, self.data, self.load, self.unused, self.copy_bytes_per_second);
-        if !self.halvings.is_empty() || !self.disk_bytes.is_empty() {
+        let has_disk_bytes = !self.disk_bytes.is_empty() || !self.damaged.is_empty();
+        if !self.halvings.is_empty() || has_disk_bytes {
             self.halvings.put(out);
         }
-        if !self.disk_bytes.is_empty() {
+        if has_disk_bytes {
             self.disk_bytes.put(out);
+        }
+        if !self.damaged.is_empty() {
+            self.damaged.put(out);
         }
     }
 
@@ -152,6 +167,7 @@ impl Code for Measures {
             copy_bytes_per_second: reader.read("copy rate")?,
             halvings: if reader.remaining() > 0 { reader.read("halvings")? } else { BTreeMap::new() },
             disk_bytes: if reader.remaining() > 0 { reader.read("sizes on disk")? } else { BTreeMap::new() },
+            damaged: if reader.remaining() > 0 { reader.read("damaged replicas")? } else { BTreeSet::new() },
         })
     }
 }

@@ -147,6 +147,7 @@ impl HostThreads<'_> {
         let (received, stop) = (Arc::default(), self.failure.watch());
         let usage = UsageMeter::new(
             Arc::clone(&stores),
+            Arc::clone(&self.state.damage),
             Arc::clone(&self.state.quota),
             Arc::clone(&self.state.hot_prefixes),
             Arc::clone(&received),

@@ -1,9 +1,10 @@
 //! Builds this node's report, and decides when the planner gets it: once per interval, and as soon as something has
 //! changed that a move may be waiting for.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{Ballot, GroupId, Index, Instant, NodeId, ReplicaId};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId};
 use placement::{LeaderReport, Measures, ReplicaReport, Report};
 
 use crate::group::Group;
@@ -30,6 +31,7 @@ struct Summary {
     replicas: Vec<ReplicaId>,
     /// The partitions whose data is measured.
     measured: Vec<GroupId>,
+    damaged: Vec<GroupId>,
     /// The index of the membership and the missing replicas of each partition that the node leads.
     led: Vec<(GroupId, Option<Index>, Vec<NodeId>)>,
 }
@@ -80,7 +82,17 @@ impl Reporter {
 
     fn measures(&self, turn: &Turn) -> Measures {
         let copy_bytes_per_second = turn.budget.copy_bytes_per_second();
-        Measures { copy_bytes_per_second, ..self.usage.measures.clone() }
+        Measures { copy_bytes_per_second, damaged: self.damaged(turn), ..self.usage.measures.clone() }
+    }
+
+    /// The damage that the host has found, and the replicas without their state, which it may not have measured yet.
+    fn damaged(&self, turn: &Turn) -> BTreeSet<GroupId> {
+        if turn.groups.supported() < ClusterVersion::REPORTED_DAMAGE {
+            return BTreeSet::new();
+        }
+        let is_damaged =
+            |group: &&Group| group.replica.lacks_state() || self.usage.measures.damaged.contains(&group.id);
+        turn.groups.iter().filter(is_damaged).map(|group| group.id).collect()
     }
 }
 
@@ -95,6 +107,7 @@ impl Summary {
             is_healthy: report.is_healthy,
             replicas: report.replicas.iter().map(|replica| replica.id).collect(),
             measured: report.measures.iter().flat_map(|measures| measures.data.keys().copied()).collect(),
+            damaged: report.measures.iter().flat_map(|measures| measures.damaged.iter().copied()).collect(),
             led: report.replicas.iter().filter_map(led).collect(),
         }
     }

@@ -351,7 +351,7 @@ impl Host {
                 start.recovered.mark = node::moves::founding_mark(self.node.topology(), group);
             }
             ReplicaChange::Recover { replica, index, recovery } => {
-                let applied = self.mark(group).unwrap();
+                let applied = self.mark(group).expect("the survivor has its state");
                 let entries = log.range(applied.position.index.next()..).map(|(_, entry)| entry.clone()).collect();
                 let member = Member { replica, node: self.id };
                 let (store, cluster) = (&self.stores[&group].engine, self.stores[&GroupId::META].engine.view());

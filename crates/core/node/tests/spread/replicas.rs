@@ -3,7 +3,7 @@
 use std::assert_matches;
 
 use base::planted::{Defect, plant};
-use base::{Ballot, GroupId, Index, LeaseId, NodeId, ReplicaId};
+use base::{Ballot, GroupId, Index, LeaseId, NodeId, ReplicaId, Revision};
 use bytes::Bytes;
 use kernel::{Mark, Position, Protocol, Refusal};
 use mvcc::{Command, LeaseRevoke, OutcomeResult};
@@ -252,6 +252,33 @@ fn transactions_find_a_partition_that_was_founded_again() {
     cluster.commit(EMPTY, CommitProtocol::Parallel, "after");
     cluster.run_for(seconds(1) / 10);
     assert_eq!(cluster.keys(FIRST), ["after", "before"]);
+}
+
+/// The replica that node 3 has after a recovery from its replica, which has lost its state and the start of its log.
+fn replica_after_recovery_without_state() -> ReplicaId {
+    let (mut cluster, survivor) = (settled(3), NodeId(3));
+    cluster.commit(EMPTY, CommitProtocol::Parallel, "before");
+    cluster.run_for(seconds(1));
+    cluster.crash(NodeId(1));
+    cluster.crash(NodeId(2));
+    let now = cluster.now;
+    cluster.host(survivor).lose_state(FIRST, now);
+    let recovery = Recovery { survivor: Some(ReplicaId(3)), revision: Revision(1000) };
+    cluster.show_row(survivor, Row::recovered(Index(1 << 20), ReplicaId(70), survivor, recovery));
+    cluster.run_for(seconds(1));
+    cluster.node(survivor).replica(FIRST).unwrap().replica_id()
+}
+
+#[test]
+fn a_partition_is_not_founded_again_from_a_replica_without_its_state() {
+    assert_eq!(replica_after_recovery_without_state(), ReplicaId(3));
+}
+
+#[test]
+#[should_panic(expected = "the survivor has its state")]
+fn e13_a_partition_that_is_founded_again_without_its_state_is_found() {
+    plant(Some(Defect::RecoveryWithoutState));
+    replica_after_recovery_without_state();
 }
 
 /// Nodes 1 to 3 vote in group 0, and node 1 leads it. Nodes 4 and 5 are its learners, and lead partitions 4 and 5.

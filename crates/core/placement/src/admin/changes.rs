@@ -1,6 +1,7 @@
 //! Nodes that join, drain and leave, and the settings of the planner.
 //!
-//! Invariant: no accepted change takes a live majority from a group that has one.
+//! Invariant: no accepted change takes a live majority from a group that has one. Only an unsafe removal takes
+//! away the copy that a repair needs.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use base::{GroupId, NodeId};
 use super::cluster::Cluster;
 use super::refusal::{GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, WEIGHT_MAX, ZONE_BYTES_MAX};
 use crate::layout::{
-    Observed, choose_voters, is_majority, is_removed, is_serving, memberships, replica_count, voters_of,
+    Observed, choose_voters, is_majority, is_removed, is_serving, memberships, needs_copy_on, replica_count, voters_of,
 };
 use crate::topology::{Factor, Intent, NodeRecord, Replica, Topology};
 
@@ -87,12 +88,15 @@ impl Cluster {
     /// Drains a node and then removes it. A silent node that cannot be drained is removed at once.
     ///
     /// `is_unsafe` allows that even if a partition then never regains its majority and needs
-    /// [`Cluster::recover_partition`].
+    /// [`Cluster::recover_partition`], or if a repair may need the node.
     pub fn remove(&self, node: NodeId, is_unsafe: bool) -> Result<Topology, Refusal> {
+        let is_silent = !self.reports.contains_key(&node);
         match self.record(node)?.intent {
             Intent::Learn | Intent::Remove => self.expel(node, is_unsafe),
+            // A drain may never find a replica to copy.
+            _ if is_silent && is_unsafe && self.check_copies(node).is_err() => self.expel(node, is_unsafe),
             Intent::Serve | Intent::Drain | Intent::Leave => match self.evacuate(node, Intent::Leave) {
-                Err(_) if !self.reports.contains_key(&node) => self.expel(node, is_unsafe),
+                Err(_) if is_silent => self.expel(node, is_unsafe),
                 result => result,
             },
         }
@@ -101,6 +105,15 @@ impl Cluster {
     /// Removes a node without draining it, as etcd's `member remove` does. Fewer nodes than the factor may remain.
     pub fn remove_at_once(&self, node: NodeId) -> Result<Topology, Refusal> {
         self.expel(node, false)
+    }
+
+    /// Checks that no group with damaged replicas depends on the copy that `node` has, or may have if it is silent.
+    pub fn check_copies(&self, node: NodeId) -> Result<(), Refusal> {
+        let observed = self.observed();
+        let group = needs_copy_on(&self.completed(&self.topology, &observed), &self.members, &observed, node);
+        let Some(group) = group else { return Ok(()) };
+        let unknown = self.reports.keys().find(|other| **other != node && self.is_unconnectable(**other));
+        Err(unknown.map_or(Refusal::NeededCopy { group, node }, |other| Refusal::Unconnectable(*other)))
     }
 
     /// Changes the replication factor, the grace period, or both.
@@ -199,7 +212,8 @@ impl Cluster {
             // The node may only be restarting, and its return would save the partition.
             return match rows.find(|(_, members)| !is_unsafe && !is_majority(voters_of(members), stays)) {
                 Some((partition, _)) => Err(Refusal::Irreversible { partition, node }),
-                None => Ok(next),
+                None if is_unsafe => Ok(next),
+                None => self.check_copies(node).map(|()| next),
             };
         }
         let group_0 = votes_in(&self.members, node).then_some((GroupId::META, &self.members[..]));
@@ -209,6 +223,7 @@ impl Cluster {
                 return Err(Refusal::LosesMajority { group, node });
             }
         }
+        self.check_copies(node)?;
         self.check_quotas(&next, &observed)?;
         Ok(next)
     }

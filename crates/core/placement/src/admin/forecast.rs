@@ -6,8 +6,8 @@ use std::fmt;
 use base::{GroupId, NodeId};
 
 use super::cluster::{Cluster, Prediction};
-use super::refusal::{NoMajority, Unconnectable};
-use crate::layout::{Observed, Obstacle, is_removed, permanent_learners, replica_count, voters_of};
+use super::refusal::{NoMajority, Refusal, Unconnectable};
+use crate::layout::{Observed, Obstacle, is_removed, needs_copy_on, permanent_learners, replica_count, voters_of};
 use crate::topology::{Intent, Role, Row, Topology};
 
 /// The moves that a topology implies.
@@ -77,6 +77,8 @@ pub enum Waiting {
     Drained(GroupId, NodeId),
     /// A node has too little disk space for its share of the replicas.
     NoDiskSpace(NodeId),
+    /// The damaged replicas of this group may need the copy on this node, which is leaving.
+    NeededCopy(GroupId, NodeId),
     /// The next split of a growth cannot start.
     Split(Obstacle),
 }
@@ -183,8 +185,16 @@ impl Cluster {
             topology.nodes.iter().find(|(node, it)| has_dead && it.intent == Intent::Drain && observed.is_live(**node));
         let shortage =
             |partition| idle.map_or(Waiting::NoCapacity(partition), |(node, _)| Waiting::Drained(partition, *node));
+        let needed_copy = || {
+            let mut leaving = topology.nodes.iter().filter(|(node, record)| {
+                is_draining(**node) || record.intent == Intent::Remove && !record.is_given_up()
+            });
+            let group_of = |node| needs_copy_on(&topology, &self.members, &observed, node);
+            leaving.find_map(|(node, _)| Some(Waiting::NeededCopy(group_of(*node)?, *node)))
+        };
         (silent(true).map(Waiting::Silent))
             .or(silent(false).map(Waiting::NotStarted))
+            .or_else(needed_copy)
             .or(shortages.partitions.first().copied().or(stuck).map(shortage))
             .or(shortages.node.map(Waiting::NoDiskSpace))
     }
@@ -217,6 +227,7 @@ impl fmt::Display for Waiting {
                  lower its --weight",
                 node.0
             ),
+            Self::NeededCopy(group, node) => Refusal::NeededCopy { group: *group, node: *node }.fmt(out),
             Self::Split(obstacle) => obstacle.fmt(out),
             Self::Drained(partition, node) => write!(
                 out,

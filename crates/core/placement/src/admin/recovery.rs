@@ -1,7 +1,8 @@
 //! Founds a partition again after it has lost its majority, which may lose acknowledged writes.
 //!
 //! Invariant: every replica of the old group is on a live node, which deletes it, or on a node that has left the
-//! cluster. So the old group can never form a majority again.
+//! cluster. So the old group can never form a majority again. The survivor is usable, and no other replica is ahead of
+//! it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ pub struct Loss {
 }
 
 impl Cluster {
-    /// Founds a partition again from its most advanced remaining replica. `revision` must be fresh from the oracle.
+    /// Founds a partition again from its most advanced usable replica. `revision` must be fresh from the oracle.
     pub fn recover_partition(&self, partition: GroupId, revision: Revision) -> Result<(Topology, Loss), Refusal> {
         let topology = &self.topology;
         let row = topology.rows.get(&partition).ok_or(Refusal::UnknownPartition(partition))?;
@@ -61,7 +62,17 @@ impl Cluster {
         // A learner that has never been filled has no state to continue from.
         let is_filled = |node: NodeId, last: Index| last > Index(0) || row.voters().any(|voter| voter == node);
         let filled = states.filter(|(node, replica)| is_filled(*node, replica.last.1));
-        let best = filled.max_by_key(|(node, replica)| (replica.last, Reverse(*node)));
+        let usable = filled.filter(|(node, _)| observed.is_usable(*node, partition));
+        let best = usable.max_by_key(|(node, replica)| (replica.last, Reverse(*node)));
+        // This includes a replica with an older ID, from which an earlier recovery could not continue.
+        let is_ahead = |node: &NodeId| {
+            let replicas = observed.report(*node).into_iter().flat_map(|report| &report.replicas);
+            let mut own = replicas.filter(|replica| replica.partition == partition);
+            own.any(|replica| replica.last > best.map_or_default(|(_, best)| best.last))
+        };
+        if let Some(node) = remaining.keys().find(|node| observed.is_impaired(**node, partition) && is_ahead(node)) {
+            return Err(Refusal::DamagedSurvivor { partition, node: *node });
+        }
         let survivor = best.map(|(node, _)| node);
         let node = survivor.or_else(|| emptiest_node(topology, &observed)).ok_or(Refusal::NoLiveNode)?;
         let (last_index, bytes) = best.map_or((Index(0), 0), |(_, replica)| (replica.last.1, replica.bytes));
@@ -83,8 +94,9 @@ fn is_lost(partition: GroupId, row: &Row, observed: &Observed) -> bool {
     // A replaced order may have taken effect, with any of the learners as voters.
     let silent = row.members().iter().filter(|member| !observed.is_live(member.node)).count();
     let may_be_stuck = row.order().is_some() && 2 * silent > row.voters().count();
-    observed.leader(partition).is_none()
-        && (may_be_stuck || memberships(row).any(|members| !observed.has_majority(voters_of(members))))
+    let lacks_majority = memberships(row).any(|members| !observed.has_majority(voters_of(members)));
+    let lacks_copy = observed.lacks_copy(partition, row.voters());
+    observed.leader(partition).is_none() && (may_be_stuck || lacks_majority || lacks_copy)
 }
 
 fn emptiest_node(topology: &Topology, observed: &Observed) -> Option<NodeId> {

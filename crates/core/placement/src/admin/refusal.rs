@@ -101,6 +101,17 @@ pub enum Refusal {
         /// The node that was to go.
         node: NodeId,
     },
+    /// A group would have too few usable replicas without the node.
+    #[error(
+        "{} has damaged replicas, and may need the copy on node {:x} to repair them: run that node until `sinew \
+         status` reports no damage, or if it is lost for good, use `sinew node remove --unsafe`", Group(*.group), .node.0
+    )]
+    NeededCopy {
+        /// The group.
+        group: GroupId,
+        /// The node that was to go.
+        node: NodeId,
+    },
     /// A group cannot change its members.
     #[error("{}", NoMajority(*.0))]
     NoMajority(GroupId),
@@ -144,6 +155,18 @@ pub enum Refusal {
         /// The partition.
         partition: GroupId,
         /// The silent node.
+        node: NodeId,
+    },
+    /// A recovery would delete a damaged replica that has writes which no usable one has.
+    #[error(
+        "the most advanced replica of partition {}, on node {:x}, is damaged or under repair: to keep its keys, stop all \
+         members and run `sinew recover` with their data directories; to give them up, stop that node and run `sinew \
+         node remove --unsafe` first", .partition.0, .node.0
+    )]
+    DamagedSurvivor {
+        /// The partition.
+        partition: GroupId,
+        /// The node of that replica.
         node: NodeId,
     },
     /// The state of a running node is unknown.
@@ -291,11 +314,13 @@ impl Refusal {
             | Self::LastNode(_)
             | Self::LosesMajority { .. }
             | Self::Irreversible { .. }
+            | Self::NeededCopy { .. }
             | Self::NoMajority(_)
             | Self::TooFewNodes { .. }
             | Self::QuotaExceeded { .. }
             | Self::HasMajority(_)
             | Self::NotRemoved { .. }
+            | Self::DamagedSurvivor { .. }
             | Self::Unconnectable(_)
             | Self::NotMultiple { .. }
             | Self::TooManyPartitions(_)

@@ -15,7 +15,7 @@ mod targets;
 mod voters;
 mod zones;
 
-use base::NodeId;
+use base::{GroupId, NodeId};
 
 pub(crate) use crate::topology::is_serving;
 use crate::topology::{Intent, NodeRecord, Replica, Row, Topology};
@@ -57,6 +57,26 @@ pub(crate) fn voters_of(members: &[Replica]) -> impl Iterator<Item = NodeId> {
 /// The memberships that a partition may have: the reported one, and the ordered one, which may be in effect already.
 pub(crate) fn memberships(row: &Row) -> impl Iterator<Item = &[Replica]> {
     std::iter::once(row.members()).chain(row.order())
+}
+
+/// A group that would keep too few usable replicas without `node` and the nodes that are removed already. `members` are
+/// those of group 0. If `node` is silent, its replicas may be usable.
+pub(crate) fn needs_copy_on(
+    topology: &Topology,
+    members: &[Replica],
+    observed: &Observed,
+    node: NodeId,
+) -> Option<GroupId> {
+    let rows = topology.rows.iter().flat_map(|(id, row)| memberships(row).map(|members| (*id, members)));
+    let groups = std::iter::once((GroupId::META, members)).chain(rows);
+    let mut held = groups.filter(|(_, members)| members.iter().any(|member| member.node == node));
+    let stays = |voter: &NodeId| *voter != node && !is_removed(topology, *voter);
+    let is_short = |(group, members): &(GroupId, &[Replica])| {
+        let unknown = voters_of(members).filter(|voter| *voter == node && !observed.is_live(node)).count();
+        let before = observed.copies(*group, voters_of(members)) + unknown;
+        !observed.keeps_copies(*group, before, voters_of(members).filter(stays))
+    };
+    held.find(is_short).map(|(group, _)| group)
 }
 
 /// Whether a node has no replica of a partition and no vote in group 0, whose members are `members`.

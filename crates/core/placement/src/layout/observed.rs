@@ -119,6 +119,36 @@ impl<'a> Observed<'a> {
         is_majority(voters, |node| self.is_live(node))
     }
 
+    /// See [`Report::is_usable`].
+    pub(crate) fn is_usable(&self, node: NodeId, group: GroupId) -> bool {
+        self.report(node).is_some_and(|report| report.is_usable(group))
+    }
+
+    /// Whether a node runs, but its replica is not usable.
+    pub(crate) fn is_impaired(&self, node: NodeId, group: GroupId) -> bool {
+        self.is_live(node) && !self.is_usable(node, group)
+    }
+
+    /// The number of these nodes whose replicas are usable, and not far behind as far as the leader knows.
+    pub(crate) fn copies(&self, group: GroupId, nodes: impl IntoIterator<Item = NodeId>) -> usize {
+        let missing = self.leader(group).map_or(&[][..], |leader| &leader.report.missing);
+        nodes.into_iter().filter(|node| self.is_usable(*node, group) && !missing.contains(node)).count()
+    }
+
+    /// Whether damage allows a group to change to these `voters`, if the present ones have `before` copies. An impaired
+    /// voter still counts towards a live majority, but needs another replica for its repair. So beside one, the copies
+    /// must be a majority or no fewer than before, and there must be at least one.
+    pub(crate) fn keeps_copies(&self, group: GroupId, before: usize, voters: impl IntoIterator<Item = NodeId>) -> bool {
+        let voters: Vec<NodeId> = voters.into_iter().collect();
+        !voters.iter().any(|node| self.is_impaired(*node, group))
+            || self.copies(group, voters.iter().copied()) >= before.clamp(1, voters.len() / 2 + 1)
+    }
+
+    /// Whether some of these voters run, but none has a copy. Another replica of the group may then be the last one.
+    pub(crate) fn lacks_copy(&self, group: GroupId, voters: impl IntoIterator<Item = NodeId>) -> bool {
+        !self.keeps_copies(group, 0, voters)
+    }
+
     /// The numbers of silent and of all nodes, if so many are silent that a network fault is the likelier cause: more
     /// than a third, and not just in one of at least three zones. Nodes that are given up already do not count.
     pub(crate) fn mass_silence(&self, topology: &Topology) -> Option<(usize, usize)> {

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use base::NodeId;
+use base::{GroupId, NodeId};
 
 use super::zones::Zones;
 use super::{Observed, is_removed, is_serving, replica_count, voters_of};
@@ -33,7 +33,9 @@ pub(crate) fn choose_voters(
 
     let is_eligible = |node: &NodeId| {
         let record = topology.nodes.get(node).filter(|record| is_serving(record));
-        record.is_some_and(|record| present.contains(node) || observed.is_ready(*node, record))
+        record.is_some_and(|record| {
+            present.contains(node) || observed.is_ready(*node, record) && observed.is_usable(*node, GroupId::META)
+        })
     };
     let mut eligible: Vec<NodeId> = members.iter().map(|member| member.node).filter(is_eligible).collect();
     let outlying = topology.outlying_nodes();

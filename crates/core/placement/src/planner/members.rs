@@ -3,9 +3,11 @@
 //! Learners and voters change in separate steps, because the kernel refuses a promotion while the learner lags, and
 //! that must not delay a node that joins.
 
-use base::{NodeId, ReplicaId};
+use base::{GroupId, NodeId, ReplicaId};
 
-use crate::layout::{Observed, choose_voters, is_majority, is_removed, is_serving, memberships, voters_of};
+use crate::layout::{
+    Observed, choose_voters, is_majority, is_removed, is_serving, memberships, needs_copy_on, voters_of,
+};
 use crate::topology::{Intent, Replica, Topology};
 
 /// Adds the nodes that are not members yet.
@@ -27,7 +29,7 @@ pub(super) fn remove_learners(topology: &Topology, members: &[Replica], observed
     (next.len() < members.len()).then_some(next)
 }
 
-/// Promotes and demotes members, if the new voters have a live majority.
+/// Promotes and demotes members, if the new voters have a live majority and keep enough usable replicas.
 ///
 /// The `nominee` votes in addition to the chosen voters. It could not replace one: the leader may have the only vote of
 /// their zone, and must keep it to transfer the leadership.
@@ -57,7 +59,11 @@ pub(super) fn change_voters(
         voters.push(node);
     }
     let next: Vec<Replica> = members.iter().map(|it| Replica { is_voter: voters.contains(&it.node), ..*it }).collect();
-    (next != members && observed.has_majority(voters)).then_some(next)
+    let is_kept_or_given_up = |node| voters.contains(&node) || topology.nodes[&node].is_given_up();
+    let copies = observed.copies(GroupId::META, voters_of(members));
+    let keeps_copies =
+        voters_of(members).all(is_kept_or_given_up) || observed.keeps_copies(GroupId::META, copies, voters_of(&next));
+    (next != members && observed.has_majority(voters) && keeps_copies).then_some(next)
 }
 
 fn is_being_removed(topology: &Topology, node: NodeId) -> bool {
@@ -66,6 +72,7 @@ fn is_being_removed(topology: &Topology, node: NodeId) -> bool {
 
 /// Whether a partition has a majority only with the help of removed nodes such as `node`, now or once its silent voters
 /// return. One of two voters, for example, must take part in its own removal, even if it restarts meanwhile.
+/// The node is also needed while it may have the copy from which the others repair theirs.
 fn is_needed(topology: &Topology, observed: &Observed, node: NodeId) -> bool {
     let may_return = |voter| topology.nodes.get(&voter).is_some_and(|record| !record.is_given_up());
     let is_live = |voter| observed.is_live(voter);
@@ -75,5 +82,6 @@ fn is_needed(topology: &Topology, observed: &Observed, node: NodeId) -> bool {
             && !is_majority(voters_of(members), |voter| counts(voter) && !is_removed(topology, voter))
     };
     let mut held = topology.rows.values().flat_map(memberships).filter(|it| voters_of(it).any(|voter| voter == node));
-    may_return(node) && held.any(|it| depends_on_removed(it, &may_return) || depends_on_removed(it, &is_live))
+    let is_needed_for_majority = held.any(|it| depends_on_removed(it, &may_return) || depends_on_removed(it, &is_live));
+    may_return(node) && (is_needed_for_majority || needs_copy_on(topology, &[], observed, node).is_some())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base::NodeId;
 
-use crate::layout::{Observed, is_drained};
+use crate::layout::{Observed, is_drained, needs_copy_on};
 use crate::topology::{Intent, NodeRecord, Replica, Topology};
 
 /// Records what the nodes say about themselves, and adopts the members of group 0 that were added while the cluster
@@ -62,7 +62,8 @@ pub(super) fn complete_removals(topology: &mut Topology, members: &[Replica], ob
         // A dead node stays in a target only if no other node can take its replica.
         let mut held = topology.rows.values().filter(|row| row.replica_on(node).is_some());
         let is_beyond_help = topology.nodes[&node].is_dead
-            && held.all(|row| row.target.contains(&node) && observed.has_majority(row.voters()));
+            && held.all(|row| row.target.contains(&node) && observed.has_majority(row.voters()))
+            && needs_copy_on(topology, members, observed, node).is_none();
         if is_beyond_help || is_drained(topology, members, node) {
             topology.nodes.entry(node).and_modify(|record| record.intent = Intent::Remove);
         }

@@ -3,8 +3,8 @@
 //! A move has three steps: add a learner; promote it and demote the old voter in one joint change; remove the old
 //! replica after a request timeout. One order may combine steps of different moves.
 //!
-//! Invariant: the voters of an order have a live majority. They are fewer than before only if the target is smaller or
-//! a voter's node has been removed.
+//! Invariant: the voters of an order have a live majority, and keep enough usable replicas. They are fewer than before
+//! only if the target is smaller or a voter's node has been removed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl Orders {
             let mut next = partition.with_next_voters();
             next.retain(|member| !self.is_due_for_removal(now, &partition, member));
             let keeps_voters = voters_of(&next).eq(row.voters());
-            assert!(keeps_voters || partition.has_majority(&next), "{id} would have no live majority in {next:?}");
+            assert!(keeps_voters || partition.is_safe(&next), "{id} would lack a live majority or a copy in {next:?}");
             let mut destinations = partition.destinations();
             destinations.retain(|node| throttle.try_start(leader.node, *node, observed.bytes(id)));
             if next != row.members() || !destinations.is_empty() {
@@ -99,7 +99,8 @@ impl Orders {
 
     fn is_due_for_removal(&self, now: Instant, partition: &Partition, member: &Replica) -> bool {
         let Partition { id, topology, observed, .. } = partition;
-        if member.is_voter {
+        let may_be_last_copy = !is_removed(topology, member.node) && observed.lacks_copy(*id, partition.row.voters());
+        if member.is_voter || may_be_last_copy {
             return false;
         }
         // No node creates a replica with its own ID after its first start, so this learner may never be filled.
@@ -121,8 +122,15 @@ impl Partition<'_> {
         self.observed.is_live(node) && !self.leader.report.missing.contains(&node)
     }
 
-    fn has_majority(&self, members: &[Replica]) -> bool {
+    fn has_copy(&self, node: NodeId) -> bool {
+        self.keeps_up(node) && self.observed.is_usable(node, self.id)
+    }
+
+    /// Whether the voters may change to those of `members`.
+    fn is_safe(&self, members: &[Replica]) -> bool {
+        let copies = self.observed.copies(self.id, self.row.voters());
         is_majority(voters_of(members), |node| self.keeps_up(node))
+            && self.observed.keeps_copies(self.id, copies, voters_of(members))
     }
 
     /// Whether an open order is no longer wanted, or could block the partition's next step.
@@ -133,11 +141,11 @@ impl Partition<'_> {
             Some(_) => false,
         };
         let changes_voters = !voters_of(order).eq(self.row.voters());
-        order.iter().any(is_unwanted) || (changes_voters && !self.has_majority(order))
+        order.iter().any(is_unwanted) || (changes_voters && !self.is_safe(order))
     }
 
     fn is_promotable(&self, member: &Replica) -> bool {
-        self.row.target.contains(&member.node) && self.keeps_up(member.node)
+        self.row.target.contains(&member.node) && self.has_copy(member.node)
     }
 
     /// The members after promoting the learners that have caught up, and demoting the voters that they replace.
@@ -162,7 +170,7 @@ impl Partition<'_> {
         // The voter of a removed node counts against the majority and can never contribute to it again.
         let mut remaining = next.clone();
         remaining.retain(|member| !is_removed(topology, member.node));
-        [remaining, next].into_iter().find(|next| self.has_majority(next)).unwrap_or_else(|| row.members().to_vec())
+        [remaining, next].into_iter().find(|next| self.is_safe(next)).unwrap_or_else(|| row.members().to_vec())
     }
 
     /// Ranks the outgoing voters, so that each intermediate membership is as live and as spread over zones as possible.
@@ -171,7 +179,7 @@ impl Partition<'_> {
         let zone = |node: NodeId| nodes.get(&node).map(|record| &record.zone).filter(|zone| !zone.is_empty());
         let neighbours =
             voters_of(members).filter(|other| *other == node || (zone(node).is_some() && zone(*other) == zone(node)));
-        (!self.keeps_up(node), neighbours.count(), !nodes.get(&node).is_some_and(is_serving), node != self.leader.node)
+        (!self.has_copy(node), neighbours.count(), !nodes.get(&node).is_some_and(is_serving), node != self.leader.node)
     }
 
     /// The nodes that should get a replica and can start its copy.

@@ -27,6 +27,8 @@ pub(crate) struct Node {
     pub(crate) is_healthy: bool,
     /// Whether its reports reach the planner.
     pub(crate) is_reporting: bool,
+    /// The groups whose replicas are damaged.
+    pub(crate) damaged: BTreeSet<GroupId>,
 }
 
 pub(crate) struct Group {
@@ -73,6 +75,7 @@ impl Node {
             is_up: true,
             is_healthy: true,
             is_reporting: true,
+            damaged: BTreeSet::new(),
         }
     }
 }
@@ -312,6 +315,12 @@ impl Fake {
         }
         let Node { zone, weight, quota_bytes, free_bytes, disk_bytes, is_healthy, .. } = self.nodes[&node];
         let used_bytes = replicas.iter().map(|replica| replica.bytes).sum();
+        let mut measures = self.measures.clone().unwrap_or_default();
+        measures.damaged.clone_from(&self.nodes[&node].damaged);
+        // The clients use the leader of group 0.
+        if node != self.leader {
+            measures.load.clear();
+        }
         Report {
             zone: zone.to_owned(),
             weight,
@@ -321,11 +330,7 @@ impl Fake {
             free_bytes: disk_bytes.map(|bytes| bytes.saturating_sub(used_bytes)).or(free_bytes),
             used_bytes,
             replicas,
-            // The clients use the leader of group 0.
-            measures: self
-                .measures
-                .clone()
-                .map(|all| if node == self.leader { all } else { Measures { load: BTreeMap::new(), ..all } }),
+            measures: Some(measures),
         }
     }
 }

@@ -195,6 +195,16 @@ fn sizes_on_disk_have_golden_bytes() {
 }
 
 #[test]
+fn damaged_replicas_have_golden_bytes() {
+    let (mut report, earlier) = measured_report();
+    report.measures.as_mut().unwrap().damaged.extend([GroupId::META, GroupId(3)]);
+    let mut bytes = Vec::new();
+    report.put(&mut bytes);
+    assert_eq!(bytes, [&earlier[..], &[0, 0, 2, 0, 3]].concat());
+    assert_eq!(Report::read(&mut Reader::new(bytes.into()), "report"), Ok(report));
+}
+
+#[test]
 fn the_founding_table_never_changes() {
     let topology = Topology::founding((1..=6).map(NodeId), PartitionCount::new(8).unwrap(), Factor::Three);
     let digits = |row: &Row| row.holders().iter().fold(0, |digits, node| digits * 10 + node.0);

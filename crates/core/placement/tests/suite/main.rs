@@ -5,6 +5,7 @@
 mod admin;
 mod advice;
 mod auto;
+mod damage;
 mod fake;
 mod formats;
 mod growth;

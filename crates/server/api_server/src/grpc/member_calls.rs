@@ -96,7 +96,7 @@ impl MemberCalls {
             }
             HEALTH => encode_response(Ok(Response::new(Health::of(state, decode_request(message)?.get_ref())))),
             AGES => encode_response(Ok(Response::new(state.timers.ages()))),
-            REPORT => encode_response(Ok(Response::new(own_report(state.me, &state.node_status)))),
+            REPORT => encode_response(Ok(Response::new(own_report(state)))),
             LOAD => encode_response(Ok(Response::new(own_load(&state.hot_prefixes)))),
             CALLS => encode_response(Ok(Response::new(self.state.metrics.calls.kv()))),
             recorder::RESOURCES => encode_response(Ok(Response::new(self.recorder.resources(state)))),

@@ -16,6 +16,7 @@ use storage::engine::GroupSize;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::debug;
 
+use crate::shared::damage::Damage;
 use crate::shared::disk_space::usable_bytes;
 use crate::shared::hot_prefixes::HotPrefixes;
 use crate::shared::quota::StorageQuota;
@@ -32,6 +33,7 @@ pub(crate) type ReceivedBytes = Mutex<BTreeMap<GroupId, u64>>;
 /// Reports the member's usage to the node.
 pub(crate) struct UsageMeter {
     stores: Arc<Stores>,
+    damage: Arc<Damage>,
     quota: Arc<StorageQuota>,
     hot_prefixes: Arc<HotPrefixes>,
     meter: Meter,
@@ -44,13 +46,14 @@ pub(crate) struct UsageMeter {
 impl UsageMeter {
     pub(crate) fn new(
         stores: Arc<Stores>,
+        damage: Arc<Damage>,
         quota: Arc<StorageQuota>,
         hot_prefixes: Arc<HotPrefixes>,
         received: Arc<ReceivedBytes>,
         node: UnboundedSender<Vec<Event>>,
     ) -> Self {
         let (meter, measured_at, reported) = Default::default();
-        Self { stores, quota, hot_prefixes, meter, received, node, measured_at, reported }
+        Self { stores, damage, quota, hot_prefixes, meter, received, node, measured_at, reported }
     }
 
     /// Measures if that is due. The node is woken only if the usage has changed.
@@ -60,12 +63,21 @@ impl UsageMeter {
             return;
         }
         self.measured_at = Some(now);
-        let measured = self.measure_replicas().and_then(|sizes| Ok((sizes, self.measure_partitions()?)));
-        let (sizes, mut measures) = match measured {
-            Ok(measured) => measured,
+        let mut usage = self.measure(log_path).unwrap_or_else(|fault| {
             // Sizes are only hints, and a read of the same table would report damage.
-            Err(fault) => return debug!(%fault, "cannot measure the size of the replicas"),
-        };
+            debug!(%fault, "cannot measure the size of the replicas");
+            self.reported.clone()
+        });
+        usage.measures.damaged = self.damage.affected(&self.stores);
+        if usage != self.reported {
+            self.reported = usage.clone();
+            // The node thread is gone only while the process stops.
+            drop(self.node.send(vec![Event::UsageMeasured(usage)]));
+        }
+    }
+
+    fn measure(&mut self, log_path: &Path) -> Result<Usage, Fault> {
+        let (sizes, mut measures) = (self.measure_replicas()?, self.measure_partitions()?);
         let mut replica_bytes = BTreeMap::new();
         for (group, size) in sizes {
             // A snapshot replaces the rows that the replica has.
@@ -79,13 +91,7 @@ impl UsageMeter {
             if self.quota.is_disk_full() { Some(0) } else { FreeSpace::at(path).ok().flatten().map(reported_bytes) }
         });
         let (used_bytes, stored_bytes) = (self.quota.sizes.taken(), self.stores.stored_bytes());
-        let usage =
-            Usage { quota_bytes, used_bytes, free_bytes, log_free_bytes, stored_bytes, replica_bytes, measures };
-        if usage != self.reported {
-            self.reported = usage.clone();
-            // The node thread is gone only while the process stops.
-            drop(self.node.send(vec![Event::UsageMeasured(usage)]));
-        }
+        Ok(Usage { quota_bytes, used_bytes, free_bytes, log_free_bytes, stored_bytes, replica_bytes, measures })
     }
 
     fn measure_partitions(&mut self) -> Result<Measures, Fault> {

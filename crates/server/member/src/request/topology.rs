@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::sinew::v1::{ReportRequest, ReportResponse};
-use base::{HistoryId, NodeId};
+use base::{ClusterVersion, HistoryId, NodeId};
 use mvcc::{Command, JournalAppend, JournalEntry, MemberStep, OutcomeResult, TopologyChange};
 use placement::admin::Cluster;
 use placement::{Report, Topology};
@@ -17,7 +17,6 @@ use tracing::{debug, warn};
 
 use super::{Context, NodeClient, OnLearner, OtherMember, Peers, Writer, history_id};
 use crate::errors::{self, Error};
-use crate::shared::node_status::NodeStatus;
 use crate::state::MemberState;
 
 /// The call with which a member fetches the report of another.
@@ -94,7 +93,7 @@ impl TopologyEditor {
             });
         }
         let others = calls.join_all().await.into_iter().flatten();
-        others.chain([(me, Report::clone(&self.state.node_status.report()))]).collect()
+        others.chain([(me, current_report(&self.state))]).collect()
     }
 
     /// What stands for the report of a member that cannot be fetched, if that member keeps sending on an existing
@@ -192,10 +191,21 @@ impl TopologyEditor {
 }
 
 /// This member's response to [`REPORT`].
-pub fn own_report(me: NodeId, node_status: &NodeStatus) -> ReportResponse {
+pub fn own_report(state: &MemberState) -> ReportResponse {
     let mut report = Vec::new();
-    base::put!(&mut report, node_status.report());
-    ReportResponse { member_id: me.0, report: report.into() }
+    base::put!(&mut report, current_report(state));
+    ReportResponse { member_id: state.me.0, report: report.into() }
+}
+
+/// The node's last report, with the damage that is known now. An operator may act as soon as `sinew status` shows it.
+fn current_report(state: &MemberState) -> Report {
+    let mut report = Report::clone(&state.node_status.report());
+    if let Some(measures) = &mut report.measures
+        && state.member_list.cluster_version() >= ClusterVersion::REPORTED_DAMAGE
+    {
+        measures.damaged = state.damage.affected(&state.stores);
+    }
+    report
 }
 
 /// Fetches the report of the member `id`.

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use storage::{DamagedFile, LsmEngine, WalReader};
 
 use crate::errors::Error;
+use crate::store::Stores;
 
 /// The beginning of the error in the status of a damaged member, by which `sinew status` recognizes it.
 const STATUS_PREFIX: &str = "stored data is damaged: ";
@@ -99,6 +100,11 @@ impl Damage {
         let (files, Ok(space)) = (self.engine.damaged_files(), Space::of(group)) else { return true };
         let is_located = !files.is_empty() || self.engine.damage().is_none();
         self.lacks(group) || !is_located || files.iter().any(|file| file.has_all_rows() || file.affects(space))
+    }
+
+    /// The replicas in `stores` that may be unreadable.
+    pub(crate) fn affected(&self, stores: &Stores) -> BTreeSet<GroupId> {
+        stores.each().into_keys().filter(|group| self.affects(*group)).collect()
     }
 
     /// Fails while this member serves no data.

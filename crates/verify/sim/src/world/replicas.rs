@@ -101,6 +101,8 @@ impl World<'_> {
             steps.truncate(HALVINGS_MAX);
             steps.iter_mut().for_each(|step| step.bytes *= DATA_SCALE);
         }
+        let state = &self.machines[machine];
+        measures.damaged = state.groups().filter(|group| state.is_damaged(*group)).collect();
         let stored_bytes = used_bytes * self.plan.shape.stored_scale;
         let usage = Usage { used_bytes, stored_bytes, replica_bytes, measures, ..Usage::default() };
         self.notify(machine, Event::UsageMeasured(usage));

@@ -3,8 +3,8 @@
 //!
 //! Invariant: the log records a member's address before the member joins the group, and deletes it after the member has
 //! left, so the group never contains a node with an unknown address. A new member starts as a learner, so that it
-//! cannot block decisions, and votes as soon as it has caught up. A change that could cost the cluster its quorum is
-//! refused.
+//! cannot block decisions, and votes as soon as it has caught up. A change that could cost the cluster its quorum, or
+//! a repair its copy, is refused.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use tracing::{debug, info};
 
 use super::{Controller, ListedMember};
 use crate::errors::{self, Denial, Error};
-use crate::request::{Context, NodeClient, OtherMember, Peers, Writer};
+use crate::request::{Context, NodeClient, OtherMember, Peers, TopologyEditor, Writer};
 use crate::shared::member_list::Member;
 use crate::shared::node_status::{is_becoming_voter, is_in, learns, votes};
 use crate::state::MemberState;
@@ -36,6 +36,7 @@ pub(super) struct Direct {
     pub(super) node: Arc<NodeClient>,
     pub(super) writer: Arc<Writer>,
     pub(super) peers: Arc<Peers>,
+    pub(super) editor: Arc<TopologyEditor>,
 }
 
 #[tonic::async_trait]
@@ -99,6 +100,8 @@ impl Controller for Direct {
             // request. A member that has just failed must not count towards the remaining quorum.
             tokio::time::sleep(self.state.config.election_timeout * 3 / 2).await;
         }
+        let checked = self.editor.cluster(self.editor.reports().await).check_copies(id);
+        checked.map_err(|refusal| errors::placement_refused("change the members", &refusal))?;
         if let Err(response) = self.begin(Reconfiguration::Remove(id)).await {
             return Err(refused(&response));
         }

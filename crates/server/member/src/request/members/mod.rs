@@ -62,7 +62,13 @@ impl Members {
         let TopologyEditor { state, node, writer, peers } = &**editor;
         Self {
             state: state.clone(),
-            direct: Direct { state: state.clone(), node: node.clone(), writer: writer.clone(), peers: peers.clone() },
+            direct: Direct {
+                state: state.clone(),
+                node: node.clone(),
+                writer: writer.clone(),
+                peers: peers.clone(),
+                editor: editor.clone(),
+            },
             planned: Planned { state: state.clone(), editor: editor.clone() },
         }
     }
