@@ -16,6 +16,8 @@ const MANAGED_CONVERGENCE_US: u64 = 60_000_000;
 /// A retired group is removed only when the records of transactions have expired. Their expiry in another partition can
 /// create one in it, which is retained for another 30 seconds.
 const REMOVAL_US: u64 = 30_000_000;
+/// The additional time in which the sessions of workers expire, which they renew until they learn that the job is done.
+const SESSIONS_US: u64 = 10_000_000;
 /// Clients continue for this long after the healing.
 pub(super) const TAIL_US: u64 = 4_000_000;
 
@@ -82,6 +84,7 @@ impl World<'_> {
         }
         let timeout_us = if self.config.is_managed() { MANAGED_CONVERGENCE_US } else { CONVERGENCE_US };
         let timeout_us = timeout_us + if self.config.grows { REMOVAL_US } else { 0 };
+        let timeout_us = timeout_us + if self.jobs.is_some() { SESSIONS_US } else { 0 };
         match self.unfinished() {
             None => self.settle(),
             // Progress is not required, but the history is still checked.
