@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use base::{Ballot, ClusterId, Fault, GroupId, Index, Lsn, NodeId, ReplicaId, Revision};
+use base::{Ballot, ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, ReplicaId, Revision};
 use bytes::Bytes;
 use kernel::{Mark, Member, Membership, Position, Protocol, Record};
 use member::store::groups;
@@ -71,7 +71,10 @@ impl InitialMember {
         let stores = NewStores::open(data.engine(), marks, self.layout, start)?;
         let found = fill(&stores)?;
         stores.engine.flush_all()?;
-        data.raise_format(mvcc::cluster_version(&*stores.engine.view())?)?;
+        let view = stores.engine.view();
+        // The row of a restore belongs to version 7, whichever version the restored data has.
+        let is_restored = Restore::load(&*view)?.is_some();
+        data.raise_format(if is_restored { ClusterVersion::LATEST } else { mvcc::cluster_version(&*view)? })?;
 
         // This comes late, because the cleanup after a failure removes only `staging`, not a log outside it.
         if let Some(path) = &self.wal_dir {
