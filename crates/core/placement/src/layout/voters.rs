@@ -23,7 +23,9 @@ pub(crate) fn choose_voters(
     let intends_to_serve = |node: &NodeId| topology.nodes.get(node).is_some_and(|it| it.intent == Intent::Serve);
     let has_started = |node: &NodeId| topology.nodes[node].has_started || present.contains(node);
     let serving = || topology.nodes.keys().filter(|node| intends_to_serve(node) && has_started(node));
-    let available = serving().filter(|node| !topology.nodes[*node].is_dead || present.contains(node)).count();
+    // A node that has not started yet counts, so that a draining voter waits for it.
+    let admitted = topology.nodes.keys().filter(|node| intends_to_serve(node));
+    let available = admitted.filter(|node| !topology.nodes[*node].is_dead || present.contains(node)).count();
     // Dead nodes count here, so that a failure does not lower the number of voters.
     let wanted = match replica_count(topology) {
         None => available,

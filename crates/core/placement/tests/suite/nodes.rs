@@ -141,6 +141,19 @@ fn a_removed_node_that_a_partition_needs_is_awaited_until_the_operator_gives_it_
 }
 
 #[test]
+fn a_draining_voter_of_group_0_stays_until_the_new_node_has_started() {
+    let mut fake = Fake::settled(&[""; 3], 4, Factor::Three);
+    let new = fake.join("", 100);
+    fake.node(new.0).is_up = false;
+    fake.change(|cluster| cluster.drain(NodeId(3)));
+    fake.run(5);
+    assert_eq!(fake.voters(), [1, 2, 3].map(NodeId));
+    fake.node(new.0).is_up = true;
+    fake.settle();
+    assert_eq!(fake.voters(), [1, 2, 4].map(NodeId));
+}
+
+#[test]
 fn a_drain_does_not_wait_for_a_destination_whose_disk_fills() {
     let mut fake = Fake::settled(&[""; 5], 16, Factor::Three);
     let held = fake.counts()[4];
