@@ -182,7 +182,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_repair_begins_only_if_the_copy_fits() {
+    fn a_repair_waits_until_the_copy_fits() {
         run(async {
             let Some((cluster, disk)) = with_small_disk().await else { return };
             let mut prng = seed(846);

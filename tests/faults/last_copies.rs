@@ -8,8 +8,7 @@ use tonic::Code;
 use crate::support::cluster::Cluster;
 use crate::support::damage::{files, find, flip, invert, limited};
 use crate::support::repairs::{
-    Pairs, REPAIRED, engine, fill, flush, flush_all, has_all, key, read_all, recover_words, reports, restored, started,
-    stop,
+    Pairs, engine, fill, flush, flush_all, has_all, key, read_all, recover_words, reports, restored, started, stop,
 };
 use crate::support::scenario::{eventually, run, seed};
 
@@ -184,13 +183,13 @@ mod slow {
             cluster.restart(holder);
 
             eventually("the repair of group 0", || async {
-                let output = cluster.output(holder);
-                if output.contains(REPAIRED) { Ok(()) } else { Err(output) }
+                let ran = cluster.command(holder, &["role", "get", "role2"]).await;
+                if ran.code == Some(0) { Ok(()) } else { Err(format!("{ran:?}")) }
             })
             .await;
-            cluster.succeeds(holder, &["role", "get", "role2"]).await;
             reports(&cluster, holder, "no other member has a copy of partition").await;
             check_readable(&cluster, holder, &pairs).await;
+            assert!(cluster.nodes[holder].data_dir.join("damaged").exists(), "a partition has no intact copy");
         });
     }
 

@@ -1,4 +1,5 @@
-//! Removals and recoveries while replicas are damaged or under repair: none of them takes a copy that is needed.
+//! Failures, removals and recoveries while replicas are damaged or under repair: none of them takes a copy that is
+//! needed.
 
 use std::time::Duration;
 
@@ -7,26 +8,25 @@ use test_machine::BadDisk;
 use crate::support::cluster::Cluster;
 use crate::support::damage::{flip, limited};
 use crate::support::partitions::partition_of;
-use crate::support::repairs::{Pairs, engine, has_all, key, read_all, reports, restored, wait_for_repairs};
+use crate::support::repairs::{engine, fill, has_all, key, next_tree, read_all, reports, restored, wait_for_repairs};
 use crate::support::scenario::{eventually, run, seed};
 
 const KEYS: usize = 120;
 const DAMAGED: usize = 60;
 
-/// Restarts a member on `disk`, and lets it begin a repair that cannot finish until [`finish_repair`].
-async fn begin_repair(cluster: &mut Cluster, at: usize, disk: &BadDisk, pairs: &Pairs) {
+/// Restarts a member on `disk`, damages a key, and lets it begin a repair that cannot finish until [`finish_repair`].
+async fn begin_repair(cluster: &mut Cluster, at: usize, disk: &BadDisk, damaged: &[u8]) {
     cluster.kill(at);
     disk.start(|| cluster.restart(at));
     cluster.wait_ready().await;
-    flip(&engine(cluster, at), &pairs[&key(DAMAGED)]);
-    // A snapshot is received into this directory.
-    disk.delay_syncs(&engine(cluster, at).join("00000002"), Duration::MAX);
+    disk.delay_syncs(&next_tree(cluster, at), Duration::MAX);
+    flip(&engine(cluster, at), damaged);
     cluster.command(at, &["scrub"]).await;
-    reports(cluster, at, "of its replicas from the others, and serves the rest").await;
+    reports(cluster, at, "of its replicas from the others, and serves what is intact").await;
 }
 
 async fn finish_repair(cluster: &Cluster, at: usize, disk: &BadDisk) {
-    disk.delay_syncs(&engine(cluster, at).join("00000002"), Duration::ZERO);
+    disk.delay_syncs(&engine(cluster, at), Duration::ZERO);
     wait_for_repairs(cluster, at, 1).await;
 }
 
@@ -37,6 +37,57 @@ async fn refuses_removal(cluster: &Cluster, id: u64) {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_damaged_leader_keeps_serving_and_loses_no_write_that_follows_its_snapshot() {
+        run(async {
+            let Some(disk) = BadDisk::new() else { return };
+            let prng = &mut seed(1084);
+            let (mut cluster, mut pairs) = restored(3, &["--partitions", "1"], KEYS, prng).await;
+            cluster.kill(0);
+            disk.start(|| cluster.restart(0));
+            cluster.wait_ready().await;
+            let id = format!("{:x}", cluster.client(0).id().await);
+            cluster.succeeds(cluster.leader().await, &["move-leader", &id]).await;
+            let received = next_tree(&cluster, 0);
+            disk.delay_syncs(&received, Duration::MAX);
+            flip(&engine(&cluster, 0), &pairs[&key(DAMAGED)]);
+            cluster.command(0, &["scrub"]).await;
+            eventually("the snapshot", || async { received.exists().then_some(()).ok_or_else(|| cluster.output(0)) })
+                .await;
+
+            pairs.extend(fill(&cluster, (0..10).chain(200..210), 100, prng).await);
+            assert!(cluster.client(0).get(&key(205)).await.expect("a read").kvs[0].value == pairs[&key(205)]);
+            finish_repair(&cluster, 0, &disk).await;
+            has_all(&cluster, 0, &pairs).await;
+            assert_eq!(cluster.output(0).matches("ready to serve client requests").count(), 2, "it has not restarted");
+            cluster.kill(0);
+            cluster.restart(0);
+            has_all(&cluster, 0, &pairs).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn two_members_under_repair_serve_every_key_after_the_intact_one_is_lost() {
+        run(async {
+            let (Some(first), Some(second)) = (BadDisk::new(), BadDisk::new()) else { return };
+            let (mut cluster, pairs) = restored(3, &[], KEYS, &mut seed(1085)).await;
+            begin_repair(&mut cluster, 0, &first, &pairs[&key(20)]).await;
+            begin_repair(&mut cluster, 1, &second, &pairs[&key(100)]).await;
+            cluster.kill(2);
+            for at in 0..2 {
+                reports(&cluster, at, "no other running member has an intact and current copy").await;
+            }
+            let clients = [0, 1].map(|at| cluster.client(at));
+            for (number, (key, value)) in pairs.iter().enumerate() {
+                let client = &clients[usize::from(number < KEYS / 2)];
+                let found = eventually(key, || async { client.get(key).await.map_err(|it| it.to_string()) }).await;
+                assert!(found.kvs[0].value == value, "{key}");
+            }
+        });
+    }
 
     #[test]
     #[ignore = "slow"]
@@ -74,9 +125,10 @@ mod slow {
             let flags = ["--partitions", "4", "--replication-factor", "3"];
             let (mut cluster, pairs) = restored(3, &flags, KEYS, &mut seed(1082)).await;
             let id = cluster.client(2).id().await;
-            begin_repair(&mut cluster, 0, &first, &pairs).await;
-            begin_repair(&mut cluster, 1, &second, &pairs).await;
+            begin_repair(&mut cluster, 0, &first, &pairs[&key(DAMAGED)]).await;
+            begin_repair(&mut cluster, 1, &second, &pairs[&key(DAMAGED)]).await;
             refuses_removal(&cluster, id).await;
+            assert_eq!(cluster.command(0, &["node", "can-stop", &cluster.nodes[2].name]).await.code, Some(1));
 
             finish_repair(&cluster, 0, &first).await;
             finish_repair(&cluster, 1, &second).await;
@@ -97,7 +149,7 @@ mod slow {
             let absent = &cluster.holders().await.absent[partition.parse::<usize>().expect("a number") - 1];
             let holders: Vec<usize> = (0..7).filter(|at| !absent.contains(at)).collect();
             let [survivor, ref lost @ ..] = holders[..] else { panic!("no holder") };
-            begin_repair(&mut cluster, survivor, &disk, &pairs).await;
+            begin_repair(&mut cluster, survivor, &disk, &pairs[&key(DAMAGED)]).await;
             lost.iter().for_each(|at| cluster.kill(*at));
 
             let ends = async |words: &[&str], code: i32, text: &str| {
@@ -112,7 +164,6 @@ mod slow {
                 ends(&["node", "remove", &cluster.nodes[*at].name, "--unsafe"], 0, "").await;
             }
             ends(&["partition", "recover", &partition, "--unsafe"], 1, "run `sinew recover`").await;
-            assert!(cluster.nodes[survivor].data_dir.join("damaged").exists());
 
             cluster.running().into_iter().for_each(|at| cluster.kill(at));
             let directories = std::iter::once(survivor).chain(absent.iter().copied());

@@ -88,6 +88,13 @@ pub(crate) fn engine(cluster: &Cluster, at: usize) -> PathBuf {
     cluster.nodes[at].data_dir.join("engine")
 }
 
+/// The directory in which a member will receive its next snapshot.
+pub(crate) fn next_tree(cluster: &Cluster, at: usize) -> PathBuf {
+    let entries = std::fs::read_dir(engine(cluster, at)).expect("an engine");
+    let numbers = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u64>().ok());
+    engine(cluster, at).join(format!("{:08}", numbers.max().expect("a tree") + 1))
+}
+
 /// Writes everything that is committed to a member's tables.
 pub(crate) async fn flush(cluster: &Cluster, at: usize) {
     cluster.succeeds(at, &["get", "--prefix", "", "--count-only", "--write-out=fields"]).await;

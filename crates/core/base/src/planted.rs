@@ -106,8 +106,6 @@ defects! {
     LeadersIgnoreCore = "C30",
     /// A replica without its membership takes a mark although its log has another entry there.
     MarkOfOtherHistory = "C31",
-    /// A member gives up its damaged state although the intact voters have applied less.
-    RepairFromLaggard = "C32",
     /// A new member is listed as a voter while a partition still needs a majority of its old voters.
     JointVoterListed = "C33",
     /// A replica without state does not campaign when it cannot send the entries that its candidate fetches.
@@ -124,12 +122,6 @@ defects! {
     CoreWithoutMajority = "C39",
     /// A leader hands over to a voter that is cut off from the majority of the group.
     SuccessorWithoutMajority = "C40",
-    /// A member vouches for a replica that it has not verified since the other member found its damage.
-    UnverifiedReplicaVouches = "C41",
-    /// A member vouches for a replica that it knows to be damaged.
-    DamagedReplicaVouches = "C42",
-    /// A member gives up its replicas for other damage than that for which it has the approval.
-    StaleApproval = "C43",
     /// A follower concludes from the reminder of an earlier leader that it has lost entries.
     ReminderOfEarlierLeader = "C44",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
@@ -260,6 +252,14 @@ defects! {
     DamagedReplicaCounts = "E12",
     /// A partition is founded again from a replica that lacks its state.
     RecoveryWithoutState = "E13",
+    /// A replica gives up its state as soon as that is damaged.
+    GivesUpBeforeFetching = "E14",
+    /// Data that was set aside is deleted without a copy elsewhere.
+    SetAsideDeletedUnchecked = "E15",
+    /// A repair installs a snapshot without the entries that the replica has applied since.
+    RepairWithoutReplay = "E16",
+    /// A repaired replica acknowledges the replayed entries to the sender of its snapshot.
+    ReplayAcknowledged = "E17",
     /// A deposed leader continues to expire leases by its own clock.
     StaleExpiry = "K1",
     /// A new leader keeps the lease deadlines that it tracked earlier, ignoring renewals at the previous leader.

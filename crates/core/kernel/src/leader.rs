@@ -351,7 +351,7 @@ impl Replica {
         if to == self.config.replica || !self.timeline.effective().voters.contains(&to) {
             return Err(Refusal::BadMembership);
         }
-        if leadership.peers.get(to).is_some_and(|peer| peer.lacks_state) {
+        if leadership.peers.get(to).is_some_and(|peer| peer.needs_repair) {
             return Err(Refusal::NotReady);
         }
         if leadership.transfer.is_none() {

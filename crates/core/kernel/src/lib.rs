@@ -10,7 +10,7 @@
 //! - `membership`, `membership_change`, `quorum`: members, how they change, and quorums.
 //! - `read`: linearizable reads. `quiescence`: an idle group stops its timers.
 //! - `remains`: reads the log of a group's last surviving replica, to start a new cluster from it.
-//! - `repair`: a replica that has lost its state machine, but not its log.
+//! - `repair`: a replica whose state machine is damaged or lost, but not its log.
 //! - `wire`: encoding. `check`: invariants.
 //! - `timeless`: sets the timers of a replica as if a given time had passed, for the model checker. `image`: its log.
 //!
@@ -62,6 +62,7 @@ pub use membership::{Member, Membership};
 pub use message::{Body, Message, Suffix};
 pub use ready::{Committed, LoadRequest, ReadDone, ReadId, Ready, Record, Recovered, Refusal, Role, Status};
 pub use remains::Remains;
+pub use repair::Replay;
 pub use replica::Replica;
 pub use timeless::Lapse;
 pub use wire::{decode, encode};

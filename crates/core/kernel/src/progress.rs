@@ -53,7 +53,7 @@ pub(crate) struct Progress {
     /// It accepted an offer to quiesce, and has sent nothing since.
     pub(crate) is_quiesced: bool,
     /// It has requested a snapshot that it has not installed yet, see `repair`.
-    pub(crate) lacks_state: bool,
+    pub(crate) needs_repair: bool,
     /// Its leader priority.
     pub(crate) priority: u8,
     /// Highest confirmation number it echoed.
@@ -85,7 +85,7 @@ impl Progress {
             mode: Mode::Probe { waiting: false },
             last_contact: now,
             is_quiesced: false,
-            lacks_state: false,
+            needs_repair: false,
             priority: 0,
             confirmed: 0,
             commit_sent: Index(0),

@@ -46,7 +46,7 @@ impl Replica {
             && self.promised == ballot
             && self.durable.promised() == ballot
             && self.removed.is_none()
-            && !self.lacks_state
+            && !self.needs_repair()
             // The message with the commit index may have been lost, or the offer may be late.
             && self.commit == commit
             && self.log.last() == commit;
@@ -142,5 +142,5 @@ fn has_everything(peer: &Progress, commit: Index) -> bool {
         && peer.matched == commit
         && peer.commit_sent == commit
         && !peer.confirm_due
-        && !peer.lacks_state
+        && !peer.needs_repair
 }

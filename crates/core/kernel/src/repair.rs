@@ -1,21 +1,62 @@
-//! A replica that has lost its state machine but not its log, as after damage to the host's storage engine.
+//! A replica whose state machine is damaged or lost, but whose log is intact. It votes and acknowledges like any other
+//! replica, and its host requests a snapshot from the leader.
 //!
-//! Its promises and entries are intact, so it votes and acknowledges like any other replica. It hands out nothing until
-//! it has installed a snapshot, which its host requests from the leader.
+//! A *damaged* replica keeps applying while the snapshot is in transit, and usually overtakes it. Its host then applies
+//! the entries in between to the snapshot before it replaces the state, so the state never moves backwards.
 //!
-//! Invariant: such a replica commits nothing as a leader, and accepts no proposal. It campaigns only in place of a
-//! candidate that cannot get the entries that it lacks from here, because the group may have no other way to get them.
-//! It then leads until a voter has them. If it has also lost its mark, and with it the membership, it first fetches a
-//! mark from that candidate.
+//! A replica that *lacks its state* hands out nothing until it has installed a snapshot. It commits nothing as a
+//! leader, and accepts no proposal. It campaigns only in place of a candidate that cannot get the entries that it lacks
+//! from here, because the group may have no other way to get them. It then leads until a voter has them. If it has also
+//! lost its mark, and with it the membership, it first fetches a mark from that candidate.
 
 use base::planted::{Defect, planted};
-use base::{Ballot, Index, Instant, ReplicaId};
+use base::{Ballot, Fault, Index, Instant, ReplicaId};
+use bytes::Bytes;
 
-use crate::entry::{Mark, Position};
+use crate::entry::{Entry, EntryKind, Mark, Position};
 use crate::membership::Timeline;
 use crate::message::Body;
 use crate::policy::History;
 use crate::replica::{Replica, RoleState};
+
+/// The entries that a damaged replica has handed out beyond the mark of a snapshot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Replay {
+    timeline: Timeline,
+    /// The entries before this index are read from the host's log.
+    cached_from: Index,
+    /// The others, which may not be durable yet.
+    cached: Vec<Entry>,
+}
+
+impl Replay {
+    /// The next commands that have an effect, or `None` after the last. `load` reads a prefix of the entries from its
+    /// first index to before its second.
+    ///
+    /// # Errors
+    /// That of `load`, or [`Fault::Refused`] if the log no longer has the entries.
+    pub fn next_commands(
+        &mut self,
+        load: impl FnOnce(Index, Index) -> Result<Vec<Entry>, Fault>,
+    ) -> Result<Option<Vec<Bytes>>, Fault> {
+        let next = self.timeline.mark().position.index.next();
+        let is_on_disk = next < self.cached_from;
+        let entries = if is_on_disk { load(next, self.cached_from)? } else { std::mem::take(&mut self.cached) };
+        if entries.is_empty() && !is_on_disk {
+            return Ok(None);
+        }
+        if entries.is_empty() || !(next.0..).zip(&entries).all(|(index, entry)| entry.index.0 == index) {
+            return Err(Fault::Refused(format!("the log no longer has entry {next}, which follows the snapshot")));
+        }
+        let mut commands = Vec::new();
+        for entry in entries {
+            if self.timeline.hand_out(&entry) && entry.kind == EntryKind::Command {
+                commands.push(entry.payload);
+            }
+        }
+        Ok(Some(commands))
+    }
+}
 
 impl Mark {
     /// The mark from which `replica` continues without its state: the `last` one that its host can still read, or else
@@ -35,6 +76,44 @@ impl Replica {
         self.lacks_state
     }
 
+    /// Whether the state machine has lost rows, but can still be used.
+    #[must_use]
+    pub const fn is_damaged(&self) -> bool {
+        self.is_damaged
+    }
+
+    /// Whether this replica needs a snapshot although its log is complete.
+    #[must_use]
+    pub const fn needs_repair(&self) -> bool {
+        self.lacks_state || self.is_damaged
+    }
+
+    /// The host has found that the state machine has lost rows, or that it has them again.
+    pub fn set_damaged(&mut self, is_damaged: bool) {
+        self.lacks_state |= is_damaged && planted(Defect::GivesUpBeforeFetching);
+        self.is_damaged = is_damaged && !self.lacks_state;
+    }
+
+    /// Whether a snapshot at `index` repairs this replica. A leader does not reload the state on which it decides.
+    pub(crate) fn is_repaired_by(&self, index: Index) -> bool {
+        if self.lacks_state {
+            return index >= self.timeline.mark().position.index;
+        }
+        self.is_damaged && !self.is_leader() && index >= self.log.base().index
+    }
+
+    /// What the host must apply to a [wanted](Self::wants_snapshot) snapshot that ends before the entries handed out
+    /// do. It then stores the result with [`Self::mark`].
+    #[must_use]
+    pub fn replay_after(&self, snapshot: &Mark) -> Option<Replay> {
+        let handed = self.timeline.mark().position.index;
+        (snapshot.position.index < handed).then(|| {
+            let cached_from = self.log.cached_from().max(snapshot.position.index.next());
+            let cached = self.log.iter_from(cached_from).take_while(|entry| entry.index <= handed).cloned().collect();
+            Replay { timeline: Timeline::new(snapshot.clone(), std::iter::empty()), cached_from, cached }
+        })
+    }
+
     /// The mark after the last entry handed out, unless the state is lost. Such a replica has applied nothing, whatever
     /// its mark says, and no read may be served from it.
     #[must_use]
@@ -42,14 +121,14 @@ impl Replica {
         if self.lacks_state { None } else { Some(self.timeline.mark()) }
     }
 
-    /// The follower `from` lacks its state. It gets a snapshot while replication continues.
+    /// The follower `from` needs a repair. It gets a snapshot while replication continues.
     pub fn snapshot_requested(&mut self, now: Instant, from: ReplicaId) {
         self.advance(now);
         self.wake_leader();
         let is_sent = self.awaits_snapshot(from);
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(peer) = leadership.peers.get_mut(from) else { return };
-        peer.lacks_state = true;
+        peer.needs_repair = true;
         if !is_sent {
             self.out.snapshots_to_send.push(from);
         }

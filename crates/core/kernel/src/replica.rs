@@ -52,6 +52,8 @@ pub struct Replica {
     pub(crate) installing: bool,
     /// The state machine is lost, see `repair`.
     pub(crate) lacks_state: bool,
+    /// The state machine has lost some rows, see `repair`.
+    pub(crate) is_damaged: bool,
     /// The log lacks entries that this replica has acknowledged, see `lost_entries`.
     pub(crate) has_lost_entries: bool,
     pub(crate) role: RoleState,
@@ -155,6 +157,7 @@ impl Replica {
             applying_bytes: 0,
             installing: false,
             lacks_state: recovered.lacks_state,
+            is_damaged: false,
             has_lost_entries: false,
             role: RoleState::Follower,
             leader: None,
@@ -305,7 +308,7 @@ impl Replica {
 
     /// The priority that this replica reports to its leader.
     pub(crate) const fn priority(&self) -> u8 {
-        if self.lacks_state || self.is_priority_suspended { 0 } else { self.config.leader_priority }
+        if self.needs_repair() || self.is_priority_suspended { 0 } else { self.config.leader_priority }
     }
 
     /// Whether this replica knows that it was removed.

@@ -93,7 +93,7 @@ impl Replica {
     #[must_use]
     pub fn awaits_snapshot(&self, to: ReplicaId) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
-        leadership.peers.get(to).is_some_and(|peer| peer.mode == Mode::Snapshot || peer.lacks_state)
+        leadership.peers.get(to).is_some_and(|peer| peer.mode == Mode::Snapshot || peer.needs_repair)
     }
 
     /// The index up to which `to` has acknowledged the log in this ballot. `None` if this replica does not lead, or has
@@ -108,7 +108,7 @@ impl Replica {
     pub fn snapshot_failed(&mut self, to: ReplicaId) {
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(peer) = leadership.peers.get_mut(to) else { return };
-        peer.lacks_state = false;
+        peer.needs_repair = false;
         if peer.mode == Mode::Snapshot {
             let next = peer.matched.next();
             // Wait for a heartbeat: a follower that cannot take a snapshot now should not be offered one at once.
@@ -125,7 +125,7 @@ impl Replica {
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let Some(peer) = leadership.peers.get_mut(from) else { return };
         peer.last_contact = self.now;
-        let was_requested = std::mem::take(&mut peer.lacks_state);
+        let was_requested = std::mem::take(&mut peer.needs_repair);
         if peer.acknowledged(position.index, Index(0), base) || was_requested {
             if peer.mode == Mode::Snapshot {
                 // The log was compacted past the snapshot while it was in flight: this takes another one.
@@ -188,7 +188,7 @@ impl Turn<'_> {
         while peer.next <= self.log.last() && peer.is_open() {
             if peer.next <= self.log.base().index {
                 peer.become_snapshot();
-                self.snapshots.extend((!peer.lacks_state).then_some(id));
+                self.snapshots.extend((!peer.needs_repair).then_some(id));
                 break;
             }
             if peer.mode != Mode::Replicate && peer.next < self.log.cached_from() {

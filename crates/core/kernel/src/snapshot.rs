@@ -13,11 +13,11 @@ use crate::ready::Record;
 use crate::replica::Replica;
 
 impl Replica {
-    /// Whether a snapshot at `mark` is ahead of this replica. The host checks before it starts receiving one, and again
-    /// just before installing it, since the log may have overtaken it.
+    /// Whether a snapshot at `mark` is ahead of this replica, or repairs it. The host checks before it starts receiving
+    /// one, and again just before installing it, since the log may have overtaken it.
     #[must_use]
     pub fn wants_snapshot(&self, mark: &Mark) -> bool {
-        let is_repair = self.lacks_state && mark.position.index >= self.timeline.mark().position.index;
+        let is_repair = self.is_repaired_by(mark.position.index);
         let is_news = mark.position.index > self.commit || is_repair || planted(Defect::SnapshotRollback);
         self.removed.is_none() && is_news && mark.membership.is_sound()
     }
@@ -44,10 +44,17 @@ impl Replica {
 
     /// The host has durably replaced the state machine by a snapshot that came from the leader of ballot `leader`, and
     /// stored [`mark`](Self::mark_to_install) with it. Entries after it stay if they connect.
+    ///
+    /// After a [replay](Self::replay_after), `mark` is still that of the snapshot. The replayed entries may be those of
+    /// a later leader, so the sender must not count them as its own.
     pub fn snapshot_installed(&mut self, now: Instant, leader: Ballot, mark: Mark) {
         self.advance(now);
         self.installing = false;
-        let position = mark.position;
+        self.is_damaged = false;
+        let mut position = mark.position;
+        if planted(Defect::ReplayAcknowledged) && position.index < self.timeline.mark().position.index {
+            position = self.timeline.mark().position;
+        }
         let is_repair = std::mem::take(&mut self.lacks_state);
         if is_repair && self.is_leader() {
             self.step_down();

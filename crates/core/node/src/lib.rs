@@ -27,7 +27,8 @@
 //! Requests that take several steps are in the crate `procedures`.
 //!
 //! `budget` sets the rate of background work, and `failover` starts elections when a peer's process has stopped. The
-//! hosts call `measure` to sample data and load for the planner, and `refound` to recover a lost partition.
+//! hosts call `measure` to sample data and load for the planner, `refound` to recover a lost partition, and `set_aside`
+//! before they delete damaged data.
 //!
 //! Invariant: a node never blocks, and each request gets exactly one response: applied, not applied or unknown. No
 //! effect but `Persist` is the only copy of something that must not be lost.
@@ -54,6 +55,7 @@ pub mod refound;
 mod replicas;
 mod requests;
 pub mod revision_oracle;
+mod set_aside;
 mod snapshot;
 mod turn;
 
@@ -66,5 +68,6 @@ pub use protocol::{
     PeerMessage, Reconfiguration, Request, Response, SnapshotId, Ticket, Transact, TxnAtLeader, TxnCourse, TxnPart,
     TxnPartView, TxnProgress, TxnQuery, TxnSteps, TxnView, TxnWait, Uncertainty, Usage,
 };
+pub use set_aside::{AppliedIndexes, applied_index, last_copies};
 pub use snapshot::SnapshotCounts;
-pub use snapshot::repair::{AppliedIndexes, ReplicaHealth, applied_index, is_approved, last_copy};
+pub use snapshot::repair::replay_onto;

@@ -26,7 +26,7 @@ use crate::protocol::{Effect, Event, KeyStatus, PeerMessage, ReplyTo, Request, R
 use crate::replicas::Replicas;
 use crate::requests::{self, LeaseRequests, Writes, membership, reads};
 use crate::revision_oracle::{Allocator, WINDOW};
-use crate::snapshot;
+use crate::snapshot::{self, repair};
 use crate::turn::Turn;
 
 /// How often waiting requests are checked for timeouts and retried.
@@ -159,6 +159,7 @@ impl Node {
                 }
             }
             Event::UsageMeasured(usage) => {
+                repair::on_damage(turn, &usage.incomplete);
                 self.log_retention.on_usage(&usage);
                 self.elastic.on_usage(usage);
             }
@@ -334,7 +335,7 @@ impl Node {
             }
             (PeerMessage::SnapshotAck { id, next }, _) => self.snapshots.on_ack(turn, from, id, next),
             (PeerMessage::SnapshotRefused { id }, _) => self.snapshots.on_refused(turn, from, id),
-            (PeerMessage::SnapshotRequest { group, replica }, _) => snapshot::on_request(turn, from, group, replica),
+            (PeerMessage::SnapshotRequest { group, replica }, _) => repair::on_request(turn, from, group, replica),
             (PeerMessage::Report(report), _) => self.elastic.on_report(turn, from, *report),
             (PeerMessage::Ping, _) => turn.send(from, PeerMessage::Pong { reach: self.balance.reach(turn) }),
             (PeerMessage::Pong { reach }, _) => {
@@ -614,6 +615,7 @@ impl Node {
             partitioned.on_status_changed(&mut self.turn, id);
         }
         membership::complete_transfers(&mut self.turn, id);
+        repair::on_status_changed(&mut self.turn, id);
         self.leases.on_status_changed(&self.turn, id);
         self.retry_waiting();
     }

@@ -307,7 +307,8 @@ fn a_node_that_installs_a_snapshot_votes() {
     let host = cluster.hosts.get_mut(&behind).unwrap();
     host.slow_install = false;
     let id = host.install.take().unwrap();
-    let events = host.carry_out(Effect::SnapshotInstall { group: GROUP, id, mark: Mark::default() }, &mut Vec::new());
+    let events = host
+        .carry_out(Effect::SnapshotInstall { group: GROUP, id, mark: Mark::default(), replay: None }, &mut Vec::new());
     for event in events {
         cluster.event(behind, event);
     }
@@ -350,8 +351,10 @@ fn a_second_snapshot_leaves_the_one_that_is_being_installed_alone() {
         "the first is there and the second is not taken"
     );
     host.slow_install = false;
-    for event in host.carry_out(Effect::SnapshotInstall { group: GROUP, id: first, mark: Mark::default() }, &mut vec![])
-    {
+    for event in host.carry_out(
+        Effect::SnapshotInstall { group: GROUP, id: first, mark: Mark::default(), replay: None },
+        &mut vec![],
+    ) {
         cluster.event(behind, event);
     }
     let ticket = cluster.put(leader, "after", "v");
@@ -382,7 +385,9 @@ fn the_log_behind_a_snapshot_waits_for_its_installation() {
     let host = cluster.hosts.get_mut(&behind).unwrap();
     host.slow_install = false;
     let id = host.install.take().unwrap();
-    for event in host.carry_out(Effect::SnapshotInstall { group: GROUP, id, mark: Mark::default() }, &mut Vec::new()) {
+    for event in host
+        .carry_out(Effect::SnapshotInstall { group: GROUP, id, mark: Mark::default(), replay: None }, &mut Vec::new())
+    {
         cluster.event(behind, event);
     }
     cluster.run_until("the rest from the log", |c| c.get(behind, "m19").is_some());

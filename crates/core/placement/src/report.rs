@@ -32,6 +32,9 @@ pub struct Report {
     pub replicas: Vec<ReplicaReport>,
     /// A placeholder has none.
     pub measures: Option<Measures>,
+    /// Whether its replicas may be damaged although it does not say so. Below cluster version 7 no report names damage,
+    /// so its receiver sets this unless the node has just confirmed that it has none. It is not encoded.
+    pub is_condition_unknown: bool,
 }
 
 /// What a node has measured for the decisions about splits and merges, and for operators.
@@ -96,11 +99,22 @@ impl Report {
     }
 
     /// Whether its replica of a group is *usable*: it has its state and no known damage, so others can be copied from
-    /// it. A placeholder proves nothing.
+    /// it. A replica of unknown condition is not usable.
     #[must_use]
     pub fn is_usable(&self, group: GroupId) -> bool {
-        let is_damaged = self.measures.as_ref().is_some_and(|measures| measures.damaged.contains(&group));
-        !self.is_placeholder() && (!is_damaged || planted(Defect::DamagedReplicaCounts))
+        !self.is_placeholder() && !self.is_condition_unknown && !self.is_damaged(group)
+    }
+
+    /// The groups of which it has a replica that is not usable.
+    pub fn unusable(&self) -> impl Iterator<Item = GroupId> {
+        let partitions = self.replicas.iter().map(|replica| replica.partition).filter(|group| *group != GroupId::META);
+        std::iter::once(GroupId::META).chain(partitions).filter(|group| !self.is_usable(*group))
+    }
+
+    /// Whether its replica of a group is known to have damage, or to lack its state.
+    pub(crate) fn is_damaged(&self, group: GroupId) -> bool {
+        self.measures.as_ref().is_some_and(|measures| measures.damaged.contains(&group))
+            && !planted(Defect::DamagedReplicaCounts)
     }
 
     /// The size of one of its replicas on disk, or without compression if that is not reported.
@@ -139,6 +153,7 @@ impl Code for Report {
             free_bytes: reader.read("free bytes")?,
             replicas: reader.read("replicas")?,
             measures: (reader.remaining() > 0).then(|| reader.read("measures")).transpose()?,
+            is_condition_unknown: false,
         })
     }
 }

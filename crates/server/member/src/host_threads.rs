@@ -40,6 +40,7 @@ use crate::peer::link_meter::LinkMeter;
 use crate::peer::protection::Protection;
 use crate::peer::remote::handover::NodeSide;
 use crate::peer::transport::Transport;
+use crate::shared::damage::SetAside;
 use crate::shared::failure::Failure;
 use crate::shared::mailbox::{CompletionBatch, Outbox};
 use crate::startup::sockets::{Bound, to_async};
@@ -59,8 +60,8 @@ pub struct Opened {
     pub logged: Vec<GroupId>,
     /// The recovered groups, the meta group first.
     pub groups: Vec<GroupStart>,
-    /// The damage that is being repaired, if an engine has been set aside.
-    pub repaired: Option<String>,
+    /// The data that a start has set aside, if that still exists.
+    pub set_aside: Option<SetAside>,
     /// Keeps the directory locked while the node runs.
     pub data: DataDir,
 }
@@ -186,6 +187,7 @@ impl HostThreads<'_> {
         let dispatcher = ApplyDispatcher::new(Arc::clone(&applier), apply_jobs.clone());
         let (installs, install_receiver) = std_mpsc::channel();
         let installer = InstallThread {
+            damage: Arc::clone(&self.state.damage),
             duties: Arc::clone(&self.state.duties),
             applier: Arc::clone(&applier),
             maintenance: Arc::clone(maintenance),

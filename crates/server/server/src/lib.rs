@@ -3,7 +3,7 @@
 //! This crate determines the member's identity (`bootstrap`, `identity`, `conflicts`), opens its data (`open_data`),
 //! and connects the threads of the crates `member` and `api_server`. ARCHITECTURE.md describes those threads.
 //!
-//! `repair` removes damage from an engine that is not in use. `shutdown` transfers leadership, and stops the threads.
+//! `repair` sets aside what a start cannot load. `shutdown` transfers leadership, and stops the threads.
 //!
 //! Invariant: every error that prevents a start is returned before a client is accepted.
 
@@ -165,7 +165,7 @@ impl Server {
         let disk = Arc::<DiskSpace>::default();
         let lacking = opened.groups.iter().filter(|start| start.recovered.lacks_state).map(|start| start.config.group);
         let (engine, log) = (Arc::clone(opened.stores.engine()), opened.wal.reader());
-        let damage = Damage::new(engine, log, opened.repaired.clone(), lacking.collect());
+        let damage = Damage::new(engine, log, opened.set_aside.clone(), lacking.collect());
         let metrics = Arc::<Metrics>::default();
         let state = Arc::new(MemberState {
             me: member_list.me().id,
@@ -282,8 +282,7 @@ impl Server {
     }
 
     /// Returns a function that blocks until the node stops: by a fault, which it returns, or by [`Server::shutdown`].
-    /// A removal from the cluster is returned as a fault too, and so is damage that calls for
-    /// [`Server::stop_for_repair`], but the node then runs until it is shut down.
+    /// A removal from the cluster is returned as a fault too, but the node then runs until it is shut down.
     pub fn ended(&self) -> impl FnOnce() -> Result<(), Fault> + Send + use<> {
         let failure = Arc::clone(&self.failure);
         move || failure.wait()

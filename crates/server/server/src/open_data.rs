@@ -9,6 +9,7 @@ use member::config::Config;
 use member::host::replica_files::store_marks;
 use member::host_threads::Opened;
 use member::shared::certificates::Certificates;
+use member::shared::damage::SetAside;
 use member::startup::{StartError, initial_membership, membership_of};
 use member::store::{self, Stores};
 use mvcc::{Engine, Space};
@@ -114,8 +115,11 @@ pub(crate) fn open(
         first.write(&*data.disk())?;
     }
     data.finish_creation()?;
-    let repaired = salvage.map(|_| damaged.reason());
-    Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, repaired, data })
+    let lacking = groups.iter().filter(|start| start.recovered.lacks_state);
+    let lacking = lacking.map(|start| (start.config.group, start.recovered.mark.position.index)).collect();
+    let set_aside =
+        salvage.map(|salvage| SetAside { reason: damaged.reason(), groups: salvage.groups(lacking, &topology) });
+    Ok(Opened { stores, topology, wal, logged: log.groups().to_vec(), groups, set_aside, data })
 }
 
 /// Opens the engine. If it is too damaged for that and there are other members, it is replaced by an empty one.

@@ -1,23 +1,23 @@
-//! Removes damage from an engine that is not in use, and starts the replicas that have lost their state with it
-//! (decision 0052).
+//! Sets aside the damaged replicas that a start cannot load, and starts them without their state (decision 0052).
 //!
-//! Invariant: the log is never touched, and a copy of the engine is durable before any readable row is removed. Without
-//! an approval, only the replicas that cannot be loaded are set aside, and only if the member has peers. They could
-//! serve no key. `member::background::repair` decides on all others.
+//! Invariant: the log is never touched, and a copy of the engine is durable before any readable row is removed. Only a
+//! member with peers sets anything aside, and only replicas that could serve no key. All others are repaired while the
+//! member runs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{ClusterVersion, Fault, GroupId, ReplicaId};
+use base::{ClusterVersion, Fault, GroupId, Index, ReplicaId};
 use kernel::{Mark, Position};
 use member::host_threads::check_loadable;
-use member::shared::damage::Approval;
 use mvcc::{Engine as _, Space};
-use storage::disk::{OsDisk, SyncMode, is_full};
+use node::AppliedIndexes;
+use placement::Topology;
+use storage::disk::{OsDisk, SyncMode};
 use storage::{DamagedEngines, DamagedFile, DataDir, EngineOptions, KnownPeers, LsmEngine};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, error, info};
 
 /// How long a repair waits for the last reads of the damaged engine.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool,
         engine.damaged_files().into_iter().partition(DamagedFile::has_all_rows);
     if !complete.is_empty() {
         error!(damage = damage.finding(), "found damaged data");
-        engine.remove_damaged(&complete)?;
+        engine.remove_damaged(&complete, &[])?;
         info!("the damaged data is repaired");
         return Ok(true);
     }
@@ -60,7 +60,7 @@ pub(crate) fn for_start(data_dir: &Path, engine: Arc<LsmEngine>) -> Result<bool,
     }
     let engines = DamagedEngines::of(data_dir);
     engines.add_copy(engine.root(), &damage.finding())?;
-    engine.remove_groups(&incomplete, &|space| blocking.contains(&space))?;
+    engine.remove_damaged(&incomplete, &blocking)?;
     announce(&engines, &damage);
     Ok(true)
 }
@@ -78,37 +78,6 @@ fn blocking_groups(data_dir: &Path, engine: &LsmEngine) -> Result<Vec<Space>, Fa
         }
     }
     Ok(blocking)
-}
-
-/// Carries out an approved repair, after the member has stopped. If that is no longer possible, nothing is removed, and
-/// the next start finds the damage again.
-pub(crate) fn approved(data_dir: &Path, engine: Arc<LsmEngine>, approval: &Approval) -> Result<(), Fault> {
-    let engine = take(engine)?;
-    let _lock = DataDir::lock(data_dir)?;
-    let files = engine.damaged_files();
-    let Some(damage) = files.first().map(|file| &file.fault) else { return Ok(()) };
-    // A replica may have been created since the approval.
-    let replicas = DataDir::identity_of(data_dir)?.into_iter().flat_map(|identity| identity.replicas);
-    let mut unapproved = replicas.map(|(group, ..)| group).filter(|group| !approval.groups.contains(group));
-    let is_affected = |group| Space::of(group).is_ok_and(|space| files.iter().any(|file| file.affects(space)));
-    let is_approved = node::is_approved(&approval.files, &files) && !unapproved.any(is_affected);
-    let engines = DamagedEngines::of(data_dir);
-    let remove = || {
-        engine.flush_all()?;
-        engines.add_copy(engine.root(), &damage.finding())?;
-        if is_approved {
-            engine.remove_damaged(&files)?;
-            announce(&engines, damage);
-        }
-        Ok(())
-    };
-    remove().or_else(|fault: Fault| {
-        if !is_full(&fault) && !engine.is_damage(&fault) {
-            return Err(fault);
-        }
-        warn!(%fault, "cannot remove the damaged data; the member starts with it");
-        Ok(())
-    })
 }
 
 /// Waits until nothing else uses the engine.
@@ -142,7 +111,11 @@ fn announce(engines: &DamagedEngines, damage: &Fault) {
 }
 
 /// What can still be read from the engines that were set aside, newest first.
-pub(crate) struct Salvage(Vec<LsmEngine>);
+pub(crate) struct Salvage {
+    engines: Vec<LsmEngine>,
+    /// Whether all of them could be opened.
+    is_complete: bool,
+}
 
 impl Salvage {
     /// `None` unless a repair is in progress.
@@ -152,19 +125,40 @@ impl Salvage {
             let opened = LsmEngine::open(path, EngineOptions::default());
             opened.inspect_err(|fault| debug!(%fault, "cannot open the damaged engine")).ok()
         };
-        Ok((!paths.is_empty()).then(|| Self(paths.iter().filter_map(open).collect())))
+        let engines: Vec<LsmEngine> = paths.iter().filter_map(open).collect();
+        Ok((!paths.is_empty()).then(|| Self { is_complete: engines.len() == paths.len(), engines }))
     }
 
     /// The addresses of the members. Without them, this member knows the first ones, and those that connect to it.
     pub(crate) fn members(&self) -> Option<Vec<mvcc::MemberRecord>> {
-        let with_state = self.0.iter().filter(|engine| engine.groups().contains(&Space::FIRST));
+        let with_state = self.engines.iter().filter(|engine| engine.groups().contains(&Space::FIRST));
         with_state.into_iter().find_map(|engine| mvcc::members(&*engine.view()).ok())
+    }
+
+    /// The groups of which the engines may have rows, each with the highest index that one of them is known to have
+    /// applied. `lacking` are the marks of the replicas without their state.
+    pub(crate) fn groups(&self, lacking: AppliedIndexes, topology: &Topology) -> AppliedIndexes {
+        let mut groups = lacking;
+        if !self.is_complete {
+            // The replicas that it had may have been deleted since.
+            for group in topology.rows.keys() {
+                groups.entry(*group).or_default();
+            }
+        }
+        for engine in &self.engines {
+            for space in engine.groups() {
+                let applied = engine.persisted_mark(space).ok().flatten().map_or(Index(0), |mark| mark.position.index);
+                let index = groups.entry(space.group()).or_default();
+                *index = applied.max(*index);
+            }
+        }
+        groups
     }
 
     /// The mark from which a replica continues without its state. `base` is that of its log.
     pub(crate) fn mark(&self, group: GroupId, replica: ReplicaId, base: Position) -> Result<Mark, Fault> {
         let space = Space::of(group)?;
-        let last = self.0.iter().find_map(|engine| engine.persisted_mark(space).ok()?);
+        let last = self.engines.iter().find_map(|engine| engine.persisted_mark(space).ok()?);
         Ok(Mark::without_state(last, replica, base))
     }
 }

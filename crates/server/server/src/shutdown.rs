@@ -26,26 +26,20 @@ impl Server {
         self.stop(false);
     }
 
-    /// Shuts down after a fault, and removes damage from the engine if that is approved. Returns whether the fault is
-    /// damage, which the next start repairs.
+    /// Shuts down after a fault. Returns whether the fault is damage, which the next start sets aside.
     ///
     /// # Errors
-    /// The engine cannot be changed.
+    /// The engine is still in use.
     pub fn stop_for_repair(mut self) -> Result<bool, Fault> {
         self.stop(true);
-        let MemberState { config, damage, stores, .. } = &*self.control.state;
-        let (data_dir, engine, approval) = (config.data_dir.clone(), Arc::clone(stores.engine()), damage.approval());
+        let engine = Arc::clone(self.control.state.stores.engine());
         // Another fault, such as a removal from the cluster, may have come first.
         let Err(fault @ Fault::Corrupt { .. }) = self.failure.wait() else {
             return Ok(false);
         };
         drop(self);
-        match approval {
-            Some(approval) => repair::approved(&data_dir, engine, &approval).map(|()| true),
-            // Damage stops a thread only in rows that a start needs too.
-            None if engine.is_damage(&fault) => repair::take(engine).map(|_| true),
-            None => Ok(false),
-        }
+        // Damage stops a thread only in rows that a start needs too.
+        if engine.is_damage(&fault) { repair::take(engine).map(|_| true) } else { Ok(false) }
     }
 
     fn stop(&mut self, is_graceful: bool) {

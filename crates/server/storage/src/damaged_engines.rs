@@ -102,7 +102,7 @@ impl DamagedEngines {
     /// # Errors
     /// [`Fault::Io`].
     pub fn remove(&self) -> Result<(), Fault> {
-        fs::remove_dir_all(&self.0).map_err(|error| io_fault("remove", &self.0, &error))
+        remove_if_present(&self.0)
     }
 
     fn numbers(&self) -> Result<Vec<u64>, Fault> {

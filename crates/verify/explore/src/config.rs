@@ -95,6 +95,8 @@ pub struct Config {
     pub crashes_lose_state: bool,
     /// Such a crash destroys the mark too.
     pub crashes_lose_marks: bool,
+    /// The hosts that may crash start with a damaged state machine, which keeps applying.
+    pub starts_damaged: bool,
     /// Commands are so large that each travels alone.
     pub large_commands: bool,
     /// Where a change of membership leads.
@@ -124,6 +126,7 @@ impl Config {
             slow_disks: false,
             crash_prone: Vec::new(),
             crashes_lose_state: false,
+            starts_damaged: false,
             crashes_lose_marks: false,
             large_commands: false,
             target: Target::default(),

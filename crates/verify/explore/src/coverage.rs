@@ -85,6 +85,8 @@ situations! {
     Compacted,
     /// a snapshot replaced a lost state machine, and committed entries followed it
     RepairedBehindCommit,
+    /// a damaged state machine had overtaken the snapshot that replaced it
+    RepairedWithReplay,
     /// a replica without a state machine was elected
     LedWithoutState,
     /// a replica that had lost its mark and the head of its log was elected

@@ -215,6 +215,7 @@ impl Host {
 fn start(config: &Config, number: u64, node: NodeId, incarnation: u64, disk: &Disk) -> Result<Replica, base::Fault> {
     // The seed names reads a follower forwards; elsewhere it would only tell equal states apart.
     let seed = if config.bounds.reads > 0 { number * 100 + incarnation } else { 0 };
+    let is_damaged = config.starts_damaged && config.is_crash_prone(number);
     let config = kernel::Config {
         group: GroupId(1),
         node,
@@ -225,7 +226,9 @@ fn start(config: &Config, number: u64, node: NodeId, incarnation: u64, disk: &Di
         seed,
         leader_priority: 0,
     };
-    Replica::new(config, disk.recover(), NOW)
+    let mut replica = Replica::new(config, disk.recover(), NOW)?;
+    replica.set_damaged(is_damaged);
+    Ok(replica)
 }
 
 /// Whether a batch must be durable as a whole or not at all: Paxos-Raft moves its accepted ballot with its log. Of the
@@ -299,8 +302,13 @@ impl Turn<'_> {
                 if wanted {
                     let is_rewound = mark.position.index < replica.commit_index();
                     self.transition.situations.add_if(disk.lacks_state && is_rewound, Situation::RepairedBehindCommit);
-                    (disk.flushed, disk.lacks_state) = (replica.mark_to_install(mark.clone()), false);
-                    replica.snapshot_installed(NOW, *ballot, disk.flushed.clone());
+                    let mark = replica.mark_to_install(mark.clone());
+                    let replay = replica.replay_after(&mark);
+                    self.transition.situations.add_if(replay.is_some(), Situation::RepairedWithReplay);
+                    let stored = if replay.is_some() { replica.mark() } else { &mark };
+                    disk.flushed = replica.mark_to_install(stored.clone());
+                    disk.lacks_state = false;
+                    replica.snapshot_installed(NOW, *ballot, mark);
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! An exhaustive model checker: it explores every order of events around a few replicas, up to a bound. It checks the
 //! crate `kernel`, as described here, the revision oracle that partitions share ([`revision_oracle`]),
-//! cross-partition transactions ([`txn`]), the moves of a partition between nodes ([`moves`]), its split
-//! ([`split`]), and the agreement before a repair ([`repairs`]).
+//! cross-partition transactions ([`txn`]), the moves of a partition between nodes ([`moves`]), and its split
+//! ([`split`]).
 //!
 //! Invariant: the checked code is the production code. Only the disk and the network are models, and their
 //! simplifications are listed here.
@@ -49,7 +49,6 @@ mod host;
 pub mod lease_copies;
 pub mod moves;
 mod promises;
-pub mod repairs;
 pub mod revision_oracle;
 mod search;
 pub mod sets;

@@ -28,7 +28,11 @@ pub(crate) fn broken_promise(disk: &Disk, commit: Index, message: &Message) -> O
         Body::AppendReply { ok: false, promised: reported, .. }
         | Body::ElectReply { granted: false, promised: reported, .. }
         | Body::PreVoteReply { promised: reported, .. } => promised >= *reported,
-        Body::SnapshotInstalled { position } => durable.base.index >= position.index,
+        Body::SnapshotInstalled { position } => {
+            // A damaged replica that has applied the snapshot's entries itself keeps them in its log.
+            let is_kept = durable.log.get(&position.index).is_some_and(|entry| entry.position() == *position);
+            durable.base.index >= position.index || is_kept && disk.flushed.position.index >= position.index
+        }
         Body::PreVote { .. }
         | Body::FetchLog { .. }
         | Body::Append { .. }

@@ -117,6 +117,12 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
             ..challenged("repair", &[S::RepairedBehindCommit, S::SnapshotRefused])
         },
         Config {
+            crash_prone: vec![3],
+            starts_damaged: true,
+            bounds: Bounds { campaigns: 1, proposals: 1, snapshot_requests: 1, ..bounds(2) },
+            ..challenged("damage", &[S::RepairedWithReplay])
+        },
+        Config {
             pre_votes: true,
             crash_prone: vec![1],
             crashes_lose_state: true,
@@ -281,6 +287,14 @@ pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
             Config { slow_disks: true, bounds: Bounds { campaigns: 1, ..bounds }, ..base }
         }
         Defect::ForgottenVote => Config { bounds: Bounds { campaigns: 2, crashes: 1, ..bounds }, ..base },
+        Defect::ReplayAcknowledged => Config {
+            leader: 1,
+            candidates: vec![2],
+            crash_prone: vec![3],
+            starts_damaged: true,
+            bounds: Bounds { campaigns: 1, proposals: 1, snapshot_requests: 1, ..bounds },
+            ..base
+        },
         Defect::AppliesWithoutState => Config {
             leader: 1,
             crashes_lose_state: true,

@@ -17,7 +17,7 @@ use node::LeaderPolicy;
 
 use crate::compare::leader_at;
 use crate::config::{Config, Profile};
-use crate::fault::{Fault, Link, Weather, links_between};
+use crate::fault::{Damage, Fault, Link, Weather, links_between};
 use crate::history::Operation;
 use crate::plan::{Plan, PlannedFault, Shape, plan};
 use crate::report::{Failure, FailureKind, Report};
@@ -106,7 +106,7 @@ impl Outage {
             Self::Killed => Fault::Crash { node, power: false, down_us: for_us },
             Self::PowerLoss => Fault::Crash { node, power: true, down_us: for_us },
             Self::StalledDisk => Fault::Stall { node, for_us },
-            Self::Damaged => Fault::DamageState { node, keeps_marks: true, down_us: for_us / 10 },
+            Self::Damaged => Fault::DamageState { node, damage: Damage::Rows, down_us: for_us / 10 },
         }
     }
 }

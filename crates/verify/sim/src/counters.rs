@@ -91,6 +91,10 @@ counters! {
     Refusals = "damaged starts refused",
     /// Nodes that have replaced a damaged state.
     Repairs = "damaged states repaired",
+    /// Snapshots to which a damaged replica has applied its log before it installed them.
+    RepairsWithReplay = "repairs with a replay",
+    /// Nodes whose damage the operator has recovered after the healing, because no other node could repair it.
+    OfflineRecoveries = "offline recoveries",
     /// Starts that the simulator prevented, because the damage is undetectable and therefore outside the fault model.
     UndetectableDamage = "undetectable damage kept out",
     /// Nodes that stopped on a fault while running.

@@ -30,6 +30,17 @@ pub struct Weather {
     pub reorder: u64,
 }
 
+/// The extent of damage in an engine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Damage {
+    /// Some replicas lose rows, and keep running.
+    Rows,
+    /// Some replicas lose rows that a start needs. The node restarts without them, but can still read their marks.
+    Replicas,
+    /// The engine cannot be opened. The node restarts without any state or mark.
+    Engine,
+}
+
 /// The last message that a failing coordinator sends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommitStep {
@@ -194,13 +205,13 @@ pub enum Fault {
         /// The seed that selects the bits.
         seed: u64,
     },
-    /// The node finds some replicas damaged. It restarts without their state as soon as other voters have a copy.
+    /// The node finds damage in its engine.
     DamageState {
         /// The affected node.
         node: NodeId,
-        /// Whether it can still read the log position and the membership of each state. Otherwise all are damaged.
-        keeps_marks: bool,
-        /// The time until it restarts.
+        /// What is damaged.
+        damage: Damage,
+        /// The time until it restarts, if it must.
         down_us: u64,
     },
     /// The disk is full.
@@ -387,6 +398,22 @@ kinds! {
 }
 
 impl Fault {
+    /// Whether it destroys or removes a node, or moves replicas away from one.
+    pub(crate) const fn takes_replicas(&self) -> bool {
+        match self {
+            Self::Lose { .. } | Self::Wipe { .. } | Self::Leave { .. } | Self::Replace { .. } => true,
+            Self::Administer(task) => matches!(
+                task,
+                Task::Drain(_)
+                    | Task::Remove(_)
+                    | Task::RemoveAtOnce(_)
+                    | Task::LoseZone { .. }
+                    | Task::LoseMajority(_)
+            ),
+            _ => false,
+        }
+    }
+
     /// The node that this fault damages permanently, if any.
     #[must_use]
     pub const fn victim(&self) -> Option<NodeId> {
@@ -534,9 +561,7 @@ impl fmt::Display for Fault {
                 write!(f, "{name} {node} after {nth}")
             }
             Self::MisdirectedWrite { node, nth, block } => write!(f, "{name} {node} after {nth} to block {block}"),
-            Self::DamageState { node, keeps_marks, down_us } => {
-                write!(f, "{name} {node}{} down {}", if *keeps_marks { "" } else { " without marks" }, Ms(*down_us))
-            }
+            Self::DamageState { node, damage, down_us } => write!(f, "{name} {node} {damage:?} down {}", Ms(*down_us)),
             Self::Rot { node, seed } => write!(f, "{name} {node} seed {seed:x}"),
             Self::Full { node, spare_bytes, for_us } => {
                 write!(f, "{name} {node} {spare_bytes} bytes left for {}", Ms(*for_us))

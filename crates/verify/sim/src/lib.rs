@@ -69,7 +69,7 @@ pub use compare::{Measurements, Play, Row, Script, play};
 pub use config::{Config, JobWork, Profile, Releases};
 pub use counters::{Counter, Counters};
 pub use elastic::{MoveStep, Task};
-pub use fault::{CommitStep, Fault, FaultKind, Link, Weather};
+pub use fault::{CommitStep, Damage, Fault, FaultKind, Link, Weather};
 pub use growth::{Disruption, Goal, SplitStep};
 pub use history::{ClientReply, ClientRequest, Held, Operation};
 pub use html::report_html;

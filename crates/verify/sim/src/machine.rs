@@ -4,19 +4,19 @@
 //! its groups, completion of the directory, known peers, node. The recovered state is compared with the durability
 //! ledger.
 
+mod damage;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use base::{ClusterId, ClusterVersion, Fault, GroupId, Index, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
-use kernel::{LoadRequest, Mark, Member, Membership, Position, Record, Recovered, Remains};
+use kernel::{LoadRequest, Mark, Member, Membership, Position, Record, Recovered, Remains, Replay};
 use mvcc::{Engine, GroupEngine, ListCounts, MemEngine, Space, State, View};
 use node::measure::{Meter, RequestSample};
-use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, moves};
+use node::{CommittedCommand, Event, GroupStart, Node, NodeConfig, PartitionConfig, SnapshotId, Ticket, moves};
 use placement::Topology;
 use procedures::consistency::Freshness;
 use storage::wal::{TornTail, WalIdentity, WalOptions};
@@ -34,6 +34,7 @@ use crate::plan::Shape;
 use crate::routes::Routes;
 use crate::stores::{CurrentRoutes, OpenReplicas, Stores};
 use crate::watches::LocalHub;
+pub(crate) use damage::{ALL_ROWS, Damaged, Rows, SetAside};
 pub(crate) use replicas::{PendingChange, Stage, loaded, stored_topology};
 
 const CLUSTER: ClusterId = ClusterId(0xC1);
@@ -69,16 +70,6 @@ pub(crate) struct InjectedFaults {
     pub(crate) removed: bool,
 }
 
-/// Damage in the engine that is known, and not yet being repaired.
-#[derive(Clone, Debug)]
-pub(crate) struct DamagedState {
-    pub(crate) groups: BTreeSet<GroupId>,
-    /// Whether the engine can still be opened. Otherwise all its replicas are lost, and their marks too.
-    pub(crate) keeps_marks: bool,
-    /// The downtime of the restart that begins the repair.
-    pub(crate) down_us: u64,
-}
-
 /// One turn's records of all groups.
 pub(crate) type LogJob = (Lsn, Vec<(GroupId, Vec<Record>)>);
 
@@ -105,6 +96,7 @@ pub(crate) struct Install {
     pub(crate) group: GroupId,
     pub(crate) id: SnapshotId,
     pub(crate) mark: Mark,
+    pub(crate) replay: Option<Box<Replay>>,
     pub(crate) rows: Vec<(Bytes, Bytes)>,
 }
 
@@ -115,7 +107,7 @@ pub(crate) enum IoJob {
     SnapshotRead(SnapshotId),
     SnapshotClose(SnapshotId),
     SnapshotWrite { id: SnapshotId, sequence: u64, chunk: Bytes },
-    SnapshotInstall { group: GroupId, id: SnapshotId, mark: Mark },
+    SnapshotInstall { group: GroupId, id: SnapshotId, mark: Mark, replay: Option<Box<Replay>> },
     SnapshotDiscard(SnapshotId),
 }
 
@@ -163,6 +155,8 @@ pub(crate) struct Process {
     pub(crate) apply: VecDeque<ApplyJob>,
     /// Jobs of the batch that is being applied.
     pub(crate) applying: usize,
+    /// The clients that wait for commands which damage blocks, by group.
+    pub(crate) blocked: BTreeMap<GroupId, Vec<Ticket>>,
     /// The jobs of the install thread. The first one is in progress.
     pub(crate) installs: VecDeque<Install>,
     pub(crate) io: VecDeque<IoJob>,
@@ -246,8 +240,11 @@ pub(crate) struct Machine {
     /// The ledger and checkpoints from before the disk was wiped. Other nodes may still receive those promises.
     pub(crate) wiped: Option<(Ledger, Checkpoints)>,
     pub(crate) injected: InjectedFaults,
-    pub(crate) damaged: Option<DamagedState>,
-    /// During a repair, the marks that can be read from the damaged state.
+    /// The running replicas that have lost rows.
+    pub(crate) damaged: BTreeMap<GroupId, Damaged>,
+    /// The replicas that a start could not load.
+    pub(crate) set_aside: BTreeMap<GroupId, SetAside>,
+    /// While replicas may lack their state, the marks that can be read from the data that is set aside.
     pub(crate) salvage: Option<BTreeMap<GroupId, Mark>>,
     /// Whether it serves its other replicas during a repair. That needs group 0, and remote calls for the rest.
     serves_in_repair: bool,
@@ -295,7 +292,8 @@ impl Machine {
             ledger: Ledger::default(),
             wiped: None,
             injected: InjectedFaults::default(),
-            damaged: None,
+            damaged: BTreeMap::new(),
+            set_aside: BTreeMap::new(),
             salvage: None,
             serves_in_repair: false,
             release: ClusterVersion::LATEST,
@@ -377,40 +375,6 @@ impl Machine {
         self.engine.crash();
     }
 
-    /// Removes the state of the damaged replicas, and begins a repair.
-    pub(crate) fn set_state_aside(&mut self, damaged: &DamagedState) -> Result<(), Fault> {
-        let mut marks = self.salvage.take().unwrap_or_default();
-        if damaged.keeps_marks {
-            for group in self.groups().filter(|group| damaged.groups.contains(group)) {
-                let view = self.view(group);
-                marks.extend(mvcc::mark(&*view)?.map(decode_mark).transpose()?.map(|mark| (group, mark)));
-                let rows = view.scan(Bound::Unbounded, Bound::Unbounded).map(|row| row.map(|(key, _)| (key, None)));
-                self.store(group).write(mvcc::Batch { rows: rows.collect::<Result<_, _>>()? })?;
-            }
-            self.engine.checkpoint();
-        } else {
-            self.engine = Arc::default();
-            self.directory.forget();
-        }
-        self.salvage = Some(marks);
-        Ok(())
-    }
-
-    /// Whether a replica has damage that prevents a snapshot.
-    pub(crate) fn is_damaged(&self, group: GroupId) -> bool {
-        self.damaged.as_ref().is_some_and(|damaged| damaged.groups.contains(&group))
-    }
-
-    /// Whether a running replica lacks its state.
-    pub(crate) fn lacks(&self, group: GroupId) -> bool {
-        self.process.as_ref().and_then(|process| process.node.replica(group)).is_some_and(kernel::Replica::lacks_state)
-    }
-
-    /// Whether one of its replicas may lack its state.
-    pub(crate) const fn is_repairing(&self) -> bool {
-        self.salvage.is_some()
-    }
-
     /// Whether its process is running, and may serve data.
     pub(crate) const fn has_data(&self) -> bool {
         self.process.is_some() && (!self.is_repairing() || self.serves_in_repair)
@@ -426,7 +390,7 @@ impl Machine {
     pub(crate) fn wipe(&mut self, seed: u64) {
         self.disk = MemDisk::new(seed);
         self.engine = Arc::default();
-        (self.damaged, self.salvage) = (None, None);
+        self.forget_damage();
         self.data_format = ClusterVersion::FIRST;
         self.wiped = Some((std::mem::take(&mut self.ledger), std::mem::take(&mut self.checkpoints)));
         self.injected = InjectedFaults { wiped: true, removed: self.injected.removed, ..InjectedFaults::default() };
@@ -447,6 +411,7 @@ impl Machine {
     pub(crate) fn put_back(&mut self, copy: DiskCopy) {
         let DiskCopy { disk, engine, ledger, checkpoints, life } = copy;
         (self.disk, self.engine) = (disk, engine.into());
+        self.damaged.clear();
         let checkpoints = std::mem::replace(&mut self.checkpoints, checkpoints);
         self.wiped = Some((std::mem::replace(&mut self.ledger, ledger), checkpoints));
         self.copied_in = Some(life);
@@ -551,6 +516,7 @@ impl Machine {
             log: LogThread { since_upkeep: 1, ..LogThread::default() },
             apply: VecDeque::new(),
             applying: 0,
+            blocked: BTreeMap::new(),
             installs: VecDeque::new(),
             io: VecDeque::new(),
             io_busy: false,

@@ -13,7 +13,7 @@ use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile, Releases};
 use crate::elastic::{self, MoveStep, Task};
-use crate::fault::{CommitStep, Fault, FaultKind, Link, Weather, links_between};
+use crate::fault::{CommitStep, Damage, Fault, FaultKind, Link, Weather, links_between};
 use crate::growth;
 use crate::random::{between, log_uniform, percent, pick, shuffle, stream};
 use crate::workload::{self, PlannedOperation};
@@ -238,7 +238,7 @@ impl<'a> Draw<'a> {
             }
         }
         faults.extend(self.held_cut());
-        faults.extend(self.damaged_states());
+        faults.extend(self.damaged_states(&faults));
         if self.config.releases == Releases::Upgraded {
             faults.extend(self.upgrade());
         }
@@ -276,20 +276,30 @@ impl<'a> Draw<'a> {
         })
     }
 
-    /// In a third of the runs with faults of disks, any nodes may find their states damaged. A partition that is to
-    /// lose its majority needs the state of its last holder.
-    fn damaged_states(&mut self) -> Vec<PlannedFault> {
+    /// In a third of the runs with faults of disks or with losses, any nodes may find their states damaged. Half of
+    /// that damage shortly precedes a loss or a removal among the `planned` faults.
+    fn damaged_states(&mut self, planned: &[PlannedFault]) -> Vec<PlannedFault> {
         self.prng = stream(self.config.seed, 68);
-        let is_possible = matches!(self.config.profile, Profile::Disk | Profile::Swarm) && !self.config.loses_partition;
+        let losses: Vec<u64> = planned.iter().filter(|it| it.fault.takes_replicas()).map(|it| it.at).collect();
+        let is_possible = match self.config.profile {
+            Profile::Disk | Profile::Swarm => true,
+            Profile::Calm | Profile::OverTheLimit => false,
+            _ => !losses.is_empty(),
+        };
         let count = if is_possible && percent(&mut self.prng, 33) { 1 + self.end / 5_000_000 } else { 0 };
         let mut faults = Vec::new();
         for _ in 0..count {
             let mut at = between(&mut self.prng, WARM_UP_US, self.end - 1);
+            if !losses.is_empty() && percent(&mut self.prng, 50) {
+                let lead_us = log_uniform(&mut self.prng, 1_000, 5_000_000);
+                at = pick(&mut self.prng, &losses).saturating_sub(lead_us).clamp(WARM_UP_US, self.end - 1);
+            }
             // Further damage comes at the same time, or during the repair.
             for _ in 0..*pick(&mut self.prng, &[1, 1, 2, 5]) {
-                let (node, keeps_marks) = (self.node(), percent(&mut self.prng, 60));
+                let node = self.node();
+                let damage = *pick(&mut self.prng, &[Damage::Rows, Damage::Rows, Damage::Replicas, Damage::Engine]);
                 let down_us = log_uniform(&mut self.prng, 10_000, 500_000);
-                faults.push(PlannedFault { at, fault: Fault::DamageState { node, keeps_marks, down_us } });
+                faults.push(PlannedFault { at, fault: Fault::DamageState { node, damage, down_us } });
                 at = (at + log_uniform(&mut self.prng, 1_000, 600_000)).min(self.end - 1);
             }
         }

@@ -28,6 +28,8 @@ pub enum FailureKind {
     Transfers,
     /// A replica was created twice, or deleted while its group relied on it.
     Placement,
+    /// The cluster gave up the last intact copy of some rows, or a replica that it could still load.
+    Copies,
     /// A node stopped without an injected fault that explains it.
     Stopped,
     /// There was no progress although a quorum was healthy.

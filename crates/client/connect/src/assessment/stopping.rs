@@ -2,8 +2,9 @@
 //!
 //! Invariant: a voter counts only if it is known to work, so missing information leads to a refusal.
 
-use api::sinew::v1::PartitionPlacement;
+use api::etcdserverpb::StatusResponse;
 use api::sinew::v1::node::State;
+use api::sinew::v1::{Node, PartitionPlacement};
 
 use super::{Assessment, LAG_ENTRIES_MAX, reports};
 use crate::server_error::ServerError;
@@ -38,7 +39,8 @@ impl<'a> Assessment<'a> {
         let (mut groups, mut impaired) = (Vec::new(), Vec::new());
         let mut check = |group: u32, voters: &[u64], lagging: &[u64]| {
             let others = voters.iter().copied().filter(|id| !stopped.contains(id));
-            let (sound, unsound): (Vec<_>, Vec<_>) = others.partition(|id| self.works(*id) && !lagging.contains(id));
+            let (sound, unsound): (Vec<_>, Vec<_>) =
+                others.partition(|id| self.has_usable(*id, group) && !lagging.contains(id));
             if sound.len() <= voters.len() / 2 {
                 groups.push(group);
                 impaired.extend(unsound);
@@ -95,14 +97,38 @@ impl<'a> Assessment<'a> {
         }
     }
 
-    /// Whether a member responds, follows a leader of group 0 closely, and is reachable by its peers. Its replicas must
-    /// make progress, and have no damage.
+    /// Whether a member keeps up, and has no damage.
     pub(super) fn works(&self, id: u64) -> bool {
-        let status = self.members.iter().find(|member| member.id == id).and_then(|member| member.status);
-        let node = self.placement.and_then(|placement| placement.nodes.iter().find(|node| node.id == id));
-        status.is_some_and(|status| status.leader != 0 && self.lag(status) <= LAG_ENTRIES_MAX)
-            && status.is_some_and(|it| !reports(it, ServerError::NoProgress) && !reports(it, ServerError::DataDamaged))
-            && node.is_none_or(|node| node.reachable)
+        self.keeps_up(id) && !self.reports_damage(id) && self.node(id).is_none_or(|node| node.unusable.is_empty())
+    }
+
+    /// Whether a member keeps up, and its replica of a group is usable, as the cluster decides that for removals.
+    /// Damage that is in no named replica, such as that of the log, concerns all of them.
+    fn has_usable(&self, id: u64, group: u32) -> bool {
+        match self.node(id).map(|node| &node.unusable).filter(|unusable| !unusable.is_empty()) {
+            Some(unusable) => self.keeps_up(id) && !unusable.contains(&group),
+            None => self.works(id),
+        }
+    }
+
+    /// Whether a member responds, follows a leader of group 0 closely, and is reachable by its peers. Its replicas must
+    /// make progress.
+    fn keeps_up(&self, id: u64) -> bool {
+        let is_current = |status: &StatusResponse| status.leader != 0 && self.lag(status) <= LAG_ENTRIES_MAX;
+        self.status_of(id).is_some_and(|status| is_current(status) && !reports(status, ServerError::NoProgress))
+            && self.node(id).is_none_or(|node| node.reachable)
+    }
+
+    fn reports_damage(&self, id: u64) -> bool {
+        self.status_of(id).is_some_and(|status| reports(status, ServerError::DataDamaged))
+    }
+
+    fn status_of(&self, id: u64) -> Option<&'a StatusResponse> {
+        self.members.iter().find(|member| member.id == id)?.status
+    }
+
+    fn node(&self, id: u64) -> Option<&'a Node> {
+        self.placement?.nodes.iter().find(|node| node.id == id)
     }
 }
 
@@ -114,9 +140,8 @@ fn voters_after_moves(partition: &PartitionPlacement) -> Vec<u64> {
 
 #[cfg(test)]
 mod tests {
-    use api::etcdserverpb::StatusResponse;
     use api::sinew::v1::node::Role;
-    use api::sinew::v1::{ListNodesResponse, Node, PartitionGrowth, PlacementSettings, ReplicaMove};
+    use api::sinew::v1::{ListNodesResponse, PartitionGrowth, PlacementSettings, ReplicaMove};
 
     use super::*;
     use crate::assessment::Observed;
@@ -166,6 +191,13 @@ mod tests {
         check(&[4], |placement, _| placement.partitions[0].lagging = vec![5], loses(1, &[5]));
         check(&[1], |_, statuses| statuses[2].iter_mut().for_each(|it| it.leader = 0), loses(0, &[2]));
         check(&[1], |_, statuses| statuses[2].iter_mut().for_each(|it| it.raft_applied_index = 9), loses(0, &[2]));
+    }
+
+    #[test]
+    fn only_a_usable_replica_counts() {
+        check(&[4], |placement, _| placement.nodes[2].unusable = vec![1], loses(1, &[3]));
+        check(&[1], |placement, _| placement.nodes[2].unusable = vec![1], None);
+        check(&[1], |placement, _| placement.nodes[2].unusable = vec![0], loses(0, &[3]));
     }
 
     #[test]

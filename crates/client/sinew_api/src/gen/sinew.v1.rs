@@ -4220,6 +4220,9 @@ pub struct Node {
     /// Only in Availability: a clause for each of its background duties that keeps failing, with the reason.
     #[prost(string, repeated, tag = "21")]
     pub failing_duties: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The groups of which its replica is damaged, lacks its state, or is of unknown condition. 0 is group 0.
+    #[prost(uint32, repeated, tag = "23")]
+    pub unusable: ::prost::alloc::vec::Vec<u32>,
 }
 /// Nested message and enum types in `Node`.
 pub mod node {

@@ -10,7 +10,7 @@ mod orders;
 mod planning;
 mod reports;
 
-use base::{GroupId, NodeId, ReplicaId};
+use base::{ClusterVersion, GroupId, NodeId, ReplicaId};
 use kernel::{Refusal, Status};
 use placement::admin::is_drained;
 use placement::{Intent, Report, Topology};
@@ -51,7 +51,10 @@ impl Elastic {
         self.reporter.condition = self.reporter.condition.followed_by(condition);
     }
 
-    pub(crate) fn on_report(&mut self, turn: &mut Turn, from: NodeId, report: Report) {
+    pub(crate) fn on_report(&mut self, turn: &mut Turn, from: NodeId, mut report: Report) {
+        let is_reported =
+            turn.groups.get(GroupId::META).is_some_and(|it| it.version >= ClusterVersion::REPORTED_DAMAGE);
+        report.is_condition_unknown = !is_reported && !self.reporter.usage.intact_members.contains(&from);
         if let Some(planning) = Planning::renew(&mut self.planning, turn) {
             planning.on_report(turn.now, from, report);
         }

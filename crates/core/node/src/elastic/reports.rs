@@ -77,6 +77,7 @@ impl Reporter {
             free_bytes: self.usage.free_bytes,
             replicas: turn.groups.iter().filter(is_partition).map(replica).collect(),
             measures: Some(self.measures(turn)),
+            is_condition_unknown: false,
         }
     }
 

@@ -44,6 +44,6 @@ impl Group {
     }
 
     fn can_lead(&self, follower: ReplicaId) -> bool {
-        self.replica.membership().voters.contains(&follower) && !self.replica.awaits_snapshot(follower)
+        self.replica.membership().voters.contains(&follower) && !self.needs_snapshot(follower)
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | their latest entries, always | [`NodeConfig::log_retained_bytes`](crate::NodeConfig) together |
 //! | what a replica that lags or is absent needs | a quarter of the stored size together, including the above |
-//! | the entries after a snapshot that is being sent | the end of that transfer |
+//! | the entries after a snapshot that is being sent or received | the end of that transfer |
 //!
 //! Followers retain entries for an absent replica too, because one of them may lead when it returns. Entries that are
 //! only part of what a replica needs are useless, so all of them are released once they exceed the limit.
@@ -156,7 +156,9 @@ impl Group {
         // already, it would need another snapshot, and under steady writes never catch up.
         let sent = self.outgoing.values().filter_map(|outgoing| outgoing.needed_after(&self.replica));
         let durable = self.checkpointed.min(self.applied);
-        let most = sent.chain(needed_after).fold(durable, Ord::min);
+        // A damaged replica applies the later entries to the snapshot that it receives.
+        let received = self.incoming.as_ref().map(|incoming| incoming.mark.position.index);
+        let most = sent.chain(received).chain(needed_after).fold(durable, Ord::min);
         let mut to = self.log_sizes.compact_to(most, share);
         if self.unreadable > self.replica.base_index() && self.unreadable <= durable {
             // Whoever needs this entry gets a snapshot instead.

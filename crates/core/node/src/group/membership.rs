@@ -55,14 +55,16 @@ impl Group {
         self.replica.change_membership(now, base, &placed(voters), &placed(learners)).map(drop)
     }
 
-    /// On the leader: the nodes whose replicas are unreachable, far behind, or learners that have no data yet.
+    /// On the leader: the nodes whose replicas are unreachable, far behind or need a snapshot, or learners that have no
+    /// data yet.
     pub(crate) fn missing_replicas(&self, is_connected: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let status = self.replica.status();
         let missing = status.peers.iter().filter_map(|(replica, matched, is_alive)| {
             let node = self.replica.node_of(*replica)?;
             // A new leader initially considers every peer alive, so the connection counts too.
             let is_empty = matched.0 == 0 && !status.membership.is_voter(*replica);
-            (!is_alive || !is_connected(node) || is_empty || matched.0 + MISSING_LAG < status.commit.0).then_some(node)
+            let is_behind = matched.0 + MISSING_LAG < status.commit.0 || self.needs_snapshot(*replica);
+            (!is_alive || !is_connected(node) || is_empty || is_behind).then_some(node)
         });
         missing.collect()
     }

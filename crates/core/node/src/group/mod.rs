@@ -107,6 +107,8 @@ pub(crate) struct Group {
     pub(crate) auth_changes: AuthChanges,
     pub(crate) outgoing: BTreeMap<SnapshotId, Outgoing>,
     pub(crate) incoming: Option<Incoming>,
+    /// When other replicas last requested a snapshot for their repair, if they did so recently.
+    pub(crate) repair_requests: BTreeMap<ReplicaId, Instant>,
     /// Last index whose effects are in the state machine.
     pub(crate) applied: Index,
     pub(crate) lag: Lag,
@@ -155,6 +157,7 @@ impl Group {
             auth_changes: AuthChanges::after(applied),
             outgoing: BTreeMap::new(),
             incoming: None,
+            repair_requests: BTreeMap::new(),
             applied,
             lag: Lag::default(),
             stall: Stall::default(),
@@ -355,7 +358,8 @@ impl Group {
             && self.transfers.is_empty()
             && self.outgoing.is_empty()
             && self.incoming.is_none()
-            && !self.replica.lacks_state())
+            && self.repair_requests.is_empty()
+            && !self.replica.needs_repair())
     }
 
     /// Whether so much is committed and not yet applied that more would only pile up in memory.
@@ -428,8 +432,9 @@ impl Group {
 
     /// A snapshot has replaced the state. The outcomes of the proposals that it covers are unknown.
     pub(crate) fn on_installed(&mut self, now: Instant, ballot: Ballot, mark: Mark, effects: &mut Vec<Effect>) {
-        let index = mark.position.index;
-        assert!(index > self.handed, "snapshot at {index} is not past handed {}", self.handed);
+        // It includes the entries that damage has blocked.
+        self.on_applied(self.handed, effects);
+        let index = mark.position.index.max(self.handed);
         self.applied = index;
         self.handed = index;
         self.founding.end();
@@ -438,6 +443,11 @@ impl Group {
         }
         self.replica.snapshot_installed(now, ballot, mark);
         effects.extend(self.reads.applied(index).into_iter().map(Reader::ready));
+    }
+
+    /// On the leader: whether a follower is too far behind for the log, or needs a repair.
+    pub(crate) fn needs_snapshot(&self, follower: ReplicaId) -> bool {
+        self.replica.awaits_snapshot(follower) || self.repair_requests.contains_key(&follower)
     }
 
     /// Whether proposals belong here: the replica leads, or is about to.

@@ -1,9 +1,10 @@
-//! Detects state machines that are stuck, and transfers their groups to the voters that have applied most.
+//! Transfers the groups whose state machines are stuck or damaged to other voters.
 //!
-//! A stuck leader still sends heartbeats, so no election replaces it. A hanging disk can block every thread that reads
+//! Such a leader still sends heartbeats, so no election replaces it. A hanging disk can block every thread that reads
 //! the engine, so this uses only messages between nodes, and nothing that the stuck node would have to apply.
 //!
-//! Invariant: a successor has applied more than the leader, so a command that blocks all replicas moves no leadership.
+//! Invariant: the successor of a stuck leader has applied more, and that of a damaged one needs no repair. So a command
+//! that blocks all replicas moves no leadership, and neither does damage to all of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +14,17 @@ use base::{GroupId, Index, Instant, NodeId};
 use crate::protocol::PeerMessage;
 use crate::turn::Turn;
 
-/// How long a stuck leader collects responses before it chooses its successor.
+/// How long a leader collects responses before it chooses its successor.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The search for the successors of stuck leaders.
+/// The applied index of each voter that has responded.
+type Responses = BTreeMap<NodeId, Index>;
+
+/// The search for the successors of stuck and damaged leaders.
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
-    /// The highest applied index in the responses of this round, with its sender.
-    best: BTreeMap<GroupId, (Index, NodeId)>,
+    /// Those of this round.
+    responses: BTreeMap<GroupId, Responses>,
     next_round: Instant,
 }
 
@@ -30,28 +34,30 @@ impl Stalls {
         let mut is_stalled = false;
         let mut led = Vec::new();
         turn.groups.for_each_awake(|group| {
-            if group.stall.check(turn.now, group.applied, group.handed) {
-                is_stalled = true;
-                if group.leads() {
-                    led.push(group.id);
-                }
+            let is_stuck = group.stall.check(turn.now, group.applied, group.handed);
+            is_stalled |= is_stuck;
+            if group.leads() && (is_stuck || group.replica.is_damaged()) {
+                led.push((group.id, is_stuck));
             }
         });
         turn.is_stalled = is_stalled;
         if turn.now < self.next_round {
             return;
         }
-        let best = std::mem::take(&mut self.best);
-        for id in led {
-            if let Some(&(applied, node)) = best.get(&id) {
-                maybe_resign(turn, id, applied, node);
+        let all = std::mem::take(&mut self.responses);
+        for (id, is_stuck) in led {
+            if let Some(responses) = all.get(&id)
+                && !maybe_resign_for_repair(turn, id, responses)
+                && is_stuck
+            {
+                maybe_resign(turn, id, responses);
             }
             query_voters(turn, id);
             self.next_round = turn.now + RESPONSE_TIMEOUT;
         }
     }
 
-    /// Reports this node's applied index to a stuck leader, unless the replica could not take over.
+    /// Reports this node's applied index to a leader, unless the replica could not take over.
     pub(crate) fn on_request(turn: &mut Turn, from: NodeId, id: GroupId) {
         if let Some(group) = turn.groups.get(id).filter(|group| !group.replica.lacks_state()) {
             turn.send(from, PeerMessage::AppliedReply { group: id, applied: group.applied });
@@ -60,8 +66,7 @@ impl Stalls {
 
     pub(crate) fn on_reply(&mut self, turn: &Turn, from: NodeId, id: GroupId, applied: Index) {
         if turn.groups.get(id).is_some() {
-            let best = self.best.entry(id).or_insert((applied, from));
-            *best = (applied, from).max(*best);
+            self.responses.entry(id).or_default().insert(from, applied);
         }
     }
 }
@@ -74,8 +79,17 @@ fn query_voters(turn: &mut Turn, id: GroupId) {
     }
 }
 
-/// Transfers a group to `node`, if that has applied more. Group 0 goes too, or a colocated partition would return.
-fn maybe_resign(turn: &mut Turn, id: GroupId, applied: Index, node: NodeId) {
+/// Transfers a damaged group to a voter that can send it a snapshot. Returns whether a transfer has begun.
+fn maybe_resign_for_repair(turn: &mut Turn, id: GroupId, responses: &Responses) -> bool {
+    let Some(group) = turn.groups.touch(id).filter(|group| group.replica.is_damaged()) else { return false };
+    let successor = group.successor(group.replica.base_index(), |node| responses.contains_key(&node));
+    successor.is_some_and(|successor| group.replica.resign(turn.now, successor).is_ok())
+}
+
+/// Transfers a stuck group to the voter that has applied most, if that is more. Group 0 goes too, or a colocated
+/// partition would return.
+fn maybe_resign(turn: &mut Turn, id: GroupId, responses: &Responses) {
+    let Some((&applied, &node)) = responses.iter().map(|(node, applied)| (applied, node)).max() else { return };
     if turn.groups.get(id).is_none_or(|group| applied <= group.applied) {
         return;
     }

@@ -160,14 +160,17 @@ pub enum Effect {
         chunk: Bytes,
     },
     /// All chunks are stored: make the snapshot the group's state, atomically and durably, after the group's earlier
-    /// `Apply`s. The node issues no `Apply` for this group until the host reports the result; other groups continue.
+    /// `Apply`s or instead of those that damage blocks. The node issues no `Apply` for this group until the host
+    /// reports the result; other groups continue.
     SnapshotInstall {
         /// The group.
         group: GroupId,
         /// The snapshot transfer.
         id: SnapshotId,
-        /// What the snapshot contains.
+        /// The mark of the new state.
         mark: Mark,
+        /// What [`crate::replay_onto`] must first apply to the snapshot, if a damaged replica has overtaken it.
+        replay: Option<Box<kernel::Replay>>,
     },
     /// Delete a partly received snapshot.
     SnapshotDiscard(SnapshotId),

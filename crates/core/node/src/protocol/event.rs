@@ -1,6 +1,6 @@
 //! The inputs of a node: [`Event`], and the client [`Request`]s that it carries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::{ClusterVersion, Fault, GroupId, Index, LeaseId, Lsn, NodeId, ReplicaId, Revision, Synced};
@@ -218,6 +218,11 @@ pub struct Usage {
     pub stored_bytes: u64,
     /// An estimate of the size of each replica, including the received part of a snapshot.
     pub replica_bytes: BTreeMap<GroupId, u64>,
+    /// The replicas that are known to have lost rows. The host repeats its report while there are any, because the node
+    /// assumes that an installed snapshot has no damage.
+    pub incomplete: BTreeSet<GroupId>,
+    /// On the leader of group 0 below cluster version 7: the members that have just confirmed that they have no damage.
+    pub intact_members: BTreeSet<NodeId>,
     /// What its [`Meter`](crate::measure::Meter) has found.
     pub measures: placement::Measures,
 }

@@ -447,6 +447,7 @@ mod tests {
             quota_bytes: 90,
             used_bytes: 40,
             measures: None,
+            is_condition_unknown: false,
             free_bytes: Some(50),
             replicas: vec![ReplicaReport { partition, id, bytes: 30, last, leadership: Some(leadership) }],
         };

@@ -3,7 +3,7 @@
 //! - `send`: passes the host's chunks to the peer.
 //! - `queue`: which replica gets the next snapshot.
 //! - `receive`: passes the peer's chunks to the host, and installs the result.
-//! - `repair`: requests snapshots for replicas that have lost their state.
+//! - `repair`: requests snapshots for replicas whose state is damaged or lost.
 //! - `rate`: their share of the budget for background work.
 //!
 //! Invariant: a node sends at most [`SNAPSHOTS_SENDING_MAX`](base::limits::SNAPSHOTS_SENDING_MAX) snapshots at a time,
@@ -30,7 +30,6 @@ use crate::turn::Turn;
 use rate::RateLimit;
 use receive::Receiver;
 use repair::Repairs;
-pub(crate) use repair::on_request;
 use send::Sender;
 
 /// The snapshot transfers of a node, for metrics.
@@ -120,7 +119,7 @@ impl Transfers {
         receive::on_written(turn, id, sequence);
     }
 
-    /// Moves the group to the installed snapshot. Returns the group and the snapshot's mark.
+    /// Moves the group to the installed snapshot. Returns the group and the mark of its state.
     pub(crate) fn on_installed(&mut self, turn: &mut Turn, id: SnapshotId) -> Option<(GroupId, Mark)> {
         self.is_due = true;
         receive::on_installed(turn, id)

@@ -112,24 +112,32 @@ pub(super) fn advance(turn: &mut Turn, may_continue: bool) {
             return;
         }
         assert!(!incoming.installing, "a snapshot of {} is installed twice", group.id);
-        incoming.mark = group.replica.mark_to_install(incoming.mark.clone());
-        let (id, mark) = (incoming.id, &incoming.mark);
-        if mark.position.index > group.handed && group.replica.wants_snapshot(mark) {
-            turn.effects.push(Effect::SnapshotInstall { group: group.id, id, mark: mark.clone() });
-            incoming.installing = true;
-            group.replica.snapshot_installing(true);
-        } else {
-            group.incoming = None;
+        let id = incoming.id;
+        let is_news = incoming.mark.position.index > group.handed || group.replica.is_damaged();
+        if !is_news || !group.replica.wants_snapshot(&incoming.mark) {
+            turn.effects.push(Effect::Send(incoming.from, PeerMessage::SnapshotRefused { id }));
             turn.effects.push(Effect::SnapshotDiscard(id));
+            group.incoming = None;
+            return;
         }
+        incoming.mark = group.replica.mark_to_install(incoming.mark.clone());
+        let replay = group.replica.replay_after(&incoming.mark).map(Box::new);
+        let mark = match replay {
+            Some(_) => group.replica.mark_to_install(group.replica.mark().clone()),
+            None => incoming.mark.clone(),
+        };
+        turn.effects.push(Effect::SnapshotInstall { group: group.id, id, mark, replay });
+        incoming.installing = true;
+        group.replica.snapshot_installing(true);
     });
 }
 
-/// Moves the group to the installed snapshot. Returns the group and the snapshot's mark.
+/// Moves the group to the installed snapshot. Returns the group and the mark of its state.
 pub(super) fn on_installed(turn: &mut Turn, id: SnapshotId) -> Option<(GroupId, Mark)> {
     let group = turn.groups.find_mut(receives(id))?;
     let Incoming { ballot, mark, .. } = group.incoming.take()?;
-    group.on_installed(turn.now, ballot, mark.clone(), &mut turn.effects);
+    group.on_installed(turn.now, ballot, mark, &mut turn.effects);
+    let mark = group.replica.mark().clone();
     let group = group.id;
     turn.groups.mark_dirty(group);
     Some((group, mark))

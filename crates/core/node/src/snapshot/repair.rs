@@ -1,73 +1,62 @@
-//! Decides whether a node may give up its damaged replicas, and then requests snapshots for those that
-//! [lack their state](kernel::Replica::lacks_state).
+//! Repairs the replicas that are [damaged](kernel::Replica::is_damaged) or [lack their
+//! state](kernel::Replica::lacks_state), with snapshots from their leaders (decision 0052).
 //!
-//! Invariant: a node gives up a replica only if another voter has verified its own since the damage was found. Each
-//! knows of its damage before it requests that, and vouches for no damaged replica, so two cannot rely on each other.
-//! `explore::repairs` checks this.
+//! Invariant: a damaged replica is replaced only by a complete state that has applied at least as much. Until then it
+//! stays in use, so a repair needs no agreement with other nodes.
 //!
 //! A request for a snapshot may be lost, and the leader may change, so it is repeated until the transfer begins.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::planted::{Defect, planted};
 use base::{Fault, GroupId, Index, Instant, NodeId, ReplicaId};
 use bytes::Bytes;
+use kernel::{Entry, Mark, Replay};
+use mvcc::{Engine, Machine};
 
+use crate::group::Group;
 use crate::protocol::{Effect, PeerMessage};
 use crate::turn::Turn;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
+/// For this long after a request, a leader assumes that its sender still needs the repair.
+const REQUEST_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The index up to which each replica of a node has applied its log.
-pub type AppliedIndexes = BTreeMap<GroupId, Index>;
-
-/// The last index that a store with this mark has applied.
+/// Advances a received snapshot in `store` to `mark`, before it is installed. `load` reads the group's log, as for
+/// [`Replay::next_commands`].
 ///
 /// # Errors
-/// [`Fault::Corrupt`] if the mark cannot be decoded.
-pub fn applied_index(mark: Option<Bytes>) -> Result<Index, Fault> {
-    let mark = mark.map(kernel::wire::decode_mark).transpose();
-    let mark = mark.map_err(|error| Fault::corrupt("row mmark", error.to_string()))?;
-    Ok(mark.unwrap_or_default().position.index)
-}
-
-/// What a node knows about one of its replicas.
-#[derive(Clone, Copy, Debug)]
-pub struct ReplicaHealth {
-    /// Whether it has damage, or lacks its state.
-    pub is_damaged: bool,
-    /// How long ago the last complete verification of its files began.
-    pub verified: Option<Duration>,
-}
-
-impl ReplicaHealth {
-    /// Whether another node, which has known of its own damage for this long, may rely on this replica.
-    #[must_use]
-    pub fn vouches(self, damaged_for: Duration) -> bool {
-        let is_verified = self.verified.is_some_and(|verified| verified <= damaged_for);
-        (!self.is_damaged || planted(Defect::DamagedReplicaVouches))
-            && (is_verified || planted(Defect::UnverifiedReplicaVouches))
+/// The log or the store cannot be read, or a write failed.
+pub fn replay_onto(
+    store: &dyn Engine,
+    mut replay: Replay,
+    mark: &Mark,
+    load: impl Fn(Index, Index) -> Result<Vec<Entry>, Fault>,
+) -> Result<(), Fault> {
+    let mut row = Vec::new();
+    kernel::wire::encode_mark(mark, &mut row);
+    let row = Bytes::from(row);
+    let mut machine = Machine::open(store)?;
+    while let Some(commands) = replay.next_commands(&load)? {
+        let mut commands = commands.iter().peekable();
+        loop {
+            let mut apply = machine.begin(store.view())?;
+            for command in commands.by_ref() {
+                if !planted(Defect::RepairWithoutReplay) {
+                    apply.command(command, false)?;
+                }
+                if apply.is_full() {
+                    break;
+                }
+            }
+            store.write(apply.finish(row.clone()).0)?;
+            if commands.peek().is_none() {
+                break;
+            }
+        }
     }
-}
-
-/// A group of which the node with the indexes `own` may have the last copy, given the replicas for which other nodes
-/// vouch. A voter that has applied less does not count: the entries between may be in no log any more.
-pub fn last_copy(
-    own: &AppliedIndexes,
-    vouched: &BTreeMap<NodeId, AppliedIndexes>,
-    voters: impl Fn(GroupId) -> Vec<NodeId>,
-) -> Option<GroupId> {
-    own.keys().copied().find(|group| {
-        let mut applied = voters(*group).into_iter().filter_map(|voter| vouched.get(&voter)?.get(group));
-        !applied.any(|index| *index >= own[group] || planted(Defect::RepairFromLaggard))
-    })
-}
-
-/// Whether the approval for the `approved` damage still holds. Damage can disappear with its file, and the node may
-/// then have vouched for the replica on which the approval rests.
-pub fn is_approved<D: PartialEq>(approved: &D, current: &D) -> bool {
-    approved == current || planted(Defect::StaleApproval)
+    Ok(())
 }
 
 #[derive(Debug, Default)]
@@ -81,17 +70,43 @@ impl Repairs {
             return;
         }
         self.next_request = turn.now + REQUEST_INTERVAL;
-        for group in turn.groups.awake().filter(|group| group.replica.lacks_state() && group.incoming.is_none()) {
-            let request = PeerMessage::SnapshotRequest { group: group.id, replica: group.replica.replica_id() };
-            turn.effects.extend(group.remote_leader(turn.config.id).map(|leader| Effect::Send(leader, request)));
-        }
+        turn.groups.for_each_awake(|group| {
+            group.repair_requests.retain(|_, at| turn.now.since(*at) < REQUEST_LIFETIME);
+            turn.effects.extend(request(group, turn.config.id));
+        });
     }
 }
 
-/// A leader that has applied nothing has no state to send, and waits for the request to be repeated.
+/// Requests a repair from a new leader at once. Otherwise that could pass the leadership back to this replica.
+pub(crate) fn on_status_changed(turn: &mut Turn, id: GroupId) {
+    turn.effects.extend(turn.groups.get(id).and_then(|group| request(group, turn.config.id)));
+}
+
+/// The request for a snapshot, if the replica on this node needs one and has a leader.
+fn request(group: &Group, me: NodeId) -> Option<Effect> {
+    if !group.replica.needs_repair() || group.incoming.as_ref().is_some_and(|it| it.ballot == group.replica.ballot()) {
+        return None;
+    }
+    let request = PeerMessage::SnapshotRequest { group: group.id, replica: group.replica.replica_id() };
+    Some(Effect::Send(group.remote_leader(me)?, request))
+}
+
+/// The host has lost rows of these groups, and of no other.
+pub(crate) fn on_damage(turn: &mut Turn, damaged: &BTreeSet<GroupId>) {
+    turn.groups.update_all(|group| {
+        let was_damaged = group.replica.is_damaged();
+        group.replica.set_damaged(damaged.contains(&group.id));
+        group.replica.is_damaged() != was_damaged
+    });
+}
+
+/// A leader that has applied nothing or is damaged has no state to send, and waits for the request to be repeated.
 pub(crate) fn on_request(turn: &mut Turn, from: NodeId, group: GroupId, replica: ReplicaId) {
-    let Some(group) = turn.groups.touch(group) else { return };
-    if group.replica.node_of(replica) == Some(from) && group.applied > Index(0) {
+    let Some(group) = turn.groups.touch(group).filter(|group| group.replica.node_of(replica) == Some(from)) else {
+        return;
+    };
+    group.repair_requests.insert(replica, turn.now);
+    if group.applied > Index(0) && !group.replica.is_damaged() {
         group.replica.snapshot_requested(turn.now, replica);
     }
 }

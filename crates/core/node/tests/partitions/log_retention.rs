@@ -169,7 +169,8 @@ fn the_log_waits_for_a_long_installation() {
     }
     let host = cluster.absent();
     host.slow_install = false;
-    let install = Effect::SnapshotInstall { group: GROUP, id: host.install.unwrap(), mark: Default::default() };
+    let install =
+        Effect::SnapshotInstall { group: GROUP, id: host.install.unwrap(), mark: Default::default(), replay: None };
     for event in host.carry_out(install, &mut Vec::new()) {
         cluster.event(ABSENT, event);
     }

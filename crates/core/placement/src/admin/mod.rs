@@ -25,7 +25,7 @@ pub use changes::{check_weight, check_zone, node_of};
 pub use cluster::Cluster;
 pub use forecast::{Forecast, Health, Move, Waiting, health};
 pub use growth::CopyProgress;
-pub use recovery::Loss;
+pub use recovery::{INDEX_GAP, Loss};
 pub use refusal::{
     GRACE_PERIOD_MAX, GRACE_PERIOD_MIN, NODES_MAX, Refusal, RefusalKind, TOKEN_TTL_MAX, TOKENS_MAX, WEIGHT_MAX,
     ZONE_BYTES_MAX,

@@ -17,7 +17,7 @@ use crate::topology::{Recovery, Row, Topology};
 
 /// How far the new log starts beyond the longest known one. The lost replicas may have been ahead by any number of
 /// entries that a cluster can write.
-const INDEX_GAP: u64 = 1 << 40;
+pub const INDEX_GAP: u64 = 1 << 40;
 
 /// What the recovery of a partition keeps and gives up.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,6 +72,13 @@ impl Cluster {
         };
         if let Some(node) = remaining.keys().find(|node| observed.is_impaired(**node, partition) && is_ahead(node)) {
             return Err(Refusal::DamagedSurvivor { partition, node: *node });
+        }
+        // An earlier recovery has stopped the survivor's replica, and has not finished.
+        if best.is_none()
+            && row.recovery().is_some_and(|recovery| recovery.survivor.is_some())
+            && let Some(node) = row.voters().find(|voter| remaining.contains_key(voter))
+        {
+            return Err(Refusal::DamagedSurvivor { partition, node });
         }
         let survivor = best.map(|(node, _)| node);
         let node = survivor.or_else(|| emptiest_node(topology, &observed)).ok_or(Refusal::NoLiveNode)?;

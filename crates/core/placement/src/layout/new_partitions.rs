@@ -22,6 +22,9 @@ pub enum Obstacle {
     /// The source cannot be copied.
     #[error("partition {0} has no live majority: start the nodes that are down")]
     NoMajority(PartitionId),
+    /// The replica that would be copied is not usable.
+    #[error("partition {0} has damaged replicas: wait for their repair, or see `sinew status`")]
+    Damaged(PartitionId),
     /// A node that is needed would exceed its quota.
     #[error(
         "node {:x} needs {needed_bytes} bytes of its storage quota for a copy of partition {partition}, but \
@@ -86,6 +89,13 @@ pub(crate) fn place_targets(
     for source in sources.iter().filter(|source| source.group() != GroupId::META) {
         let row = topology.rows.get(&source.group());
         row.filter(|row| observed.has_majority(row.voters())).ok_or(Obstacle::NoMajority(*source))?;
+    }
+    for source in sources {
+        // Its leader makes the copy.
+        let group = source.group();
+        if observed.leader(group).is_some_and(|leader| !observed.is_usable(leader.node, group)) {
+            return Err(Obstacle::Damaged(*source));
+        }
     }
     let zones = Zones::new(topology);
     let (mut candidates, voters) = candidates(topology, observed, sources, &zones)?;

@@ -1,13 +1,13 @@
-//! Starts the attempts of a growth, one at a time. The copier ends them.
+//! Starts the attempts of a growth, one at a time. The copier ends them, unless their targets are damaged.
 //!
 //! Invariant: an attempt starts only while its targets fit. Otherwise the growth waits, which is not a failure.
 
 use std::time::Duration;
 
-use base::Instant;
+use base::{GroupId, Instant};
 
 use crate::layout::{Observed, place_targets};
-use crate::topology::Topology;
+use crate::topology::{Row, Topology};
 
 /// The pause after a failed attempt, for each consecutive failure. Nodes delete its targets meanwhile.
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);
@@ -34,5 +34,18 @@ impl Attempts {
         {
             topology.start_attempt(&holders);
         }
+    }
+}
+
+/// Aborts the attempt in progress if damage has left a target without a copy, because its source is about to be
+/// deleted.
+pub(super) fn abort_if_damaged(topology: &mut Topology, observed: &Observed) {
+    let lacks_copy = |group: GroupId| {
+        let voters = || topology.rows.get(&group).into_iter().flat_map(Row::voters);
+        voters().any(|node| observed.report(node).is_some_and(|report| report.is_damaged(group)))
+            && observed.lacks_copy(group, voters())
+    };
+    if topology.attempt().is_some_and(|attempt| attempt.split.targets.iter().any(|it| lacks_copy(it.group()))) {
+        topology.abort_attempt("the replicas of a new partition are damaged");
     }
 }

@@ -138,6 +138,7 @@ impl Planner {
             nodes::mark_dead(&mut next, &observed, |node| self.inbox.is_overdue(now, node, topology.grace_period));
             self.retired.remove_unused(now, &mut next, &observed);
             self.automation.maybe_request(now, &mut next, &observed);
+            attempts::abort_if_damaged(&mut next, &observed);
             self.attempts.maybe_start(now, &mut next, &observed);
             let conditions = Conditions::of(topology, &observed);
             let is_current =

@@ -98,6 +98,10 @@ fn a_node_of_unknown_condition_justifies_no_removal() {
     let mut cluster = Fake::settled(&[""; 3], 4, Factor::Three).cluster();
     cluster.reports.insert(NodeId(2), Report::default());
     assert_eq!(cluster.remove_at_once(NodeId(3)), Err(Refusal::Unconnectable(NodeId(2))));
+
+    let mut cluster = Fake::settled(&[""; 3], 4, Factor::Three).cluster();
+    cluster.reports.entry(NodeId(2)).and_modify(|report| report.is_condition_unknown = true);
+    assert_eq!(cluster.remove_at_once(NodeId(3)), Err(Refusal::NeededCopy { group: GroupId::META, node: NodeId(3) }));
 }
 
 #[test]
@@ -140,4 +144,18 @@ fn a_partition_without_a_leader_or_a_usable_voter_is_not_said_to_have_a_majority
     cluster.reports.values_mut().flat_map(|report| &mut report.replicas).for_each(|it| it.leadership = None);
     let refusal = Refusal::DamagedSurvivor { partition: FIRST, node: NodeId(1) };
     assert_eq!(cluster.recover_partition(FIRST, Revision(500)), Err(refusal));
+}
+
+#[test]
+fn a_second_recovery_does_not_discard_the_survivor_of_an_unfinished_one() {
+    let mut cluster = Fake::settled(&[""; 5], 4, Factor::Five).cluster();
+    cluster.topology.nodes.retain(|node, _| node.0 <= 2);
+    cluster.reports.values_mut().flat_map(|report| &mut report.replicas).for_each(|it| it.leadership = None);
+    (cluster.topology, _) = cluster.recover_partition(FIRST, Revision(500)).unwrap();
+    for report in cluster.reports.values_mut() {
+        report.replicas.retain(|replica| replica.partition != FIRST);
+        report.is_condition_unknown = true;
+    }
+    let refusal = Refusal::DamagedSurvivor { partition: FIRST, node: NodeId(2) };
+    assert_eq!(cluster.recover_partition(FIRST, Revision(600)), Err(refusal));
 }

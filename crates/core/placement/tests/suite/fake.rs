@@ -331,6 +331,7 @@ impl Fake {
             used_bytes,
             replicas,
             measures: Some(measures),
+            is_condition_unknown: false,
         }
     }
 }

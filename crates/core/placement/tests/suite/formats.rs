@@ -62,6 +62,7 @@ fn encoded_report() -> (Report, Vec<u8>) {
         free_bytes: Some(99),
         replicas,
         measures: None,
+        is_condition_unknown: false,
     };
     let mut bytes = Vec::new();
     report.put(&mut bytes);

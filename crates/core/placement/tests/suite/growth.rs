@@ -98,6 +98,26 @@ fn targets_follow_the_weights_and_the_factor() {
 }
 
 #[test]
+fn a_split_needs_a_usable_source_and_a_usable_replica_of_each_target() {
+    let mut fake = Fake::settled(&[""; 3], 2, Factor::Three);
+    let grow = |fake: &Fake| fake.cluster().grow(&map(2, &[]), 4, &[], None);
+    let damage = |fake: &mut Fake, group: Option<GroupId>| {
+        for node in fake.nodes.values_mut() {
+            node.damaged = group.into_iter().collect();
+        }
+    };
+    damage(&mut fake, Some(GroupId(1)));
+    assert!(grow(&fake).unwrap_err().to_string().contains("partition 1 has damaged replicas"));
+
+    damage(&mut fake, None);
+    fake.store(grow(&fake).unwrap());
+    let attempt = start(&mut fake);
+    damage(&mut fake, Some(GroupId(3)));
+    fake.run(3);
+    assert!(fake.topology.is_over(attempt) && fake.topology.switched(attempt).is_none());
+}
+
+#[test]
 fn a_growth_stops_after_three_failures_until_it_is_repeated_or_cancelled() {
     let mut fake = Fake::settled(&[""; 3], 2, Factor::Three);
     let grow = |fake: &Fake, to| fake.cluster().grow(&map(2, &[]), to, &[], None);

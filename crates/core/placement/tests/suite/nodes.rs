@@ -145,7 +145,10 @@ fn a_draining_voter_of_group_0_stays_until_the_new_node_has_started() {
     let mut fake = Fake::settled(&[""; 3], 4, Factor::Three);
     let new = fake.join("", 100);
     fake.node(new.0).is_up = false;
-    fake.change(|cluster| cluster.drain(NodeId(3)));
+    // A drain is accepted as soon as the new node has responded once.
+    let mut draining = fake.topology.next();
+    draining.nodes.entry(NodeId(3)).and_modify(|record| record.intent = Intent::Drain);
+    fake.store(draining);
     fake.run(5);
     assert_eq!(fake.voters(), [1, 2, 3].map(NodeId));
     fake.node(new.0).is_up = true;

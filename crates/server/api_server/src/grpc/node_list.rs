@@ -93,6 +93,7 @@ impl NodeList {
             copy_bytes_per_second: report.and_then(|it| it.measures.as_ref()).map_or(0, |it| it.copy_bytes_per_second),
             peer_urls: peer_urls.unwrap_or_default(),
             client_urls: self.state.member_list.client_urls(id),
+            unusable: report.into_iter().flat_map(placement::Report::unusable).map(|group| group.0 as u32).collect(),
             ..Default::default()
         }
     }
@@ -144,17 +145,21 @@ impl NodeList {
 
 /// The part of a list that every user may see. Fields are named one by one, so that a new field stays hidden.
 pub(crate) fn availability(listed: pb::ListNodesResponse) -> pb::ListNodesResponse {
-    let node = |pb::Node { id, name, state, reachable, role, replicas, leaders, copy_bytes_per_second, .. }| pb::Node {
-        id,
-        name,
-        state,
-        reachable,
-        role,
-        replicas,
-        leaders,
-        copy_bytes_per_second,
-        ..Default::default()
-    };
+    let node =
+        |pb::Node { id, name, state, reachable, role, replicas, leaders, copy_bytes_per_second, unusable, .. }| {
+            pb::Node {
+                id,
+                name,
+                state,
+                reachable,
+                role,
+                replicas,
+                leaders,
+                copy_bytes_per_second,
+                unusable,
+                ..Default::default()
+            }
+        };
     let partition = |pb::PartitionPlacement { number, voters, learners, leader, health, moves, lagging, .. }| {
         pb::PartitionPlacement { number, voters, learners, leader, health, moves, lagging, ..Default::default() }
     };

@@ -26,6 +26,7 @@ mod copiers;
 mod events;
 mod handover;
 mod history_id;
+mod intact_members;
 mod lease_end_limit;
 mod member_comparison;
 mod name_lookups;
@@ -61,6 +62,7 @@ pub fn spawn_all(path: &RequestPath, mailbox: &Arc<Mailbox>, stop: &watch::Recei
     tokio::spawn(quota_alarm::QuotaAlarm::new(path).run(stop.clone()));
 
     spawn_duty(state, quota_usage::QuotaUsage::new(path).run(stop.clone()));
+    spawn_duty(state, intact_members::run(Arc::clone(state), Arc::clone(&path.topology_editor), stop.clone()));
     spawn_duty(state, lease_end_limit::run(Arc::clone(state), Arc::clone(&path.node), stop.clone()));
     spawn_duty(state, events::EventRecorder::new(path).run(stop.clone()));
     spawn_duty(state, quota_advice::QuotaAdvisor::new(state).run(config.auto_compaction, stop.clone()));

@@ -126,7 +126,7 @@ impl QuotaAlarm {
             match step(disk, taken, quota, is_raised, state.warned) {
                 AlarmAction::Nothing => {}
                 // The repair needs its space only for a while, and the other members can accept writes meanwhile.
-                AlarmAction::Raise if disk > SpaceLevel::Ample && self.state.damage.repaired().is_some() => {}
+                AlarmAction::Raise if disk > SpaceLevel::Ample && self.state.damage.is_repairing() => {}
                 AlarmAction::Warn => {
                     warn!(
                         taken,

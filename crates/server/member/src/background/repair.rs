@@ -1,12 +1,11 @@
-//! Decides what a running member does about damage in its engine, whatever has met it, and ends the repair after the
-//! restart (decision 0052).
+//! Locates the damage that a running member has met, and follows its repair (decision 0052).
 //!
 //! ```text
-//! damage ─► scrub ─┬─ no row is lost ──► the files are rewritten
-//!                  └─ rows are lost ───► other voters verify their replicas ─► restart without those groups
+//! damage ─► scrub ─┬─ no replica has lost rows ─► the files are rewritten here
+//!                  └─ some have ────────────────► the node fetches snapshots, see `host::usage`
 //! ```
-//! Invariant: a member gives up a replica only with the agreement that [`node::last_copy`] describes, and only if its
-//! disk has space for the copy. Until then it serves what it can read.
+//! Invariant: nothing here removes a readable row of a replica. The health of the other members only decides what the
+//! status says, and whether writes are refused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use std::time::{Duration, Instant};
 use base::{Fault, GroupId, NodeId};
 use mvcc::{JournalEntry, Space};
 use node::AppliedIndexes;
-use storage::{DamagedEngines, DamagedFile, FreeSpace};
+use storage::{DamagedEngines, DamagedFile};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
@@ -25,40 +24,35 @@ use crate::duties::Duty;
 use crate::events::{entry, warning};
 use crate::request::health::{Health, HealthRequest, UndamagedReplica};
 use crate::request::{Peers, RequestPath, TopologyEditor};
-use crate::shared::damage::{Approval, RECOVER};
-use crate::shared::disk_space::usable_bytes;
+use crate::shared::damage::{RECOVER, SetAside, describe};
 use crate::state::MemberState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the health of the other members is requested while the repair cannot begin.
+/// How often the health of the other members is requested during a repair.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two scrubs that search for damage.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// While damage is known, that time doubles up to this.
+const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// A repair does not wait longer for its event to be recorded.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+type Healths = BTreeMap<NodeId, Health>;
 
 /// Why damage is not repaired now.
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
     #[error("no other member has a copy of {}; {RECOVER}, or restore a backup", describe(*.0))]
     OnlyCopy(GroupId),
-    #[error("its data still has the format of an older release; start a majority of the members, or replace this one")]
-    OldFormat,
     #[error(
         "no other running member has an intact and current copy of {}; start the missing members, or {RECOVER}",
         describe(*.0)
     )]
     LastCopy(GroupId),
-    #[error("the other members are still verifying their copies")]
-    Verifying,
-    #[error("the disk has no space for a second copy of the damaged data; enlarge it, or replace this member")]
-    NoSpace,
+    #[error("the replica of {} has stopped for a recovery that needs the lost rows; {RECOVER}", describe(*.0))]
+    Stopped(GroupId),
     #[error("of another failure: {}", .0.finding())]
     Failed(#[from] Fault),
-}
-
-fn describe(group: GroupId) -> String {
-    if group == GroupId::META { "its data".to_owned() } else { format!("partition {}", group.0) }
 }
 
 pub(super) struct Repair {
@@ -79,88 +73,77 @@ impl Repair {
     /// Runs until `stop` changes.
     pub(super) async fn run(self, mut stop: watch::Receiver<bool>) {
         tokio::select! {
-            _ = async { tokio::join!(self.finish(), self.begin()) } => {}
+            _ = async { tokio::join!(self.delete_set_aside(), self.watch_engine()) } => {}
             _ = stop.changed() => {}
         }
     }
 
-    /// Waits for damage that needs a restart, and then until that is approved.
-    async fn begin(&self) {
-        let MemberState { damage, failure, member_list, stores, .. } = &*self.state;
-        let approval = loop {
+    async fn watch_engine(&self) {
+        let MemberState { damage, member_list, stores, .. } = &*self.state;
+        let mut searched = None;
+        loop {
             let Some(found) = stores.engine().damage().map(|fault| fault.finding()) else {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
             error!(damage = found, "found damaged data");
             let title = format!("{} found damaged data", member_list.me().name);
-            let (approval, ()) = tokio::join!(self.decide(), self.record(warning(unix_ms(), "node", &title, &found)));
-            if let Some(approval) = approval {
-                break approval;
-            }
-            damage.set_obstacle(None);
+            damage.set_announced(true);
+            tokio::join!(self.follow(&mut searched), self.record(warning(unix_ms(), "node", &title, &found)));
+            damage.set_announced(false);
+            damage.set_received(0);
             damage.set_unwritable(BTreeSet::new());
             self.report_repaired(&found).await;
-            sleep(SEARCH_INTERVAL).await;
-        };
-        damage.approve(approval);
-        let (place, detail) = ("the engine".to_owned(), "restarting to repair it".to_owned());
-        failure.request_stop(Fault::corrupt(place, detail));
+        }
     }
 
-    /// Waits until the damage is gone, for example because a snapshot has replaced its files, or may be given up.
-    async fn decide(&self) -> Option<Approval> {
+    /// Returns when the damage is gone. `searched` is the time of the last scrub that has searched for damage.
+    async fn follow(&self, searched: &mut Option<Instant>) {
         let MemberState { damage, maintenance, stores, .. } = &*self.state;
         let engine = stores.engine();
-        let (mut files, mut since, mut searched) = (Vec::new(), Instant::now(), None::<Instant>);
+        let since = Instant::now();
+        let mut recheck_interval = SEARCH_INTERVAL;
         while engine.damage().is_some() {
-            let may_search = searched.is_none_or(|at| at.elapsed() >= SEARCH_INTERVAL);
-            if may_search && (maintenance.scrubs.take_suspicion() || files.is_empty()) {
-                if let Err(fault) = maintenance.scrubs.run().await {
-                    self.report(&fault.into());
-                }
-                searched = Some(Instant::now());
+            let has_waited = |interval| searched.is_none_or(|at| at.elapsed() >= interval);
+            let is_unlocated = has_waited(SEARCH_INTERVAL)
+                && (maintenance.scrubs.take_suspicion() || engine.damaged_files().is_empty());
+            // Failed reads usually meet the known damage again, but further damage would keep the repair from ending.
+            let is_rechecked = engine.has_suspicion() && has_waited(recheck_interval);
+            let mut result = Ok(());
+            if is_unlocated || is_rechecked {
+                result = maintenance.scrubs.run().await.map(drop);
+                *searched = Some(Instant::now());
+                recheck_interval = (2 * recheck_interval).min(RECHECK_INTERVAL_MAX);
             }
-            let current = engine.damaged_files();
-            if !node::is_approved(&files, &current) {
-                (files, since) = (current, Instant::now());
-            }
+            let files = engine.damaged_files();
             // These are read before the pause, so that a follower has the time to reach them while writes continue.
             let own = self.affected(|space| files.iter().any(|file| file.affects(space)));
             sleep(RETRY_INTERVAL).await;
-            if let Err(fault) = self.rewrite_complete(&files).await {
-                self.report(&fault.into());
-            }
-            if files.iter().all(DamagedFile::has_all_rows) {
-                continue;
-            }
+            let result = result.and(self.rewrite_unneeded().await);
             let health = self.health(&own, since).await;
             damage.set_unwritable(self.unwritable(&files, &health));
-            match self.check_copies(&own, &health).and_then(|()| self.check_space(&own, &health)) {
-                Ok(()) if node::is_approved(&files, &engine.damaged_files()) => {
-                    return Some(Approval { files, groups: own.into_keys().collect() });
+            match self.check_sources(&own, &health).and(result.map_err(Obstacle::from)) {
+                Ok(()) if damage.set_received(own.len()) => {
+                    warn!("repairing damaged data: this member keeps serving, and fetches the affected replicas");
                 }
-                Ok(()) => {}
-                Err(obstacle) => self.report(&obstacle),
+                Err(obstacle) if damage.set_obstacle(obstacle.to_string()) => {
+                    error!("the damaged data is not repaired, because {obstacle}");
+                }
+                Ok(()) | Err(_) => {}
             }
         }
-        None
     }
 
-    fn report(&self, obstacle: &Obstacle) {
-        if self.state.damage.set_obstacle(Some(obstacle.to_string())) && !matches!(obstacle, Obstacle::Verifying) {
-            error!("the damaged data is not repaired, because {obstacle}");
-        }
-    }
-
-    /// Rewrites the files that have lost no row.
-    async fn rewrite_complete(&self, files: &[DamagedFile]) -> Result<(), Fault> {
-        let complete: Vec<DamagedFile> = files.iter().filter(|file| file.has_all_rows()).cloned().collect();
-        if complete.is_empty() {
+    /// Rewrites the files that have lost no row of a replica.
+    async fn rewrite_unneeded(&self) -> Result<(), Fault> {
+        let engine = Arc::clone(self.state.stores.engine());
+        let groups = engine.groups();
+        let mut files = engine.damaged_files();
+        files.retain(|file| !groups.iter().any(|space| file.affects(*space)));
+        if files.is_empty() {
             return Ok(());
         }
-        let engine = Arc::clone(self.state.stores.engine());
-        blocking(move || engine.remove_damaged(&complete)).await
+        blocking(move || engine.remove_damaged(&files, &[])).await
     }
 
     /// Some of this member's replicas, with their applied indexes.
@@ -171,7 +154,7 @@ impl Repair {
     }
 
     /// The health of the other voters of these groups, which have been damaged `since` then.
-    async fn health(&self, own: &AppliedIndexes, since: Instant) -> BTreeMap<NodeId, Health> {
+    async fn health(&self, own: &AppliedIndexes, since: Instant) -> Healths {
         let voters = own.keys().flat_map(|group| self.state.other_voters(*group)).collect();
         let damaged_for_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let request = HealthRequest { verify: own.keys().map(|group| group.0).collect(), damaged_for_ms };
@@ -179,71 +162,60 @@ impl Repair {
     }
 
     /// The groups in which a write may need a lost row, here and on every other voter that responds.
-    fn unwritable(&self, files: &[DamagedFile], health: &BTreeMap<NodeId, Health>) -> BTreeSet<GroupId> {
+    fn unwritable(&self, files: &[DamagedFile], health: &Healths) -> BTreeSet<GroupId> {
         let has_other = |group: &GroupId| health.values().any(|health| health.undamaged.contains_key(&group.0));
         let at_risk = self.affected(|space| files.iter().any(|file| file.affects_writes(space)));
         at_risk.into_keys().filter(|group| !has_other(group)).collect()
     }
 
     /// Checks that each of these replicas can be fetched from another member.
-    fn check_copies(&self, own: &AppliedIndexes, health: &BTreeMap<NodeId, Health>) -> Result<(), Obstacle> {
+    fn check_sources(&self, own: &AppliedIndexes, health: &Healths) -> Result<(), Obstacle> {
+        if let Some(group) = self.stopped_group() {
+            return Err(Obstacle::Stopped(group));
+        }
         if let Some(group) = own.keys().find(|group| self.state.other_voters(**group).is_empty()) {
             return Err(Obstacle::OnlyCopy(*group));
         }
-        // An older release could still open the directory, and would not notice that replicas are missing.
-        if !self.state.member_list.is_at_baseline() {
-            return Err(Obstacle::OldFormat);
-        }
-        let last_copy = |counts: fn(&UndamagedReplica) -> bool| {
-            let replicas = |health: &Health| {
-                let mut applied = health.applied();
-                applied.retain(|group, _| health.undamaged.get(&group.0).is_some_and(counts));
-                applied
-            };
-            let others = health.iter().map(|(node, health)| (*node, replicas(health))).collect();
-            node::last_copy(own, &others, |group| self.state.other_voters(group))
-        };
-        match (last_copy(|_| true), last_copy(|replica| replica.is_verified)) {
-            (Some(group), _) => Err(Obstacle::LastCopy(group)),
-            (None, Some(_)) => Err(Obstacle::Verifying),
-            (None, None) => Ok(()),
-        }
+        self.last_copy(own, health, |_| true).map_or(Ok(()), |group| Err(Obstacle::LastCopy(group)))
     }
 
-    /// Checks that copies of these replicas fit beside the damaged ones, which are kept until the end of the repair.
-    fn check_space(&self, own: &AppliedIndexes, health: &BTreeMap<NodeId, Health>) -> Result<(), Obstacle> {
-        let engine = self.state.stores.engine();
-        let sizes = engine.group_sizes();
-        // After a start, the own estimate is at first missing for partitions.
-        let size = |group: &GroupId| {
-            let here = Space::of(*group).ok().and_then(|space| sizes.get(&space)).map(|size| size.disk_bytes);
-            let elsewhere = health.values().filter_map(|health| Some(health.undamaged.get(&group.0)?.bytes));
-            elsewhere.chain(here).max().unwrap_or(0)
-        };
-        // A snapshot is copied once more when it is installed beside other groups.
-        let installed = own.keys().map(size).max().filter(|_| self.state.stores.each().len() > 1).unwrap_or(0);
-        let needed = own.keys().map(size).fold(installed, u64::saturating_add);
-        match FreeSpace::at(engine.root())? {
-            Some(space) if usable_bytes(space) < needed => Err(Obstacle::NoSpace),
-            _ => Ok(()),
-        }
+    /// A damaged group whose recovery on this member has not finished.
+    fn stopped_group(&self) -> Option<GroupId> {
+        let MemberState { me, damage, stores, topology, .. } = &*self.state;
+        let topology = topology.get();
+        let recovered =
+            topology.rows.iter().filter(|(_, row)| row.recovery().is_some() && row.replica_on(*me).is_some());
+        recovered.map(|(group, _)| *group).find(|group| stores.of(*group).is_err() && damage.is_incomplete(*group))
     }
 
-    /// Deletes the damaged engines once all replicas have their state. If their space is needed before, it suffices
-    /// that other members have verified their copies.
-    async fn finish(&self) {
+    /// One of these groups of which no other member has a replica that `counts`.
+    fn last_copy(
+        &self,
+        own: &AppliedIndexes,
+        health: &Healths,
+        counts: fn(&UndamagedReplica) -> bool,
+    ) -> Option<GroupId> {
+        let copies: Vec<AppliedIndexes> = health.values().map(|health| health.copies(counts)).collect();
+        node::last_copies(own, &self.state.topology.get(), &copies).into_keys().next()
+    }
+
+    /// Deletes the engines that a start has set aside, once all replicas have their state and all their rows exist
+    /// elsewhere. If their space is needed before, it suffices that other members have verified their copies.
+    async fn delete_set_aside(&self) {
         let MemberState { config, damage, maintenance, stores, .. } = &*self.state;
-        let Some(found) = damage.repaired() else { return };
+        let Some(SetAside { reason, groups }) = damage.set_aside() else { return };
         let engines = DamagedEngines::of(&config.data_dir);
-        let (since, has_given_up, mut is_kept) = (Instant::now(), damage.lacks_state(), true);
-        while damage.lacks_state() {
-            sleep(POLL_INTERVAL).await;
-            if !is_kept || !damage.lacks_space() {
-                continue;
+        let since = Instant::now();
+        let has_lacked_state = damage.lacks_state();
+        let mut is_emptied = false;
+        loop {
+            let lacks_state = damage.lacks_state();
+            // The operator may have deleted the directory.
+            if !lacks_state && (is_emptied || !engines.path().exists() || self.has_copies(&groups, since).await) {
+                break;
             }
-            let own = damage.log_bases();
-            if self.check_copies(&own, &self.health(&own, since).await).is_ok() {
-                is_kept = false;
+            if lacks_state && !is_emptied && damage.lacks_space() && self.has_copies(&groups, since).await {
+                is_emptied = true;
                 let engines = engines.clone();
                 match blocking(move || engines.empty()).await {
                     Ok(()) => {
@@ -252,16 +224,28 @@ impl Repair {
                     Err(fault) => warn!(%fault, "cannot delete the damaged engine"),
                 }
             }
+            sleep(POLL_INTERVAL).await;
         }
         if let Err(fault) = blocking(move || engines.remove()).await {
             let reason = format!("{fault}; the next start retries");
             self.state.duties.on_lasting_failure(Duty::DeleteDamagedEngine, &reason);
         }
-        damage.end_repair();
+        damage.forget_set_aside();
         // The damaged files may not have been removed, for example because of a crash.
-        if has_given_up || maintenance.scrubs.run().await.is_ok() && stores.engine().damage().is_none() {
-            self.report_repaired(&found).await;
+        if has_lacked_state || maintenance.scrubs.run().await.is_ok() && stores.engine().damage().is_none() {
+            self.report_repaired(&reason).await;
         }
+    }
+
+    /// Whether each of these groups has an undamaged replica here, or a verified one on another member.
+    async fn has_copies(&self, groups: &AppliedIndexes, since: Instant) -> bool {
+        let MemberState { damage, stores, topology, .. } = &*self.state;
+        let mut own = stores.applied();
+        own.retain(|group, _| !damage.affects(*group));
+        let missing = node::last_copies(groups, &topology.get(), &[own]);
+        let health = self.health(&missing, since).await;
+        damage.keep_for(self.last_copy(&missing, &health, |_| true));
+        self.last_copy(&missing, &health, |replica| replica.is_verified).is_none()
     }
 
     async fn report_repaired(&self, found: &str) {

@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use base::limits::{DELETE_BYTES_MAX, DELETE_HELD_BYTES_MAX};
 use base::{ClusterVersion, Fault, GroupId, Index, Revision};
-use kernel::Mark;
+use kernel::{Mark, Replay};
 use mvcc::{AddedRules, Auth, Machine, ScanLimit, Space, View};
 use node::moves::ReplicaChange;
 use node::{CommittedCommand, Event, KeyStatus, SnapshotId};
@@ -91,6 +91,11 @@ pub(crate) struct Received {
     pub(crate) group: GroupId,
     pub(crate) id: SnapshotId,
     pub(crate) built: Built,
+    pub(crate) mark: Mark,
+    /// The entries that its rows still lack.
+    pub(crate) replay: Option<Box<Replay>>,
+    /// Set before the node learns the result, so the apply thread knows it at the group's next commands.
+    pub(crate) is_installed: Arc<OnceLock<bool>>,
 }
 
 /// What the state machines use, and what they report to.
@@ -277,16 +282,26 @@ impl Applier {
         machines.by_group.remove(&group)
     }
 
-    /// Makes a received snapshot the group's state, or reports it as failed if the disk is full or the old rows are
-    /// damaged. This takes time proportional to the group's rows; other groups continue to apply. All its earlier
-    /// commands must be applied.
-    pub(crate) fn install(&self, snapshot: Received) -> Result<(), Fault> {
-        let Received { group, id, built } = snapshot;
+    /// Makes a received snapshot the group's state, or reports it as failed if the disk is full or the old rows have
+    /// damage that no scrub has located. This takes time proportional to the group's rows; other groups continue to
+    /// apply. Its earlier commands must be applied or blocked.
+    pub(crate) fn install(&self, snapshot: Received, on_full_disk: impl FnOnce()) -> Result<(), Fault> {
+        let Received { group, id, built, mark, replay, is_installed } = snapshot;
+        let replayed = replay.map_or(Ok(()), |replay| self.dependencies.files.replay_onto(&built, *replay, &mark));
         let replaced = self.suspend(group).expect("a group that receives a snapshot has a state machine");
-        let (machine, events) = match self.replace_rows(group, built)? {
+        let replacement = match replayed {
+            Ok(()) => self.replace_rows(group, node::applied_index(replaced.mark())?, built)?,
+            Err(fault @ Fault::Io { .. }) if !is_full(&fault) => return Err(fault),
+            Err(fault) => Replacement::Failed(fault),
+        };
+        is_installed.get_or_init(|| matches!(replacement, Replacement::Done));
+        let (machine, events) = match replacement {
             Replacement::Done => self.publish_installed(group, id)?,
             Replacement::Failed(fault) => {
                 warn!(%group, %fault, "cannot install the snapshot; the leader will send it again");
+                if is_full(&fault) {
+                    on_full_disk();
+                }
                 (replaced, vec![Event::SnapshotFailed { id }])
             }
         };
@@ -298,12 +313,6 @@ impl Applier {
         // This comes last, because the node responds with further commands and releases reads of the new state.
         self.dependencies.applied.push_and_wake(events);
         Ok(())
-    }
-
-    /// Reports a snapshot as failed, because earlier commands of its group cannot be applied.
-    pub(super) fn refuse(&self, snapshot: &Received) {
-        self.dependencies.received.lock().remove(&snapshot.group);
-        self.dependencies.applied.push_and_wake(vec![Event::SnapshotFailed { id: snapshot.id }]);
     }
 
     /// Whether work that has failed with this fault can be repeated when there is disk space, or after a repair.
@@ -349,21 +358,18 @@ impl Applier {
         Ok(follower.follow(&topology)?.then_some(Event::TopologyChanged(topology)))
     }
 
-    /// Replaces the rows of a group and its mark in one durable step.
-    fn replace_rows(&self, group: GroupId, built: Built) -> Result<Replacement, Fault> {
+    /// Replaces the rows of a group and its mark in one durable step. The old ones are `applied` up to there.
+    fn replace_rows(&self, group: GroupId, applied: Index, built: Built) -> Result<Replacement, Fault> {
         let (engine, space) = (self.dependencies.stores.engine(), Space::of(group)?);
         // Without other groups the engine switches to the new tree. If that fails, either tree may be current on disk.
         let may_switch = engine.groups().iter().chain([&space]).all(|space| space.is_first());
-        let before = match engine.applied_mark(space) {
-            Err(fault) if engine.is_damage(&fault) => return Ok(Replacement::Failed(fault)),
-            before => before?,
-        };
+        // The mark row may be among the damaged ones, but this copy is in memory.
+        let is_unchanged =
+            || Ok::<_, Fault>(engine.persisted_mark(space)?.unwrap_or_default().position.index <= applied);
         match self.dependencies.maintenance.sweep_lock.exclude(group, || engine.install(built)) {
             Ok(()) => Ok(Replacement::Done),
             Err(fault) if may_switch && is_full(&fault) => Err(fault),
-            Err(fault) if self.is_temporary(&fault) && engine.applied_mark(space)? == before => {
-                Ok(Replacement::Failed(fault))
-            }
+            Err(fault) if self.is_temporary(&fault) && is_unchanged()? => Ok(Replacement::Failed(fault)),
             Err(fault) => Err(fault),
         }
     }

@@ -1,20 +1,22 @@
 //! The apply thread: applies committed commands to the engine, in one atomic batch per group, and responds to the
 //! clients that wait for them.
 //!
-//! Invariant: no command is skipped. One that meets damage blocks its own group, while the others continue.
+//! Invariant: no command is skipped. One that meets damage blocks its own group, while the others continue, until it
+//! succeeds or a snapshot includes it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
-use std::sync::Arc;
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, OnceLock};
 
 use base::{Fault, GroupId};
+use node::{Response, Uncertainty};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 
 use crate::host::applier::{Applier, ApplyJob, Decided, Round};
 use crate::host::install_thread::InstallJob;
-use crate::shared::mailbox::Outbox;
+use crate::shared::mailbox::{Completion, Outbox};
 
 /// The maximum number of commands per round. Bounds the latency of the first response.
 const BATCH_COMMANDS_MAX: usize = 2048;
@@ -25,7 +27,14 @@ pub(crate) struct ApplyThread {
     pub(crate) installs: Sender<InstallJob>,
     pub(crate) stop: watch::Receiver<bool>,
     /// The waiting commands of each group that has met damage.
-    pub(crate) blocked: BTreeMap<GroupId, Decided>,
+    pub(crate) blocked: BTreeMap<GroupId, Blocked>,
+}
+
+/// Commands that have met damage.
+pub(crate) struct Blocked {
+    decided: Decided,
+    /// The result of installing a snapshot that includes them, from when that is handed over.
+    is_installed: Option<Arc<OnceLock<bool>>>,
 }
 
 impl ApplyThread {
@@ -38,13 +47,23 @@ impl ApplyThread {
                 ApplyJob::Apply(turn) => {
                     waiting = turn.into();
                     next = gather(&mut waiting, jobs);
+                    self.settle_installs();
                 }
-                ApplyJob::Retry => waiting.extend(std::mem::take(&mut self.blocked).into_values()),
-                ApplyJob::Install(snapshot) if self.blocked.contains_key(&snapshot.group) => {
-                    self.applier.refuse(&snapshot);
+                ApplyJob::Retry => {
+                    self.settle_installs();
+                    let due = self.blocked.extract_if(.., |_, blocked| blocked.is_installed.is_none());
+                    waiting.extend(due.map(|(_, blocked)| blocked.decided));
                 }
-                ApplyJob::Install(snapshot) => self.hand_over(InstallJob::Snapshot(snapshot)),
+                ApplyJob::Install(snapshot) => {
+                    self.settle_installs();
+                    self.abandon_replies(snapshot.group);
+                    if let Some(blocked) = self.blocked.get_mut(&snapshot.group) {
+                        blocked.is_installed = Some(Arc::clone(&snapshot.is_installed));
+                    }
+                    self.hand_over(InstallJob::Snapshot(snapshot));
+                }
                 ApplyJob::ChangeReplica(change) => {
+                    self.abandon_replies(change.group);
                     self.blocked.remove(&change.group);
                     self.hand_over(InstallJob::Replica(change));
                 }
@@ -62,7 +81,7 @@ impl ApplyThread {
             let mut round = Round { groups: VecDeque::new(), events: Vec::new(), blocked: Vec::new() };
             for decided in groups {
                 match self.blocked.get_mut(&decided.group) {
-                    Some(earlier) => earlier.append(decided),
+                    Some(earlier) => earlier.decided.append(decided),
                     None => round.groups.push_back(decided),
                 }
             }
@@ -75,9 +94,28 @@ impl ApplyThread {
                     return Ok(ControlFlow::Break(()));
                 }
             }
-            self.blocked.extend(round.blocked.into_iter().map(|decided| (decided.group, decided)));
+            for decided in round.blocked {
+                self.blocked.insert(decided.group, Blocked { decided, is_installed: None });
+            }
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// Drops the blocked commands that a snapshot has brought. After a failed installation they are retried again.
+    fn settle_installs(&mut self) {
+        self.blocked.retain(|_, blocked| {
+            let finished = blocked.is_installed.take_if(|result| result.get().is_some());
+            finished.is_none_or(|result| result.get() == Some(&false))
+        });
+    }
+
+    /// Responds to the clients that wait for the blocked commands of a group, whose results this member will not see.
+    fn abandon_replies(&mut self, group: GroupId) {
+        let Some(blocked) = self.blocked.get_mut(&group) else { return };
+        for ticket in blocked.decided.commands.iter_mut().filter_map(|command| command.reply.take()) {
+            self.outbox.push(ticket, Completion::Node(Response::Unknown(Uncertainty::LeaderFailed)));
+        }
+        self.outbox.flush();
     }
 
     fn hand_over(&self, job: InstallJob) {

@@ -21,6 +21,7 @@ use tracing::{info, warn};
 use crate::duties::{Duties, Duty};
 use crate::host::applier::{Applier, Change, Received};
 use crate::host::maintenance::Maintenance;
+use crate::shared::damage::Damage;
 
 /// The retry interval for changes of replicas that wait for disk space or for a repair.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +34,7 @@ pub(crate) enum InstallJob {
 
 pub(crate) struct InstallThread {
     pub(crate) applier: Arc<Applier>,
+    pub(crate) damage: Arc<Damage>,
     pub(crate) duties: Arc<Duties>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) node: UnboundedSender<Vec<Event>>,
@@ -53,7 +55,10 @@ impl InstallThread {
             match job {
                 _ if *self.stop.borrow() => return Ok(()),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                Ok(InstallJob::Snapshot(snapshot)) => self.applier.install(snapshot)?,
+                Ok(InstallJob::Snapshot(snapshot)) => {
+                    let group = snapshot.group;
+                    self.applier.install(snapshot, || self.damage.on_install_without_space(group))?;
+                }
                 Ok(InstallJob::Replica(change)) => {
                     if let Some(fault) = self.try_change(&change)? {
                         let partition = change.group.0;
@@ -84,6 +89,8 @@ impl InstallThread {
         });
         let partition = change.group.0;
         match (changed, change.kind) {
+            // The topology repeats a recovery at every start, so its failure must not stop the member.
+            (Err(fault @ Fault::Corrupt { .. }), ReplicaChange::Recover { .. }) => return Ok(Some(fault)),
             (Err(fault), _) => return if self.applier.is_temporary(&fault) { Ok(Some(fault)) } else { Err(fault) },
             (Ok(()), ReplicaChange::Create(_)) => info!(partition, "created a replica"),
             (Ok(()), ReplicaChange::Found(_)) => info!(partition, "created a replica of a new partition"),
@@ -153,7 +160,7 @@ mod tests {
 
     impl Host {
         fn start(directory: &tempfile::TempDir) -> Self {
-            let Directory { data, engine, files, .. } = Directory::open(directory.path());
+            let Directory { data, engine, files, log, .. } = Directory::open(directory.path());
             let member_list = Arc::new(MemberList::empty(ClusterId(1), NodeId(1)));
             let map = PartitionMap::new(PartitionCount::new(2).unwrap(), Vec::new()).unwrap();
             let stores = Stores::new(Arc::clone(&engine), Partitioning { map, ..Partitioning::default() });
@@ -195,6 +202,7 @@ mod tests {
                 blocked: Default::default(),
             };
             let installer = InstallThread {
+                damage: Arc::new(Damage::new(Arc::clone(&engine), log, None, Default::default())),
                 duties: Arc::default(),
                 applier: Arc::clone(&applier),
                 maintenance: Arc::clone(&maintenance),
@@ -214,7 +222,8 @@ mod tests {
 
         fn snapshot(&self, group: GroupId, index: u64) -> ApplyJob {
             let built = self.engine.builder(Space::of(group).unwrap()).unwrap().finish(&mark(index)).unwrap();
-            ApplyJob::Install(Received { group, id: SnapshotId(index), built })
+            let (id, mark) = (SnapshotId(index), mark(index));
+            ApplyJob::Install(Received { group, id, built, mark, replay: None, is_installed: Arc::default() })
         }
 
         /// The next `count` indexes that are reported as applied or installed.

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
+use std::time::Instant;
 
 use base::{Fault, GroupId};
 use bytes::Bytes;
-use kernel::{LoadRequest, Mark};
+use kernel::{LoadRequest, Mark, Replay};
 use mvcc::Space;
 use node::{Event, SnapshotId};
 use storage::disk::is_full;
@@ -28,7 +29,7 @@ pub(crate) enum IoJob {
     SnapshotRead(SnapshotId),
     SnapshotClose(SnapshotId),
     SnapshotWrite { group: GroupId, id: SnapshotId, sequence: u64, chunk: Bytes },
-    SnapshotInstall { group: GroupId, id: SnapshotId, mark: Mark },
+    SnapshotInstall { group: GroupId, id: SnapshotId, mark: Mark, replay: Option<Box<Replay>> },
     SnapshotDiscard(SnapshotId),
     ChangeReplica(Change),
 }
@@ -87,7 +88,7 @@ impl IoThread {
             },
             IoJob::SnapshotClose(id) => drop(self.outgoing.remove(&id)),
             IoJob::SnapshotWrite { group, id, sequence, chunk } => self.write(group, id, sequence, chunk)?,
-            IoJob::SnapshotInstall { group, id, mark } => {
+            IoJob::SnapshotInstall { group, id, mark, replay } => {
                 let Some((_, incoming)) = self.incoming.remove(&id) else {
                     self.notify(Event::SnapshotFailed { id });
                     return Ok(());
@@ -97,12 +98,13 @@ impl IoThread {
                     Ok(built) => built,
                     Err(fault) => return self.fail_snapshot(group, id, fault),
                 };
+                let received = Received { group, id, built, mark, replay, is_installed: Arc::default() };
                 // The apply thread is gone only while the process stops.
-                drop(self.apply.send(ApplyJob::Install(Received { group, id, built })));
+                drop(self.apply.send(ApplyJob::Install(received)));
             }
             IoJob::SnapshotDiscard(id) => {
                 if let Some((group, _)) = self.incoming.remove(&id) {
-                    self.received.lock().remove(&group);
+                    self.forget_incoming(group);
                 }
             }
             IoJob::ChangeReplica(change) => {
@@ -145,8 +147,8 @@ impl IoThread {
             // A group receives one snapshot at a time: a new one replaces what an earlier sender left unfinished, also
             // on disk.
             self.forget_incoming(group);
-            if self.damage.lacks(group) && self.received.lock().is_empty() {
-                self.space.measured(FreeSpace::at(self.engine.root())?.map_or(u64::MAX, usable_bytes));
+            if self.damage.needs_repair(group) && self.received.lock().is_empty() {
+                self.space.measured(FreeSpace::at(self.engine.root())?.map_or(u64::MAX, usable_bytes), Instant::now());
             }
             let builder = self.engine.builder(Space::of(group)?)?;
             self.incoming.insert(id, (group, SnapshotWriter::new(builder)));
@@ -170,11 +172,12 @@ impl IoThread {
     fn take_space(&mut self, group: GroupId, id: SnapshotId, bytes: u64) -> bool {
         let Some((_, incoming)) = self.incoming.get(&id) else { return true };
         *self.received.lock().entry(group).or_default() += bytes;
-        if !self.damage.lacks(group) {
+        if !self.damage.needs_repair(group) {
             return true;
         }
-        let is_copied = group != GroupId::META || !self.engine.groups().is_empty();
-        let fits = self.space.take(group, incoming.disk_bytes() + bytes, is_copied);
+        let is_copied = group != GroupId::META || self.engine.groups().iter().any(|space| !space.is_first());
+        let fits =
+            !self.damage.has_failed_recently() && self.space.take(group, incoming.disk_bytes() + bytes, is_copied);
         if self.damage.set_lacks_space(!fits) && !fits {
             warn!(%group, "the disk has no space for the snapshot that repairs this replica; free space or enlarge it");
         }
@@ -183,6 +186,7 @@ impl IoThread {
 
     fn forget_incoming(&mut self, group: GroupId) {
         self.incoming.retain(|_, (of, _)| *of != group);
+        self.space.release(group);
         self.received.lock().remove(&group);
     }
 

@@ -242,9 +242,9 @@ impl NodeThread {
             Effect::SnapshotWrite { group, id, sequence, chunk } => {
                 hand_over(&self.io, IoJob::SnapshotWrite { group, id, sequence, chunk });
             }
-            Effect::SnapshotInstall { group, id, mark } => {
+            Effect::SnapshotInstall { group, id, mark, replay } => {
                 self.apply.flush();
-                hand_over(&self.io, IoJob::SnapshotInstall { group, id, mark });
+                hand_over(&self.io, IoJob::SnapshotInstall { group, id, mark, replay });
             }
             Effect::SnapshotDiscard(id) => hand_over(&self.io, IoJob::SnapshotDiscard(id)),
             Effect::ChangeReplica { group, change, topology } => {

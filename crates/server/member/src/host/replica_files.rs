@@ -8,20 +8,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use base::{Fault, GroupId, Index, ReplicaId};
-use kernel::{Mark, Member, Recovered};
+use kernel::{Mark, Member, Recovered, Replay};
 use mvcc::{Engine as _, Space};
 use node::GroupStart;
 use node::moves::{ReplicaChange, founding_mark};
 use parking_lot::Mutex;
 use placement::{Recovery, Topology};
 use storage::disk::is_full;
-use storage::{DataDir, LsmEngine};
+use storage::wal::Loaded;
+use storage::{Built, DataDir, LsmEngine};
 use tracing::{info, warn};
 
 use crate::clock::random;
 use crate::host::log::Log;
 use crate::host::refound::refound;
 use crate::store::stored_topology;
+
+/// How much of the log a repair reads at a time.
+const REPLAYED_BYTES: usize = 4 << 20;
 
 /// The durable side of a member's replicas.
 pub(crate) struct ReplicaFiles {
@@ -112,6 +116,17 @@ impl ReplicaFiles {
         Ok(Some(GroupStart { config, recovered }))
     }
 
+    /// Applies the entries that a damaged replica has applied since its snapshot was taken to that snapshot.
+    pub(super) fn replay_onto(&self, built: &Built, replay: Replay, mark: &Mark) -> Result<(), Fault> {
+        let log = self.log.reader();
+        let load = |from, until| match log.load(built.space().group(), from, until, REPLAYED_BYTES)? {
+            Loaded::Entries(entries) => Ok(entries),
+            Loaded::Compacted(_) => Ok(Vec::new()),
+        };
+        node::replay_onto(built, replay, mark, load)?;
+        built.flush()
+    }
+
     /// Founds a partition again. The state goes first, since it needs the survivor's log.
     fn recover(&self, group: GroupId, id: ReplicaId, index: Index, recovery: Recovery) -> Result<Recovered, Fault> {
         if recovery.survivor.is_none() {
@@ -127,8 +142,10 @@ impl ReplicaFiles {
     fn wipe(&self, group: GroupId) -> Result<(), Fault> {
         let space = Space::of(group)?;
         // Every batch of a group has a mark.
-        if self.engine.applied_mark(space)?.is_some() {
-            self.engine.forget(space)?;
+        match self.engine.applied_mark(space) {
+            Ok(None) => {}
+            Err(fault) if !self.engine.is_damage(&fault) => return Err(fault),
+            Ok(Some(_)) | Err(_) => self.engine.forget(space)?,
         }
         if self.log.reader().last(group).is_some() {
             self.log.reset(group, None)?;
@@ -204,6 +221,7 @@ pub(super) mod tests {
         pub(in crate::host) data: Arc<DataDir>,
         pub(in crate::host) engine: Arc<LsmEngine>,
         pub(in crate::host) files: ReplicaFiles,
+        pub(in crate::host) log: storage::WalReader,
         next_lsn: Lsn,
     }
 
@@ -228,10 +246,11 @@ pub(super) mod tests {
                 seed: 1,
                 leader_priority: 0,
             };
+            let reader = wal.reader();
             let (data, next_lsn, log) = (Arc::new(data), wal.next_lsn(), Log::new(wal, Arc::default()));
             let files = ReplicaFiles::new(Arc::clone(&data), Arc::clone(&engine), log, template).unwrap();
             files.wipe_unlisted(logged.groups()).unwrap();
-            Self { data, engine, files, next_lsn }
+            Self { data, engine, files, log: reader, next_lsn }
         }
 
         /// A directory in which the replica [`OLD`] has a durable promise and durable rows.

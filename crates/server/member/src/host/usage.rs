@@ -56,7 +56,7 @@ impl UsageMeter {
         Self { stores, damage, quota, hot_prefixes, meter, received, node, measured_at, reported }
     }
 
-    /// Measures if that is due. The node is woken only if the usage has changed.
+    /// Measures if that is due. The node is woken only if the usage has changed, or a replica needs a repair.
     pub(super) fn poll(&mut self, log_path: &Path) {
         let now = Instant::now();
         if self.measured_at.is_some_and(|at| now - at < MEASURE_INTERVAL) {
@@ -69,7 +69,9 @@ impl UsageMeter {
             self.reported.clone()
         });
         usage.measures.damaged = self.damage.affected(&self.stores);
-        if usage != self.reported {
+        usage.incomplete = self.damage.incomplete(&self.stores);
+        usage.intact_members = self.damage.intact_members();
+        if usage != self.reported || !usage.incomplete.is_empty() {
             self.reported = usage.clone();
             // The node thread is gone only while the process stops.
             drop(self.node.send(vec![Event::UsageMeasured(usage)]));
@@ -91,7 +93,8 @@ impl UsageMeter {
             if self.quota.is_disk_full() { Some(0) } else { FreeSpace::at(path).ok().flatten().map(reported_bytes) }
         });
         let (used_bytes, stored_bytes) = (self.quota.sizes.taken(), self.stores.stored_bytes());
-        Ok(Usage { quota_bytes, used_bytes, free_bytes, log_free_bytes, stored_bytes, replica_bytes, measures })
+        let sizes = Usage { quota_bytes, used_bytes, free_bytes, log_free_bytes, stored_bytes, ..Usage::default() };
+        Ok(Usage { replica_bytes, measures, ..sizes })
     }
 
     fn measure_partitions(&mut self) -> Result<Measures, Fault> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::sinew::v1::LongWait;
 use base::{GroupId, Index};
 use mvcc::Space;
-use node::{AppliedIndexes, ReplicaHealth};
+use node::AppliedIndexes;
 
 use crate::shared::settings::Settings;
 use crate::state::MemberState;
@@ -14,7 +14,7 @@ use crate::state::MemberState;
 /// The request.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct HealthRequest {
-    /// The groups whose replicas the caller has lost or wants to give up. The receiver verifies its own.
+    /// The groups of which the caller's replicas are damaged or lost. The receiver verifies its own.
     #[prost(uint64, repeated, tag = "1")]
     pub verify: Vec<u64>,
     /// How long the caller has known of that damage. An older verification does not count.
@@ -71,11 +71,10 @@ impl Health {
         for group in request.verify.iter().copied().map(GroupId).filter(|group| applied.contains_key(group)) {
             // The verification is read first, so that the damage that it has found is visible.
             let verified = maintenance.scrubs.verified(group);
-            let replica = ReplicaHealth { verified, is_damaged: damage.affects(group) };
-            if replica.is_damaged {
+            if damage.affects(group) {
                 continue;
             }
-            let is_verified = replica.vouches(Duration::from_millis(request.damaged_for_ms));
+            let is_verified = verified.is_some_and(|ago| ago <= Duration::from_millis(request.damaged_for_ms));
             if !is_verified {
                 maintenance.scrubs.verify(group);
             }
@@ -94,8 +93,9 @@ impl Health {
         }
     }
 
-    /// The applied index of each replica.
-    pub(crate) fn applied(&self) -> AppliedIndexes {
-        self.applied.iter().map(|(group, index)| (GroupId(*group), Index(*index))).collect()
+    /// The applied index of each undamaged replica that `counts`.
+    pub(crate) fn copies(&self, counts: fn(&UndamagedReplica) -> bool) -> AppliedIndexes {
+        let counted = self.applied.iter().filter(|(group, _)| self.undamaged.get(group).is_some_and(counts));
+        counted.map(|(group, index)| (GroupId(*group), Index(*index))).collect()
     }
 }

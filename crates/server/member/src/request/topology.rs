@@ -3,7 +3,7 @@
 //! Invariant: a decision takes effect only if the topology that it was made on is still the current one. A proposal
 //! that lost against another change is decided again; one with an unknown outcome is never repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -92,8 +92,24 @@ impl TopologyEditor {
                 Some((id, report))
             });
         }
-        let others = calls.join_all().await.into_iter().flatten();
-        others.chain([(me, current_report(&self.state))]).collect()
+        let (others, intact) = tokio::join!(calls.join_all(), self.intact_members());
+        let mut reports: Reports = others.into_iter().flatten().chain([(me, current_report(&self.state))]).collect();
+        for (node, report) in &mut reports {
+            report.is_condition_unknown = intact.as_ref().is_some_and(|intact| !intact.contains(node));
+        }
+        reports
+    }
+
+    /// The members that confirm that they have no damage, unless the cluster version lets their reports say that.
+    pub(crate) async fn intact_members(&self) -> Option<BTreeSet<NodeId>> {
+        let MemberState { me, damage, member_list, .. } = &*self.state;
+        if member_list.cluster_version() >= ClusterVersion::REPORTED_DAMAGE {
+            return None;
+        }
+        let others = member_list.members().into_iter().map(|member| member.id).filter(|id| id != me);
+        let mut health = self.peers.health(others.collect()).await;
+        health.retain(|_, health| health.is_intact);
+        Some(health.into_keys().chain(damage.is_intact().then_some(*me)).collect())
     }
 
     /// What stands for the report of a member that cannot be fetched, if that member keeps sending on an existing

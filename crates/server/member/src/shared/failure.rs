@@ -64,8 +64,8 @@ impl Failure {
         self.announce();
     }
 
-    /// Reports that the node must stop, because it leaves its cluster or has to be repaired. Its threads continue until
-    /// the caller of [`Self::wait`] has shut it down, so that the requests in flight get their responses.
+    /// Reports that the node must stop, because it leaves its cluster. Its threads continue until the caller of
+    /// [`Self::wait`] has shut it down, so that the requests in flight get their responses.
     pub(crate) fn request_stop(&self, fault: Fault) {
         let mut end = self.end.lock();
         if *end == End::Running {

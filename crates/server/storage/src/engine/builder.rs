@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base::Fault;
 use bytes::Bytes;
 use kernel::Mark;
-use mvcc::{Batch, Space};
+use mvcc::{Batch, Engine, Space, View};
 
 use super::MARK_KEY;
 use super::blobs::Update;
@@ -39,21 +39,52 @@ pub struct EngineBuilder {
     written_bytes: u64,
 }
 
-/// A complete tree, durable, waiting for [`super::LsmEngine::install`]. Dropped, it leaves nothing behind.
+/// A complete tree that waits for [`super::LsmEngine::install`]. Until then it is an engine with the store of its
+/// group, to which later commands can be applied. Dropped, it leaves nothing behind.
 pub struct Built {
     pub(super) space: Space,
-    store: Box<Store>,
+    store: Arc<Store>,
 }
 
 impl Built {
+    /// Makes everything that was written to it durable.
+    ///
+    /// # Errors
+    /// [`Fault::Io`].
+    pub fn flush(&self) -> Result<(), Fault> {
+        self.store.seal();
+        self.store.flush().map(drop)
+    }
+
     /// From here on the files stay, whatever happens: the pointer may name them.
     pub(super) fn into_store(self, caches: &Caches) -> Result<Store, Fault> {
+        self.flush()?;
         self.store.reopen(caches)
     }
 
     /// The rows, to be copied. The files are removed with the last view.
     pub(super) fn into_source(self) -> Arc<Store> {
-        Arc::new(*self.store)
+        self.store
+    }
+}
+
+impl Engine for Built {
+    fn view(&self) -> Box<dyn View> {
+        Box::new(Arc::clone(&self.store).view())
+    }
+
+    /// No other thread maintains this tree, so its writer does.
+    fn write(&self, batch: Batch) -> Result<(), Fault> {
+        self.store.write(batch)?;
+        if self.store.has_sealed() {
+            self.store.flush()?;
+            while self.store.compact()? {}
+        }
+        Ok(())
+    }
+
+    fn space(&self) -> Space {
+        self.space
     }
 }
 
@@ -159,9 +190,8 @@ impl EngineBuilder {
         let mut row = Vec::new();
         kernel::wire::encode_mark(mark, &mut row);
         self.store.write(Batch { rows: vec![(Bytes::from_static(MARK_KEY), Some(row.into()))] })?;
-        self.store.seal();
-        self.store.flush()?;
-        assert!(!self.store.has_sealed(), "the tree is flushed");
-        Ok(Built { space: self.space, store: Box::new(self.store) })
+        let built = Built { space: self.space, store: Arc::new(self.store) };
+        built.flush()?;
+        Ok(built)
     }
 }

@@ -1,7 +1,7 @@
 //! Finds damage in the files of a tree, and remembers it.
 //!
 //! A failed read raises a *suspicion*, because the library does not say which file it was. A scrub then finds the
-//! damaged files, and the key ranges that each has lost. `repair` removes them.
+//! damaged files, and the key ranges that each has lost. `repair` replaces them.
 //!
 //! Invariant: only the files count: a wrong checksum, a missing file, or a read that the disk fails. A row that does
 //! not decode is probably the same on every member, and a copy from another would not help.
@@ -87,6 +87,10 @@ struct Findings {
     has_met_damage: bool,
     /// Those that have since been replaced are removed lazily.
     files: BTreeMap<FileId, DamagedFile>,
+    /// Whether damaged tables are being replaced, and their placeholders are not among `files` yet.
+    is_moving: bool,
+    /// How often that has begun.
+    moves: u64,
 }
 
 /// What any thread has found out about the damage of a tree.
@@ -106,6 +110,11 @@ impl Damage {
 
     pub(super) fn suspicion(&self) -> Option<Fault> {
         self.0.lock().suspicion.clone()
+    }
+
+    /// Whether a scrub has found this file damaged.
+    pub(super) fn includes(&self, id: FileId) -> bool {
+        self.0.lock().files.contains_key(&id)
     }
 
     pub(super) fn has_been_met(&self) -> bool {
@@ -142,20 +151,47 @@ impl Damage {
 impl Store {
     /// The damaged files that the tree still has.
     pub(super) fn damaged_files(&self) -> Vec<DamagedFile> {
-        let mut files: Vec<DamagedFile> = self.damage.0.lock().files.values().cloned().collect();
-        if files.is_empty() {
+        let findings = self.damage.0.lock();
+        let mut files: Vec<DamagedFile> = findings.files.values().cloned().collect();
+        if files.is_empty() || findings.is_moving {
             return files;
         }
+        let moves = findings.moves;
+        drop(findings);
         let tables: BTreeSet<u64> = Levels::of(self.tree()).table_numbers().collect();
         let is_gone = |file: &mut DamagedFile| match file.id {
             FileId::Table(number) => !tables.contains(&number),
             FileId::Blob(number) => !self.blobs.is_referenced(number),
             FileId::List(number) => number != self.list_number(),
         };
-        for file in files.extract_if(.., is_gone) {
-            self.damage.0.lock().files.remove(&file.id);
+        let gone: Vec<DamagedFile> = files.extract_if(.., is_gone).collect();
+        let mut findings = self.damage.0.lock();
+        if findings.moves != moves {
+            drop(findings);
+            return self.damaged_files();
+        }
+        for file in gone {
+            findings.files.remove(&file.id);
         }
         files
+    }
+
+    /// Runs `replace`, which may replace damaged tables by placeholders. The lost rows that remain are reported at all
+    /// times, so their replicas never count as usable.
+    pub(super) fn keeping_damage(&self, replace: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
+        let mut findings = self.damage.0.lock();
+        findings.is_moving = true;
+        findings.moves += 1;
+        drop(findings);
+        let replaced = replace().and_then(|()| {
+            let levels = Levels::of(self.tree());
+            levels.tables().filter(|table| table.may_be_placeholder()).try_for_each(|table| {
+                let result = verify_table(table, &mut |_| true).map(drop);
+                self.damage.verified(FileId::Table(table.number()), result, || self.lost_ranges(table))
+            })
+        });
+        self.damage.0.lock().is_moving = false;
+        replaced
     }
 
     /// The numbers of the damaged tables.

@@ -24,7 +24,7 @@
 //! - `row_cache`: the latest value of rows that are read by key. `resident`: all current rows, while the tree is small.
 //!   `sorted_runs`: their keys.
 //! - `disk_full`: handles a full disk. `failures`: which failures the tree survives.
-//! - `damage`: finds and remembers damaged files. `repair`: avoids and removes them. `salvage`: reads what is left.
+//! - `damage`: finds and remembers damaged files. `repair`: avoids and replaces them. `salvage`: reads what is left.
 //!   `reconstruct`: replaces the files without which that cannot be opened.
 //! - `early_writeback`: tables go to the disk while they are written, not all at once.
 //! - `pointer`: which directory is the current tree.
@@ -354,7 +354,8 @@ impl LsmEngine {
     ///
     /// If the engine holds no other group, the new tree replaces the old one, whose files are removed once their last
     /// view is dropped. Otherwise the differences are written to this tree, in time proportional to the group's rows.
-    /// Writers of other groups continue meanwhile; those of this group wait.
+    /// Writers of other groups continue meanwhile; those of this group wait. Damage to the old rows that a scrub has
+    /// found disappears with them.
     ///
     /// # Errors
     /// [`Fault::Io`]; nothing has changed then, unless the fault names the pointer file.
@@ -406,12 +407,18 @@ impl LsmEngine {
             if !store.is_worth_removing(ranges) {
                 return Ok(false);
             }
-            self.is_compaction_awaited.store(true, Ordering::Relaxed);
-            let _one = self.compacting.lock();
-            self.is_compaction_awaited.store(false, Ordering::Relaxed);
+            let _one = self.lock_compactions();
             store.remove_ranges(space, ranges)
         });
         removed.or_else(|fault| if is_full(&fault) { store.check_usable().map(|()| false) } else { Err(fault) })
+    }
+
+    /// Waits for the running compaction, which hurries meanwhile.
+    fn lock_compactions(&self) -> MutexGuard<'_, ()> {
+        self.is_compaction_awaited.store(true, Ordering::Relaxed);
+        let compacting = self.compacting.lock();
+        self.is_compaction_awaited.store(false, Ordering::Relaxed);
+        compacting
     }
 
     /// Waits until no rows are being replaced.
@@ -438,6 +445,9 @@ impl LsmEngine {
 
     fn replace_rows(&self, space: Space, new: Option<&Arc<Store>>) -> Result<(), Fault> {
         let _one = self.replacing.lock();
+        if self.store().has_damage_around(space) {
+            return self.replace_damaged(space, new);
+        }
         if new.is_none() && self.remove_ranges(&self.store(), space, &space.ranges().collect::<Vec<_>>())? {
             return Ok(());
         }
@@ -470,6 +480,12 @@ impl LsmEngine {
         let store = self.store();
         let file = store.damaged_files().into_iter().next();
         file.map(|file| file.fault).or_else(|| store.damage.suspicion())
+    }
+
+    /// Whether a read has met damage since the last scrub. That may be damage which is known already.
+    #[must_use]
+    pub fn has_suspicion(&self) -> bool {
+        self.store().damage.suspicion().is_some()
     }
 
     /// The files of the current tree that a scrub has found damaged.
@@ -571,7 +587,7 @@ fn has_rows_of(batch: &Batch, space: Space) -> bool {
     batch.rows.iter().any(|(key, _)| Space::with(key) == space)
 }
 
-/// Whether a tree has rows of groups other than the first.
+/// Whether a tree may have rows of groups other than the first.
 fn holds_others(store: &Arc<Store>) -> Result<bool, Fault> {
     // Their first rows may be unreadable.
     if store.groups().iter().any(|space| !space.is_first()) {
@@ -579,7 +595,10 @@ fn holds_others(store: &Arc<Store>) -> Result<bool, Fault> {
     }
     let view = Arc::clone(store).view();
     let found = view.scan(Bound::Unbounded, Bound::Excluded(Bytes::from_static(mvcc::FIRST_ROW))).next();
-    found.transpose().map(|row| row.is_some())
+    match found.transpose() {
+        Err(fault) if fault.is_corruption() => Ok(true),
+        found => found.map(|row| row.is_some()),
+    }
 }
 
 fn decode_mark(row: &Bytes, place: &str) -> Result<Mark, Fault> {

@@ -181,15 +181,12 @@ impl Store {
     /// table prevents that.
     pub(super) fn remove_ranges(&self, space: Space, ranges: &[KeyRange]) -> Result<bool, Fault> {
         let ranges: Vec<KeyRange> = ranges.iter().cloned().chain(ranges.iter().map(index_range)).collect();
-        self.remove(Change::Remove(&ranges), &ranges, &[space])
-    }
-
-    /// Makes a change that removes the rows that these groups have in these ranges, and their blobs.
-    pub(super) fn remove(&self, change: Change<'_>, ranges: &[KeyRange], spaces: &[Space]) -> Result<bool, Fault> {
         let mut blobs = Update::new(&self.blobs);
-        ranges.iter().for_each(|range| blobs.release(range));
-        let commit = |swap: &Swap<'_>| self.change_rows(spaces, || self.commit(swap).map(|()| blobs.commit()));
-        let is_removed = self.change_tables(Work::Reclamation, change, commit)?;
+        for range in &ranges {
+            blobs.release(range);
+        }
+        let commit = |swap: &Swap<'_>| self.change_rows(&[space], || self.commit(swap).map(|()| blobs.commit()));
+        let is_removed = self.change_tables(Work::Reclamation, Change::Remove(&ranges), commit)?;
         self.remove_blobs();
         Ok(is_removed)
     }
@@ -226,7 +223,7 @@ impl Store {
         self.settle_versions(before)
     }
 
-    fn reads_any(&self, change: Change<'_>, tables: &BTreeSet<u64>) -> bool {
+    pub(super) fn reads_any(&self, change: Change<'_>, tables: &BTreeSet<u64>) -> bool {
         let is_read = |table: &TableFile| tables.contains(&table.number()) && change.reads(table);
         !tables.is_empty() && Levels::of(self.tree()).tables().any(is_read)
     }

@@ -215,7 +215,7 @@ impl Store {
     }
 
     /// Opens the flushed tree of a builder again, as a start would. If that succeeds, its files are kept.
-    pub(super) fn reopen(self, caches: &Caches) -> Result<Self, Fault> {
+    pub(super) fn reopen(&self, caches: &Caches) -> Result<Self, Fault> {
         let reopened = Self::open(&self.root, self.number, self.options, caches, Loading::Strict)?;
         self.doomed.store(false, Ordering::Release);
         Ok(reopened)
@@ -381,20 +381,26 @@ impl Store {
         self.seal();
         self.flush()?;
         self.run_maintenance(Work::Replacement, || {
-            self.disk_full.check("install", new.map_or(0, |new| new.stats().disk_bytes.0))?;
-            let written = self.tables_with_changes(space, new)?;
+            let old = space.view(Box::new(Arc::clone(self).view()));
+            let written = self.tables_with_changes(space, all_rows(&*old), new)?;
+            drop(old);
             if written.tables.is_empty() { Ok(()) } else { self.activate_tables(space, written, new.is_none()) }
         })
     }
 
-    /// Tables with what has to be written to get from the rows of a replicated group to those of `new`.
-    fn tables_with_changes(self: &Arc<Self>, space: Space, new: Option<&Arc<Self>>) -> Result<NewTables<'_>, Fault> {
-        let source = new.unwrap_or(self);
+    /// Tables with what has to be written to get from the `old` rows of a replicated group to those of `new`.
+    pub(super) fn tables_with_changes(
+        &self,
+        space: Space,
+        old: Scan<'_>,
+        new: Option<&Arc<Self>>,
+    ) -> Result<NewTables<'_>, Fault> {
+        self.disk_full.check("install", new.map_or(0, |new| new.stats().disk_bytes.0))?;
+        let source = new.map_or(self, Arc::as_ref);
         let table_bytes = source.full_table_bytes(&Levels::of(&source.tree));
-        let old = space.view(Box::new(Arc::clone(self).view()));
         let new = new.map(|new| Arc::clone(new).view());
         let seqno = self.seqno.next();
-        let changes = Changes::new(all_rows(&*old), new.as_ref().map(|new| all_rows(new)));
+        let changes = Changes::new(Box::new(old), new.as_ref().map(|new| all_rows(new)));
         let rows = changes.map(|change| change.map(|(key, value)| (space.placed(&key), seqno, value)));
         NewTables::write(self, "install", Format::Compressed, table_bytes, rows)
     }

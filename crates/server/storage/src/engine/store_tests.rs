@@ -233,7 +233,9 @@ fn the_rows_of_a_group_are_replaced_at_one_moment() {
     store.seal();
     assert!(store.flush().expect("flush"));
     let before = Arc::clone(&store).view();
-    let tables = store.tables_with_changes(group, Some(&new)).expect("tables");
+    let tables = store
+        .tables_with_changes(group, all_rows(&*group.view(Box::new(Arc::clone(&store).view()))), Some(&new))
+        .expect("tables");
     assert!(is(&store, "old", 0..300) && is(&left_by_a_crash("before"), "old", 0..300));
     store.activate_tables(group, tables, false).expect("in force");
     assert!(is(&store, "new", 200..500) && is(&left_by_a_crash("after"), "new", 200..500));
@@ -251,7 +253,7 @@ fn resident_rows_that_outlive_a_replacement_are_noticed() {
     write(&store, &model, 0..10);
     store.seal();
     assert!(store.flush().expect("flush"));
-    let tables = store.tables_with_changes(Space::FIRST, None).expect("tables");
+    let tables = store.tables_with_changes(Space::FIRST, all_rows(&Arc::clone(&store).view()), None).expect("tables");
     store.register("install", tables).expect("registered");
     store.settle_versions(Levels::of(&store.tree)).expect("published");
     view(&store, &MemEngine::new(), &mut views);

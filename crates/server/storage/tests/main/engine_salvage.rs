@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use base::{Index, Prng};
+use base::{ClusterVersion, Index, Prng};
 use bytes::Bytes;
 use mvcc::{Batch, Engine as _, Space};
-use storage::engine::{Salvaged, copy_engine};
+use storage::engine::{MARK_KEY, Salvaged, copy_engine};
 use storage::{Effort, EngineOptions, LsmEngine};
 use tempfile::TempDir;
 
@@ -98,6 +98,44 @@ fn check_salvage(root: &Path, model: &Model, file: &Path, damage: impl FnOnce(Pa
 }
 
 #[test]
+fn a_snapshot_replaces_a_damaged_group_and_leaves_the_damage_of_the_others() {
+    for (group, number) in [(1, 20), (1, 48), (3, 2), (3, 1)] {
+        let (root, mut model) = filled();
+        flip(root.path(), &model, &key(2, 30));
+        flip(root.path(), &model, &key(group, number));
+        let engine = open(root.path());
+        engine.raise_format(ClusterVersion::LATEST);
+        engine.scrub(&mut |_| true).expect_err("damage");
+        let is_affected = |engine: &LsmEngine, it| engine.damaged_files().iter().any(|file| file.affects(space(it)));
+        let mut install = |engine: &LsmEngine, group: u64| {
+            let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![7; 200_000]));
+            let mut builder = engine.builder(space(group)).expect("a builder");
+            builder.ingest([("c007".into(), small.clone()), ("c030".into(), large.clone())]).expect("rows");
+            let built = builder.finish(&mark(9, 1)).expect("a tree");
+            let later = vec![("c007".into(), None), ("c008".into(), Some(small.clone()))];
+            built.write(Batch { rows: later }).expect("a later command");
+            engine.install(built).expect("an installation");
+            model.iter_mut().filter(|(key, _)| Space::with(key) == space(group)).for_each(|(_, value)| *value = None);
+            model.remove(&space(group).placed(MARK_KEY));
+            model.extend([(key(group, 8), Some(small)), (key(group, 30), Some(large))]);
+        };
+        install(&engine, 2);
+        assert!(!is_affected(&engine, 2) && is_affected(&engine, group));
+        assert!(engine.view().get(&key(group, number)).is_err());
+        install(&engine, group);
+        assert_eq!(engine.damage(), None);
+        drop(engine);
+
+        let engine = open(root.path());
+        assert_eq!(engine.scrub(&mut |_| true), Ok(()));
+        assert_eq!(engine.persisted_mark(space(2)), Ok(Some(mark(9, 1))));
+        for (key, value) in &model {
+            assert!(engine.view().get(key).as_ref() == Ok(value), "{key:?}");
+        }
+    }
+}
+
+#[test]
 fn the_lost_rows_of_a_group_stay_unreadable_when_another_group_is_removed() {
     // Blocks within a group and between two, in level 0 and in the last level.
     for (group, number) in [(1, 20), (1, 48), (3, 2), (1, 21), (1, 23), (1, 47), (3, 1)] {
@@ -106,7 +144,8 @@ fn the_lost_rows_of_a_group_stay_unreadable_when_another_group_is_removed() {
         flip(root.path(), &model, &key(group, number));
         let engine = open(root.path());
         engine.scrub(&mut |_| true).expect_err("damage");
-        engine.remove_groups(&engine.damaged_files(), &|it| it == space(2)).expect("a removal");
+        engine.remove_damaged(&engine.damaged_files(), &[space(2)]).expect("a removal");
+        assert!(engine.damaged_files().iter().any(|file| file.affects(space(group))), "no scrub is needed");
         drop(engine);
 
         let engine = open(root.path());
@@ -126,7 +165,7 @@ fn the_lost_rows_of_a_group_stay_unreadable_when_another_group_is_removed() {
         let kept = model.into_iter().filter(|(key, _)| Space::with(key) != space(2)).collect();
         assert_ne!(check_salvage(root.path(), &kept, root.path(), drop).0, 0);
 
-        engine.remove_damaged(&damaged).expect("a removal");
+        engine.remove_damaged(&damaged, &[space(group)]).expect("a removal");
         assert_eq!(engine.scrub(&mut |_| true), Ok(()));
         assert_eq!(engine.groups().len(), 1);
     }

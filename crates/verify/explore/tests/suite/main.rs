@@ -4,7 +4,6 @@ mod exhausted;
 mod lease_copies;
 mod moves;
 mod planted;
-mod repairs;
 mod revision_oracle;
 mod split;
 mod txn;

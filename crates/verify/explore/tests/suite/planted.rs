@@ -50,6 +50,11 @@ fn c27_applying_without_a_state_is_found() {
 }
 
 #[test]
+fn e17_replayed_entries_that_are_acknowledged_to_an_earlier_leader_are_found() {
+    must_find(Defect::ReplayAcknowledged, &["I3"]);
+}
+
+#[test]
 fn c31_a_mark_of_another_history_is_found() {
     must_find(Defect::MarkOfOtherHistory, &["host 1 panicked: handed out"]);
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{GroupId, NodeId};
 use mvcc::{Command, MemberStep, TopologyChange};
-use node::{Event, Request, Ticket, moves};
+use node::{Event, Request, Ticket};
 use placement::admin::Cluster;
 use placement::{Intent, Topology};
 
@@ -137,20 +137,12 @@ impl World<'_> {
         let is_usable = |machine: &&Machine| {
             let version = machine.process.as_ref().map(|process| process.topology.version);
             let is_current = version == Some(self.topology.version) && machine.is_ready();
-            let serves = self.operator.is_member(machine.id) && machine.is_working(now) && !machine.is_repairing();
+            let serves = self.operator.is_member(machine.id) && machine.is_working(now);
             is_current && serves && self.network.are_connected(&[machine.id, leader])
         };
         let usable: Vec<&Machine> = self.machines.iter().filter(is_usable).collect();
         let member = usable.get((self.tickets.next as usize).checked_rem(usable.len())?)?;
-        let responds = |other: &&Machine| other.is_working(now) && self.network.are_connected(&[member.id, other.id]);
-        let report = |other: &Machine| Some((other.id, other.process.as_ref()?.node.report()));
-        let cluster = Cluster {
-            topology: Topology::clone(&self.topology),
-            members: moves::replicas(member.process.as_ref()?.node.replica(GroupId::META)?.membership()),
-            promoting: Vec::new(),
-            reports: self.machines.iter().filter(responds).filter_map(report).collect(),
-        };
-        Some((self.index_of(member.id), cluster))
+        Some((self.index_of(member.id), cluster!(self).gather(member)?))
     }
 
     /// Cuts the power of a zone, unless it has half of the voters that some group has or is about to have.
@@ -163,9 +155,7 @@ impl World<'_> {
                 let ordered = row.order().unwrap_or(row.members()).iter().filter(|replica| replica.is_voter);
                 is_majority(row.target.clone()) && is_majority(ordered.map(|replica| replica.node).collect())
             });
-        // A node under repair may have given up its state because a voter in this zone has it.
-        let is_needed = self.machines.iter().any(|machine| survives(&machine.id) && machine.is_repairing());
-        if !is_safe || is_needed && down_us.is_none() {
+        if !is_safe {
             return false;
         }
         self.counters.count(Counter::ZonesLost);

@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use base::{Ballot, GroupId, NodeId};
+use base::{Ballot, ClusterVersion, GroupId, NodeId};
 use placement::Topology;
+use placement::admin::Cluster;
 
 use crate::agreement::AgreementChecker;
 use crate::config::Config;
@@ -68,6 +69,28 @@ impl<'a> ClusterView<'a> {
         self.machines.iter().position(|machine| {
             let process = machine.process.as_ref().filter(|_| machine.is_working(self.now) && machine.holds(group));
             process.is_some_and(|process| process.groups[group].led != Ballot::ZERO)
+        })
+    }
+
+    /// The machines that would respond to a call from a node, including its own.
+    pub(super) fn responding(self, to: NodeId) -> impl Iterator<Item = &'a Machine> {
+        self.machines.iter().filter(move |it| it.is_working(self.now) && self.network.are_connected(&[to, it.id]))
+    }
+
+    /// The cluster as a running member sees it when it decides on an operator's command.
+    pub(super) fn gather(self, member: &Machine) -> Option<Cluster> {
+        let process = member.process.as_ref()?;
+        let is_reported = process.groups[GroupId::META].state.cluster_version() >= ClusterVersion::REPORTED_DAMAGE;
+        let report = |other: &Machine| {
+            let mut report = other.process.as_ref()?.node.report();
+            report.is_condition_unknown = !is_reported && !other.is_intact();
+            Some((other.id, report))
+        };
+        Some(Cluster {
+            topology: Topology::clone(self.topology),
+            members: node::moves::replicas(process.node.replica(GroupId::META)?.membership()),
+            promoting: Vec::new(),
+            reports: self.responding(member.id).filter_map(report).collect(),
         })
     }
 

@@ -121,7 +121,7 @@ impl World<'_> {
         if let Some(machine) = self.machines.iter().find(|machine| machine.status == MachineStatus::Down) {
             return Some(format!("{} is down", machine.id));
         }
-        let is_repairing = |machine: &&Machine| machine.is_repairing() && !self.operator.is_orphaned(machine);
+        let is_repairing = |machine: &&Machine| !machine.is_intact() && !self.operator.is_orphaned(machine);
         if let Some(machine) = cluster!(self).running().find(is_repairing) {
             return Some(format!("{} has not repaired its state", machine.id));
         }

@@ -73,7 +73,7 @@ impl World<'_> {
             }
             Fault::Lose { node } => self.lose(*node),
             Fault::Wipe { node, down_us } => self.wipe(*node, *down_us),
-            Fault::DamageState { node, keeps_marks, down_us } => self.damage_state(*node, *keeps_marks, *down_us),
+            Fault::DamageState { node, damage, down_us } => self.damage_state(*node, *damage, *down_us),
             Fault::OldCopy { node, after_us } => {
                 let index = self.index_of(*node);
                 if self.machines[index].process.is_some() && self.machines[index].copy.is_none() {
@@ -451,7 +451,6 @@ impl World<'_> {
             state.paused_until = state.paused_until.min(now);
             state.stalled_until = state.stalled_until.min(now);
             state.disarm();
-            state.damaged = None;
             state.clock.set_rate(now, 0);
             state.disk.set_capacity(None);
             if !state.disk.is_off() {

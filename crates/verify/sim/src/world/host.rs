@@ -221,8 +221,8 @@ impl World<'_> {
             Effect::SnapshotWrite { id, sequence, chunk, .. } => {
                 self.submit_io(machine, IoJob::SnapshotWrite { id, sequence, chunk });
             }
-            Effect::SnapshotInstall { group, id, mark } => {
-                self.submit_io(machine, IoJob::SnapshotInstall { group, id, mark });
+            Effect::SnapshotInstall { group, id, mark, replay } => {
+                self.submit_io(machine, IoJob::SnapshotInstall { group, id, mark, replay });
             }
             Effect::SnapshotDiscard(id) => self.submit_io(machine, IoJob::SnapshotDiscard(id)),
             Effect::ChangeReplica { group, change, topology } => self.begin_change(machine, group, change, topology),

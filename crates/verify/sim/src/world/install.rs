@@ -4,16 +4,18 @@
 //! is notified last.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use base::{Fault, GroupId, Revision};
 use mvcc::{Batch, Engine};
 use node::Event;
+use storage::wal::Loaded;
 
 use super::io::rows;
 use super::{SimEvent, World};
 use crate::counters::Counter;
 use crate::fault::FaultKind;
-use crate::machine::{Install, decode_mark, loaded};
+use crate::machine::{Install, decode_mark, loaded, store};
 use crate::random::{between, log_uniform, percent};
 use crate::report::FailureKind;
 
@@ -22,9 +24,12 @@ const DURATION_US: (u64, u64) = (100, 200_000);
 /// The chance of a crash on either side of the durable step, in a run whose plan has crashes in the apply thread. The
 /// planned crashes alone would rarely hit an installation.
 const CRASH_PERCENT: u64 = 5;
+/// How much of the log a repair reads at a time.
+const REPLAYED_BYTES: usize = 256;
 
 impl World<'_> {
     pub(super) fn submit_install(&mut self, machine: usize, install: Install) {
+        self.abandon_blocked(machine, install.group);
         let Some(process) = &mut self.machines[machine].process else { return };
         process.installs.push_back(install);
         if process.installs.len() == 1 {
@@ -59,7 +64,7 @@ impl World<'_> {
 
     /// Makes received rows the state of a group, atomically and durably.
     fn install(&mut self, machine: usize, install: Install) -> Result<(), Fault> {
-        let Install { group, id, mark, rows: new } = install;
+        let Install { group, id, mark, replay, rows: new } = install;
         let index = mark.position.index;
         let (at, before) = (self.now(), self.machines[machine].applied(group));
         let node = self.machines[machine].id;
@@ -67,9 +72,23 @@ impl World<'_> {
             let detail = format!("{node} installs a snapshot at {index} over its state at {before}");
             self.fail(FailureKind::Agreement, detail);
         }
-        let new: Vec<_> = new.into_iter().map(|(key, row)| (key, Some(row))).collect();
-        let received = mvcc::MemEngine::new();
-        received.write(Batch { rows: new.clone() })?;
+        let received = store(&Arc::default(), group);
+        received.write(Batch { rows: new.into_iter().map(|(key, row)| (key, Some(row))).collect() })?;
+        if let Some(replay) = replay {
+            let Some(process) = &self.machines[machine].process else { return Ok(()) };
+            let load = |from, until| match process.reader.load(group, from, until, REPLAYED_BYTES)? {
+                Loaded::Entries(entries) => Ok(entries),
+                Loaded::Compacted(_) => Ok(Vec::new()),
+            };
+            match node::replay_onto(&received, *replay, &mark, load) {
+                Ok(()) => self.counters.count(Counter::RepairsWithReplay),
+                Err(fault @ Fault::Io { .. }) => return Err(fault),
+                Err(_) => {
+                    self.notify(machine, Event::SnapshotFailed { id });
+                    return Ok(());
+                }
+            }
+        }
         let found = mvcc::mark(&*received.view())?.map(decode_mark).transpose()?;
         if found.as_ref().map(|mark| mark.position) != Some(mark.position) {
             self.notify(machine, Event::SnapshotFailed { id });
@@ -81,9 +100,10 @@ impl World<'_> {
         let state = &mut self.machines[machine];
         let store = state.store(group);
         let mut changes: BTreeMap<_, _> = rows(&*store.view())?.into_iter().map(|(key, _)| (key, None)).collect();
-        changes.extend(new);
+        changes.extend(rows(&*received.view())?.into_iter().map(|(key, row)| (key, Some(row))));
         store.write(Batch { rows: changes.into_iter().collect() })?;
         state.flush()?;
+        self.counters.add(Counter::Repairs, u64::from(state.damaged.remove(&group).is_some()));
         if self.maybe_crash_in_install(machine) {
             return Ok(());
         }

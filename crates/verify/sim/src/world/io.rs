@@ -121,12 +121,12 @@ impl World<'_> {
                 };
                 self.notify(machine, event);
             }
-            IoJob::SnapshotInstall { group, id, mark } => {
+            IoJob::SnapshotInstall { group, id, mark, replay } => {
                 let Some(rows) = process.incoming.remove(&id) else {
                     self.notify(machine, Event::SnapshotFailed { id });
                     return Ok(());
                 };
-                process.apply.push_back(ApplyJob::Install(Install { group, id, mark, rows }));
+                process.apply.push_back(ApplyJob::Install(Install { group, id, mark, replay, rows }));
                 self.work_on_apply(machine);
             }
             IoJob::SnapshotDiscard(id) => drop(process.incoming.remove(&id)),

@@ -15,6 +15,7 @@ pub(crate) mod clients;
 mod cluster;
 mod convergence;
 mod copiers;
+mod copies;
 mod describe;
 mod end_state;
 mod expiry;
@@ -220,6 +221,7 @@ pub(crate) struct World<'a> {
     pub(crate) trace: Trace,
     pub(crate) timeline: Timeline,
     pub(crate) monitor: Monitor,
+    copies: copies::Copies,
     backups: backups::Backups,
     pub(crate) failure: Option<Failure>,
     tickets: Tickets,
@@ -284,6 +286,7 @@ impl<'a> World<'a> {
             trace: Trace::new(config.trace),
             timeline: Timeline::default(),
             monitor: Monitor::default(),
+            copies: copies::Copies::default(),
             backups: backups::Backups::default(),
             failure: None,
             tickets: Tickets { next: 1 },
@@ -422,7 +425,7 @@ impl<'a> World<'a> {
             SimEvent::Import(step) => self.import_step(step),
             SimEvent::Heal => self.heal(),
             SimEvent::Monitor => {
-                self.begin_repairs();
+                self.follow_repairs();
                 self.care_for_logs();
                 self.run_monitor();
                 self.maybe_back_up_alone();

@@ -160,8 +160,7 @@ impl Monitor {
 fn is_healthy(machine: &Machine, now: u64) -> bool {
     let Some(process) = &machine.process else { return false };
     machine.status == MachineStatus::Running
-        && !machine.is_repairing()
-        && machine.damaged.is_none()
+        && machine.is_intact()
         && now - process.started_at > SETTLED_US
         && machine.paused_until + SETTLED_US < now
         && machine.stalled_until + SETTLED_US < now

@@ -137,6 +137,10 @@ impl Operator {
         (injected.wiped || injected.removed) && known.all(|member| *member == machine.id)
     }
 
+    pub(super) const fn is_changing(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Describes how the members differ from the intended ones, if they do.
     pub(super) fn wrong_members(&self, cluster: ClusterView<'_>) -> Option<String> {
         if let Some(open) = self.open.first() {
@@ -224,6 +228,9 @@ fn next_in(cluster: ClusterView<'_>, group: GroupId, change: Change) -> Action {
         // The server transfers leadership first, but a group must also work without that.
         Change::Remove(id) if is_in(id) && leader.id == id && (cluster.now / 100_000).is_multiple_of(2) => {
             Action::Send(index, Request::TransferLeadership { group, to: None })
+        }
+        Change::Remove(id) if is_in(id) && cluster.gather(leader).is_none_or(|it| it.check_copies(id).is_err()) => {
+            Action::Wait
         }
         Change::Remove(id) if is_in(id) => reconfigure(Reconfiguration::Remove(id)),
         Change::Remove(_) if !is_settled => Action::Wait,

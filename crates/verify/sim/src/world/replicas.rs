@@ -15,6 +15,7 @@ use placement::{Role, Topology};
 use procedures::host::Member as _;
 
 use super::clients::{Call, Caller};
+use super::cluster::cluster;
 use super::io::rows;
 use super::procedures::Finished;
 use super::{SimEvent, World};
@@ -104,7 +105,11 @@ impl World<'_> {
         let state = &self.machines[machine];
         measures.damaged = state.groups().filter(|group| state.is_damaged(*group)).collect();
         let stored_bytes = used_bytes * self.plan.shape.stored_scale;
-        let usage = Usage { used_bytes, stored_bytes, replica_bytes, measures, ..Usage::default() };
+        let incomplete = measures.damaged.clone();
+        let responding = cluster!(self).responding(state.id);
+        let intact_members = responding.filter(|other| other.is_intact()).map(|other| other.id).collect();
+        let sizes = Usage { used_bytes, stored_bytes, replica_bytes, ..Usage::default() };
+        let usage = Usage { incomplete, intact_members, measures, ..sizes };
         self.notify(machine, Event::UsageMeasured(usage));
     }
 
@@ -258,6 +263,8 @@ impl World<'_> {
 
     /// Makes a replica inaccessible, if there is one.
     fn close_replica(&mut self, machine: usize, group: GroupId) {
+        self.abandon_blocked(machine, group);
+        self.machines[machine].damaged.remove(&group);
         self.machines[machine].close(group);
         self.feed_forgets(machine, group);
     }

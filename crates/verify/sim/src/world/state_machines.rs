@@ -56,6 +56,7 @@ impl World<'_> {
         let (mut commands, mut last) = (Vec::new(), None);
         for job in jobs {
             match job {
+                ApplyJob::Apply { group, commands, .. } if self.maybe_block(machine, group, &commands) => {}
                 ApplyJob::Apply { group, commands: more, mark } => {
                     commands.extend(more);
                     last = Some((group, mark));

@@ -379,15 +379,3 @@ mod soak {
         first(defect, (0..60).map(config), &[FailureKind::Count, FailureKind::Backup]);
     }
 }
-
-mod slow {
-    use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn a_repair_that_relies_on_a_lagging_voter_is_found() {
-        let defect = Defect::RepairFromLaggard;
-        let configs = (1000..1060).map(|seed| config(seed, Profile::Disk, Some(defect)));
-        first(defect, configs, &[FailureKind::Liveness]);
-    }
-}

@@ -54,7 +54,7 @@ mod soak {
         }
         let faults = [Counter::SnapshotsInstalled, Counter::Truncations, Counter::Transfers, Counter::Refusals];
         // Crashes inside an installation need more runs, and the soak checks them.
-        let installs = [Counter::AppliesInInstalls, Counter::Repairs];
+        let installs = [Counter::AppliesInInstalls, Counter::Repairs, Counter::RepairsWithReplay];
         let calls = [Counter::CallsServed, Counter::CallsNotSent, Counter::CallsLost, Counter::RemoteReads];
         let levels = [Counter::SessionReads, Counter::BoundedReads];
         let transactions = [Counter::QueuedPrepares, Counter::QueuedWrites, Counter::EarlyFailures];

@@ -13,6 +13,7 @@ use mvcc::Space;
 use super::index::{Change, index_row};
 use super::reference::{Reference, is_version};
 use super::{Blobs, is_large};
+use crate::engine::damage::FileId;
 use crate::engine::internals::{Row, tree_row};
 use crate::engine::key_ranges::KeyRange;
 
@@ -24,7 +25,7 @@ pub(in crate::engine) struct Update<'a> {
     blobs: &'a Blobs,
     /// Without references to replace, small rows need no lookup in the index.
     has_references: bool,
-    /// In key order.
+    /// Those of rows are in key order.
     changes: Vec<Change>,
     created: Vec<u64>,
     unsynced: Vec<File>,
@@ -53,11 +54,11 @@ impl<'a> Update<'a> {
         Ok(tree_row(row))
     }
 
-    /// Records that all rows of a range are removed, with their index rows.
+    /// Records that all rows of a range are removed, with their index rows, before the other changes take effect.
     pub(in crate::engine) fn release(&mut self, range: &KeyRange) {
         let index = self.blobs.index.read();
         let inside = index.rows().filter(|(key, _)| range.start <= *key && range.end > *key);
-        self.changes.extend(inside.map(|(key, _)| (key.to_vec(), None)));
+        self.changes.splice(0..0, inside.map(|(key, _)| (key.to_vec(), None)));
     }
 
     fn find_or_create(&mut self, space: Space, value: &[u8]) -> Result<Reference, Fault> {
@@ -79,6 +80,9 @@ impl<'a> Update<'a> {
 
     /// A damaged blob equals nothing, so that the flush can continue.
     fn is_equal(&self, existing: Reference, value: &[u8]) -> Result<bool, Fault> {
+        if self.blobs.damage.includes(FileId::Blob(existing.number)) {
+            return Ok(false);
+        }
         match self.blobs.files.equals(existing.number, value).map_err(|fault| self.blobs.damage.note(fault)) {
             Err(fault) if fault.is_corruption() => Ok(false),
             compared => compared,

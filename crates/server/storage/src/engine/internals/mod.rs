@@ -69,6 +69,11 @@ impl TableFile {
         self.0.metadata.file_size
     }
 
+    /// False if it is certainly no [`placeholder`].
+    pub(super) fn may_be_placeholder(&self) -> bool {
+        self.0.metadata.item_count <= 2
+    }
+
     fn is_compressed(&self) -> bool {
         self.0.metadata.data_block_compression != CompressionType::None
     }

@@ -30,9 +30,9 @@ pub(in crate::engine) enum Change<'a> {
     Merge(&'a KeyRange),
     /// They are removed. The ranges are in order, and do not overlap.
     Remove(&'a [KeyRange]),
-    /// Like [`Self::Remove`], and the tables with these numbers are rewritten. Their lost keys outside the ranges
-    /// remain unreadable.
-    RemoveDamaged(&'a [KeyRange], &'a BTreeSet<u64>),
+    /// Like [`Self::Remove`], and the tables with the `damaged` numbers are rewritten. Their lost keys outside the
+    /// ranges remain unreadable. The `added` run has new rows in the ranges.
+    RemoveDamaged { ranges: &'a [KeyRange], damaged: &'a BTreeSet<u64>, added: &'a [TableFile] },
     /// The tables with these numbers keep only what can be read, so older rows reappear in their lost ranges.
     DropLost(&'a BTreeSet<u64>),
     /// These runs, which [`Levels::runs_above`] has chosen, become one. It keeps their deletions.
@@ -48,7 +48,7 @@ impl Change<'_> {
         match self {
             Self::Merge(range) => table.overlaps(range),
             Self::Remove(ranges) => overlaps(ranges),
-            Self::RemoveDamaged(ranges, damaged) => overlaps(ranges) && !damaged.contains(&table.number()),
+            Self::RemoveDamaged { ranges, damaged, .. } => overlaps(ranges) && !damaged.contains(&table.number()),
             Self::DropLost(_) => false,
             Self::Combine(runs) => runs.iter().flatten().any(|it| it.number() == table.number()),
             Self::Compact(steps) => steps.iter().any(|step| step.tables.contains(&table.number())),
@@ -67,7 +67,7 @@ pub(in crate::engine) fn rewrite(
     let mut output = Output { writer: TableWriter::new(tree, Format::Compressed), table_bytes, change };
     let (ranges, merged) = match change {
         Change::Merge(range) => (std::slice::from_ref(range), Some(output.write(live_rows(before, range))?)),
-        Change::Remove(ranges) | Change::RemoveDamaged(ranges, _) => (ranges, None),
+        Change::Remove(ranges) | Change::RemoveDamaged { ranges, .. } => (ranges, None),
         Change::DropLost(_) => (&[][..], None),
         Change::Combine(runs) => return output.combine(before, runs),
         Change::Compact(steps) => return output.compact(before, steps),
@@ -87,6 +87,9 @@ pub(in crate::engine) fn rewrite(
         }
         kept.retain(|run| !run.is_empty());
         runs.push(kept);
+    }
+    if let Change::RemoveDamaged { added: added @ [_, ..], .. } = change {
+        runs[0].insert(0, added.to_vec());
     }
     Ok(Levels { runs })
 }
@@ -220,7 +223,7 @@ impl Output<'_> {
         let mut kept = Run::new();
         for table in run {
             let ranges: Vec<_> = ranges.iter().filter(|range| table.overlaps(range)).cloned().collect();
-            if let Change::RemoveDamaged(_, damaged) | Change::DropLost(damaged) = self.change
+            if let Change::RemoveDamaged { damaged, .. } | Change::DropLost(damaged) = self.change
                 && damaged.contains(&table.number())
             {
                 kept.extend(self.replace_damaged(table, &ranges)?);
@@ -261,7 +264,7 @@ impl Output<'_> {
                 next_lost.extend(difference(&range, ranges));
             }
             for range in joined(next_lost) {
-                if matches!(self.change, Change::RemoveDamaged(..)) {
+                if matches!(self.change, Change::RemoveDamaged { .. }) {
                     run.push(self.writer.write_placeholder(&range, table.highest_seqno())?);
                 }
                 lost.push(range);

@@ -146,7 +146,8 @@ impl World<'_> {
         let is_gone = cluster!(self)
             .holders(group)
             .any(|holder| recipe::is_gone(&*holder.view(group), &key, created) == Ok(true));
-        let overdue = if is_gone { overdue + 1 } else { 0 };
+        // Damage is a fault, even in a run that has no other.
+        let overdue = if is_gone && self.machines.iter().all(|machine| machine.is_intact()) { overdue + 1 } else { 0 };
         if overdue == OVERDUE_MAX {
             let (node, key) = (self.machines[machine].id, key.escape_ascii());
             return self.fail(FailureKind::Liveness, format!("{node} does not wake #{ticket}, but {key} is deleted"));
