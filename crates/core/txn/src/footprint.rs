@@ -42,13 +42,17 @@ impl Span {
     /// Whether some key can be in both.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
-        let ends_before = |span: &Self, start: &Bytes| match span.end() {
-            Bound::Included(last) => last < start,
-            Bound::Excluded(end) => end <= start,
-            Bound::Unbounded => false,
-        };
-        let apart = ends_before(self, other.start()) || ends_before(other, self.start());
+        let apart = self.ends_before(other.start()) || other.ends_before(self.start());
         !apart && !self.is_empty() && !other.is_empty()
+    }
+
+    /// Whether all its keys are below this one.
+    pub(crate) fn ends_before(&self, key: &Bytes) -> bool {
+        match self.end() {
+            Bound::Included(last) => last < key,
+            Bound::Excluded(end) => end <= key,
+            Bound::Unbounded => false,
+        }
     }
 }
 

@@ -18,7 +18,7 @@
 //! - `participant`: what the leader of a partition admits and appends.
 //! - `apply` and `record`: what a group keeps, as a function of its log; `memory`: that state without an engine.
 //! - `entry`, `codec`: log entries and messages, and their encoding.
-//! - `footprint`, `locks`: sets of keys, and who holds them.
+//! - `footprint`, `locks`: sets of keys, and who holds them. `span_index`: finds the spans that overlap another.
 //! - `summary`, `id_map`: finished transactions in little memory.
 //!
 //! A transaction's operations are opaque bytes to this crate: a [`Store`] interprets them. Revisions come from the
@@ -36,6 +36,7 @@ mod memory;
 pub mod participant;
 mod planted;
 mod record;
+mod span_index;
 mod summary;
 mod transaction;
 mod visibility;
@@ -49,6 +50,7 @@ pub use locks::Locks;
 pub use memory::{Data, Memory};
 pub use participant::{CONFLICTS_MAX, OPEN_MAX, Participant, Role, Work};
 pub use record::{Attempt, Decision, Lookup, Outcome, Position, Progress, Record, Status, Store, Vote, VoteKind};
+pub use span_index::SpanIndex;
 pub use summary::Summary;
 pub use transaction::{Age, CommitProtocol, NotATxn, PARTICIPANTS_MAX, Txn, TxnId, UnknownProtocol};
 pub use visibility::{OpenWrites, complete_to, is_readable};

@@ -94,6 +94,15 @@ impl<K: Copy + Ord> Locks<K> {
         writers.chain(readers).chain(ranges.map(|(holder, _)| holder)).copied()
     }
 
+    /// The highest of the [conflicting](Self::conflicts) holders below `below`, without visiting the others.
+    pub fn last_conflict(&self, footprint: &Footprint, below: K) -> Option<K> {
+        let writers = footprint.spans().flat_map(|(span, _)| self.lines(span)).map(|line| &line.exclusive);
+        let readers = footprint.exclusive.iter().flat_map(|span| self.lines(span)).map(|line| &line.shared);
+        let of_keys = writers.chain(readers).filter_map(|holders| holders.range(..below).next_back()).max();
+        let mut later = self.ranges.range(..below).rev().take_while(|(holder, _)| Some(*holder) > of_keys);
+        later.find(|(_, ranges)| ranges.conflicts(footprint)).map(|(holder, _)| holder).or(of_keys).copied()
+    }
+
     /// The waiters that may be admitted after these keys are released. All other waiters for them are still behind
     /// another waiter.
     pub(crate) fn next(&self, gone: &Footprint) -> Vec<K> {

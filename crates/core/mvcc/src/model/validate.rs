@@ -4,7 +4,7 @@
 //! `written_keys`). The machine repeats the checks without the configurable limit on operations, because a log may hold
 //! commands that another release accepted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::limits::{KEY_BYTES_MAX, LEASE_TTL_S_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX};
 use bytes::Bytes;
@@ -155,14 +155,26 @@ struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
     /// Single keys that are deleted: a transaction may have many.
     deleted: BTreeSet<&'a [u8]>,
-    /// Raw (key, range_end) pairs of the others.
-    deletes: Vec<(&'a Bytes, &'a Bytes)>,
+    /// The raw ends of the others by their starts, merged so that none overlap.
+    ranges: BTreeMap<&'a [u8], &'a [u8]>,
 }
 
-impl Writes<'_> {
+impl<'a> Writes<'a> {
     /// The raw end is compared, as etcd does: "from key on" (a zero byte) never covers a put.
-    fn deletes_cover(&self, key: &[u8]) -> bool {
-        self.deleted.contains(key) || self.deletes.iter().any(|&(from, end)| key >= from && key < end)
+    fn delete_range(&mut self, mut from: &'a [u8], mut end: &'a [u8]) {
+        if end <= from {
+            return;
+        }
+        while let Some((&start, &other_end)) = self.ranges.range(..=end).next_back().filter(|(_, it)| **it >= from) {
+            self.ranges.remove(start);
+            from = from.min(start);
+            end = end.max(other_end);
+        }
+        self.ranges.insert(from, end);
+    }
+
+    fn deletes_cover(&self, key: &'a [u8]) -> bool {
+        self.deleted.contains(key) || self.ranges.range(..=key).next_back().is_some_and(|(_, end)| key < *end)
     }
 }
 
@@ -177,7 +189,7 @@ fn written_keys(ops: &[Op]) -> Result<Writes<'_>, Reject> {
         if let Op::DeleteRange(delete) = op {
             match delete.range_end.is_empty() {
                 true => drop(writes.deleted.insert(&delete.key)),
-                false => writes.deletes.push((&delete.key, &delete.range_end)),
+                false => writes.delete_range(&delete.key, &delete.range_end),
             }
         }
     }
@@ -195,7 +207,9 @@ fn written_keys(ops: &[Op]) -> Result<Writes<'_>, Reject> {
         for branch in [then, otherwise] {
             writes.puts.extend(branch.puts);
             writes.deleted.extend(branch.deleted);
-            writes.deletes.extend(branch.deletes);
+            for (from, end) in branch.ranges {
+                writes.delete_range(from, end);
+            }
         }
     }
     for op in ops {

@@ -12,6 +12,7 @@ mod lease_copies;
 mod leases;
 mod members;
 mod queue;
+mod queue_waits;
 mod reads;
 mod refounding;
 pub(crate) mod splits;

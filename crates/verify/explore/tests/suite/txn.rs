@@ -143,7 +143,7 @@ fn defects_of_forgetting_are_found() {
 #[test]
 fn defects_of_queues_are_found() {
     check_found(&[
-        (Defect::RangeLocksFirstKey, Parallel, "phantom", "Q9:"),
+        (Defect::RangeLocksFirstKey, Parallel, "phantom", "Q2:"),
         (Defect::VoteIgnoresQueue, Parallel, "swap", "Q2:"),
         (Defect::VoteExpectsNoAbort, Parallel, "abort", "Q2:"),
         (Defect::EarlyFailureDropsWrites, Parallel, "branches", "Q3:"),

@@ -5,13 +5,14 @@
 //! Invariant: the states considered include all that can occur, whichever records abort and whichever branches run.
 //! Considering others too only delays a vote.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use base::planted::{Defect, planted};
 use base::{Fault, Revision};
 use bytes::Bytes;
-use txn::Footprint;
+use txn::{Footprint, Locks, SpanIndex};
 
 use super::evaluation::Chosen;
 use super::part::{Part, locked};
@@ -23,15 +24,30 @@ use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::rows;
 
-/// The writes of the records that precede one in the queue.
-#[derive(Default)]
+/// What one record of the queue may write.
+#[derive(Debug, Clone)]
+pub(crate) struct RecordWrites {
+    revision: Revision,
+    part: Arc<Part>,
+    is_certain: bool,
+    /// The position of each write among the operations. An end of leases has none, and comes first.
+    positions: SpanIndex<Option<usize>>,
+}
+
+/// The writes of the records that precede one in the queue. They are looked up for each span, so that the cost of a
+/// vote does not depend on their other keys.
 pub(crate) struct EarlierWrites<'a> {
-    /// In the order of their execution.
-    writes: Vec<Write<'a>>,
-    /// The indices of the writes to each single key.
-    keys: BTreeMap<&'a Bytes, Vec<usize>>,
-    /// Those of the deletes of ranges.
-    ranges: Vec<(txn::Span, usize)>,
+    /// The footprints of all records.
+    pub(crate) keys: &'a Locks<Revision>,
+    pub(crate) records: &'a dyn Records,
+    /// The revision of that record.
+    pub(crate) below: Revision,
+}
+
+/// The records of a queue.
+pub(crate) trait Records {
+    /// The writes of the record at `revision`, which exists.
+    fn writes(&self, revision: Revision) -> Result<&RecordWrites, Fault>;
 }
 
 /// A put, or else a delete.
@@ -42,56 +58,64 @@ pub(super) struct Write<'a> {
     is_certain: bool,
 }
 
-impl<'a> EarlierWrites<'a> {
-    /// Adds the next record. `chosen` is set if it has committed.
-    pub(crate) fn add(&mut self, revision: Revision, part: &'a Part, keys: &'a Footprint, chosen: Option<&Chosen>) {
-        if !part.ends.is_empty() {
-            // It deletes only those of its keys that are attached by then.
-            for span in &keys.exclusive {
-                match span {
-                    txn::Span::Key(key) => self.keys.entry(key).or_default().push(self.writes.len()),
-                    txn::Span::Range(..) => self.ranges.push((span.clone(), self.writes.len())),
-                }
-            }
-            self.writes.push(Write { put: None, revision, is_certain: false });
-        }
+impl RecordWrites {
+    /// `chosen` is set if the record has committed.
+    pub(crate) fn new(revision: Revision, part: &Arc<Part>, keys: &Footprint, chosen: Option<&Chosen>) -> Self {
+        // An end deletes only those of its keys that are attached by then.
+        let ended = if part.ends.is_empty() { &[][..] } else { &keys.exclusive };
+        let written = |(position, (list, op)): (usize, &(u32, Op))| {
+            let span = match op {
+                Op::Put(put) => txn::Span::Key(put.key.clone()),
+                Op::DeleteRange(delete) => locked(Span::new(&delete.key, &delete.range_end)),
+                Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => return None,
+            };
+            chosen.is_none_or(|chosen| chosen.contains(*list)).then_some((span, Some(position)))
+        };
+        let written = part.ops.iter().enumerate().filter_map(written);
+        let positions = ended.iter().map(|span| (span.clone(), None)).chain(written).collect();
         let is_certain = chosen.is_some() || planted(Defect::VoteExpectsNoAbort);
-        for (_, op) in part.ops.iter().filter(|(list, _)| chosen.is_none_or(|chosen| chosen.contains(*list))) {
-            let index = self.writes.len();
-            match op {
-                Op::Put(put) => self.keys.entry(&put.key).or_default().push(index),
-                Op::DeleteRange(delete) => match Span::new(&delete.key, &delete.range_end) {
-                    Span::Key(_) => self.keys.entry(&delete.key).or_default().push(index),
-                    range => self.ranges.push((locked(range), index)),
-                },
-                Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => continue,
-            }
-            let put = if let Op::Put(put) = op { Some(put) } else { None };
-            self.writes.push(Write { put, revision, is_certain });
-        }
+        Self { revision, part: Arc::clone(part), is_certain, positions }
     }
 
     /// The writes to keys of a span, in order.
-    pub(super) fn within(&self, span: &Span) -> Vec<Write<'a>> {
-        let keys = locked(span.clone());
-        if self.writes.is_empty() || keys.is_empty() {
-            return Vec::new();
+    fn within(&self, span: &txn::Span) -> impl Iterator<Item = Write<'_>> + use<'_> {
+        self.positions.overlapping(span).into_iter().map(|position| {
+            let op = position.map(|position| &self.part.ops[position].1);
+            let put = if let Some(Op::Put(put)) = op { Some(put) } else { None };
+            Write { put, revision: self.revision, is_certain: self.is_certain && op.is_some() }
+        })
+    }
+}
+
+impl<'a> EarlierWrites<'a> {
+    /// The writes to keys of a span, in order.
+    pub(super) fn within(&self, span: &Span) -> Result<Vec<Write<'a>>, Fault> {
+        let read = reading(span);
+        let writers: BTreeSet<Revision> = self.keys.conflicts(&read, Bound::Excluded(self.below)).collect();
+        let mut writes = Vec::new();
+        for writer in writers {
+            writes.extend(self.records.writes(writer)?.within(&read.shared[0]));
         }
-        let of_ranges = self.ranges.iter().filter(|(range, _)| range.overlaps(&keys)).map(|(_, index)| index);
-        let mut indices: Vec<_> = self.keys_within(span).flat_map(|(_, indices)| indices).chain(of_ranges).collect();
-        indices.sort_unstable();
-        indices.into_iter().map(|index| self.writes[*index]).collect()
+        Ok(writes)
     }
 
-    /// The span must not be empty.
-    fn keys_within(&self, span: &Span) -> impl Iterator<Item = (&&'a Bytes, &Vec<usize>)> {
-        self.keys.range::<Bytes, _>((Bound::Included(span.start()), span.end()))
+    /// The last record that may write a key of a span.
+    pub(super) fn last_writer(&self, span: &Span) -> Result<Option<Revision>, Fault> {
+        let read = reading(span);
+        let mut below = self.below;
+        while let Some(writer) = self.keys.last_conflict(&read, below) {
+            if self.records.writes(writer)?.within(&read.shared[0]).next().is_some() {
+                return Ok(Some(writer));
+            }
+            below = writer;
+        }
+        Ok(None)
     }
 
     /// Like [`compare::evaluate`] after these writes; `None` if the result depends on them.
     pub(super) fn evaluate(&self, view: &dyn View, compare: &Compare) -> Result<Option<(bool, bool)>, Fault> {
         let span = Span::new(&compare.key, &compare.range_end);
-        let writes = self.within(&span);
+        let writes = self.within(&span)?;
         if writes.is_empty() {
             return compare::evaluate(view, compare).map(Some);
         }
@@ -103,14 +127,24 @@ impl<'a> EarlierWrites<'a> {
         if writes.iter().any(|write| write.put.is_none()) || compare::evaluate(view, compare)? != (true, true) {
             return Ok(None);
         }
-        for (key, indices) in self.keys_within(&span) {
-            let states = States::after(view, compare, key, indices.iter().map(|index| &self.writes[*index]))?;
+        let mut by_key: BTreeMap<&Bytes, Vec<&Write>> = BTreeMap::new();
+        for (put, write) in writes.iter().filter_map(|write| Some((write.put?, write))) {
+            by_key.entry(&put.key).or_default().push(write);
+        }
+        for (key, writes) in by_key {
+            let states = States::after(view, compare, key, writes)?;
             if (States { may_be_absent: false, ..states }).result(compare) != Some(true) {
                 return Ok(None);
             }
         }
         Ok(Some((true, true)))
     }
+}
+
+/// The footprint that conflicts with the writers of a span.
+fn reading(span: &Span) -> Footprint {
+    let span = if planted(Defect::RangeLocksFirstKey) { Span::Key(span.start().clone()) } else { span.clone() };
+    Footprint { shared: vec![locked(span)], exclusive: Vec::new() }
 }
 
 /// The states that a key may have, as far as one compare distinguishes them.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, Fault, Threshold};
+use base::{ClusterVersion, Fault, Revision, Threshold};
 use txn::VoteKind;
 
 use super::earlier_writes::EarlierWrites;
@@ -35,6 +35,17 @@ impl EarlyVote {
     }
 }
 
+/// Which of the earlier conflicting records must change before a blocked record can advance.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Wait {
+    /// Any of them.
+    Any,
+    /// The one at this revision.
+    Record(Revision),
+    /// One that may write a compared key or the commit record, or the one at this revision.
+    Compares(Option<Revision>),
+}
+
 /// The vote, if it is certain. `state` is the state just before the transaction, and `view` lacks only `earlier`.
 pub(crate) fn early_vote(
     view: &dyn View,
@@ -43,21 +54,21 @@ pub(crate) fn early_vote(
     part: &Part,
     earlier: &EarlierWrites<'_>,
     fails_early: bool,
-) -> Result<Option<EarlyVote>, Fault> {
+) -> Result<Result<EarlyVote, Wait>, Fault> {
     if part.is_unauthorized {
-        return Ok(Some(EarlyVote::refusing(part, Reject::OldAuthRevision)));
+        return Ok(Ok(EarlyVote::refusing(part, Reject::OldAuthRevision)));
     }
-    // A record may be examined once for each earlier one, so it scans no range while it has to wait anyway.
+    // A record may be examined many times, so it scans no range while it has to wait anyway.
     if !part.compares.iter().all(|(_, _, compare)| is_of_key(compare)) {
-        let of_keys = compare(view, part, earlier, is_of_key)?;
-        if of_keys.is_none_or(|(_, dead)| pending_bytes(part, earlier, &dead).is_none()) {
-            return Ok(None);
+        let Some((_, dead)) = compare(view, part, earlier, is_of_key)? else { return Ok(Err(Wait::Compares(None))) };
+        if let Some(writer) = deciding_writer(part, earlier, &dead)? {
+            return Ok(Err(Wait::Compares(Some(writer))));
         }
     }
-    let Some((compared, dead)) = compare(view, part, earlier, |_| true)? else { return Ok(None) };
+    let Some((compared, dead)) = compare(view, part, earlier, |_| true)? else { return Ok(Err(Wait::Compares(None))) };
     if fails_early && dead.contains(&success_of(0)) {
         let evaluation = Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() };
-        return Ok(Some(EarlyVote { evaluation, kind: VoteKind::Abort, narrowed: None }));
+        return Ok(Ok(EarlyVote { evaluation, kind: VoteKind::Abort, narrowed: None }));
     }
     let narrowed = part.ops.iter().any(|(list, _)| dead.contains(list)).then(|| {
         let mut narrowed = part.clone();
@@ -65,16 +76,19 @@ pub(crate) fn early_vote(
         narrowed
     });
     let part = narrowed.as_ref().unwrap_or(part);
-    let Some(pending_bytes) = pending_bytes(part, earlier, &dead) else { return Ok(None) };
+    if let Some(writer) = deciding_writer(part, earlier, &dead)? {
+        return Ok(Err(Wait::Compares(Some(writer))));
+    }
+    let pending_bytes = pending_bytes(part, earlier)?;
     let mut evaluation = Evaluation { compared, ..evaluate_ops(view, state, version, part)? };
     if pending_bytes == 0 || planted(Defect::EarlyPairsReturned) {
-        return Ok(Some(EarlyVote { evaluation, kind: VoteKind::Complete, narrowed }));
+        return Ok(Ok(EarlyVote { evaluation, kind: VoteKind::Complete, narrowed }));
     }
     if !fits_with(&evaluation, pending_bytes) {
-        return Ok(None);
+        return Ok(Err(Wait::Any));
     }
     evaluation.pairs.clear();
-    Ok(Some(EarlyVote { evaluation, kind: VoteKind::Incomplete, narrowed }))
+    Ok(Ok(EarlyVote { evaluation, kind: VoteKind::Incomplete, narrowed }))
 }
 
 /// The lists that cannot run, whatever the other partitions find.
@@ -113,27 +127,41 @@ fn compare(
     Ok(uncertain.iter().all(|list| dead.contains(list)).then_some((compared, dead)))
 }
 
-/// The most bytes of the pairs that the response needs and earlier writes may change. `None` if those writes decide
-/// whether an operation is rejected, as they do for the size of a range.
-fn pending_bytes(part: &Part, earlier: &EarlierWrites<'_>, dead: &DeadLists) -> Option<usize> {
-    let mut bytes = 0;
+/// The keys that an operation reads, and whether their state decides if it is rejected, as it does for the size of a
+/// range.
+fn read_by(op: &Op) -> Option<(Span, bool)> {
+    let (span, is_decisive) = match op {
+        Op::Put(put) if put.prev_kv || needs_existing(put) => (Span::Key(put.key.clone()), needs_existing(put)),
+        Op::Range(range) => (Span::new(&range.key, &range.range_end), range.revision.0 > 0),
+        Op::DeleteRange(delete) => (Span::new(&delete.key, &delete.range_end), false),
+        Op::Put(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => return None,
+    };
+    let is_decisive = is_decisive || !matches!(span, Span::Key(_));
+    Some((span, is_decisive))
+}
+
+/// The last earlier record whose writes may decide whether an operation is rejected.
+fn deciding_writer(part: &Part, earlier: &EarlierWrites<'_>, dead: &DeadLists) -> Result<Option<Revision>, Fault> {
+    let mut last = None;
     for (_, op) in part.ops.iter().filter(|(list, _)| !dead.contains(list)) {
-        let (span, must_wait) = match op {
-            Op::Put(put) if put.prev_kv || needs_existing(put) => (Span::Key(put.key.clone()), needs_existing(put)),
-            Op::Range(range) => (Span::new(&range.key, &range.range_end), range.revision.0 > 0),
-            Op::DeleteRange(delete) => (Span::new(&delete.key, &delete.range_end), false),
-            Op::Put(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => continue,
-        };
-        let values = earlier.within(&span).into_iter().map(|write| write.put.map_or(0, |put| put.value.len()));
-        let Some(value_bytes) = values.max() else { continue };
-        match span {
-            Span::Key(key) if !must_wait => {
-                bytes += value_bytes + stored_bytes(&KeyValue { key, ..KeyValue::default() })
-            }
-            _ => return None,
+        if let Some((span, true)) = read_by(op) {
+            last = last.max(earlier.last_writer(&span)?);
         }
     }
-    Some(bytes)
+    Ok(last)
+}
+
+/// The most bytes of the pairs that the response needs and earlier writes may change. No such write is decisive.
+fn pending_bytes(part: &Part, earlier: &EarlierWrites<'_>) -> Result<usize, Fault> {
+    let mut bytes = 0;
+    for (_, op) in &part.ops {
+        let Some((Span::Key(key), false)) = read_by(op) else { continue };
+        let writes = earlier.within(&Span::Key(key.clone()))?;
+        if let Some(value_bytes) = writes.iter().map(|write| write.put.map_or(0, |put| put.value.len())).max() {
+            bytes += value_bytes + stored_bytes(&KeyValue { key, ..KeyValue::default() });
+        }
+    }
+    Ok(bytes)
 }
 
 /// Whether an evaluation is within its limits, and stays so with further pairs.

@@ -9,8 +9,9 @@ use std::ops::ControlFlow;
 use base::codec::put_varint;
 use base::{ClusterVersion, DecodeError, Fault, LeaseId, Reader, Revision, Threshold, limits};
 use bytes::Bytes;
+use txn::SpanIndex;
 
-use super::part::{Part, failure_of, success_of};
+use super::part::{Part, failure_of, locked, success_of};
 use crate::apply::txn::{check_put, check_range, needs_existing};
 use crate::apply::writer::charged_bytes;
 use crate::model::command::{DeleteRange, Op, Put, RangeRequest, SortTarget};
@@ -167,13 +168,13 @@ pub(crate) fn complete(
         delete_bytes_left: usize::MAX,
         ..Evaluator::new(view, state, version, part)
     };
-    for (list, op) in part.ops.iter().filter(|(list, _)| chosen.contains(*list)) {
+    for (position, (_, op)) in part.ops.iter().enumerate().filter(|(_, (list, _))| chosen.contains(*list)) {
         let seen = match op {
             Op::Range(range) if range.revision.0 <= 0 => {
                 evaluator.take(&Span::new(&range.key, &range.range_end), evaluator.values_needed(range))
             }
             Op::Put(put) => evaluator.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv)),
-            Op::DeleteRange(delete) => evaluator.delete(*list, delete),
+            Op::DeleteRange(delete) => evaluator.delete(position, delete),
             Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => Ok(()),
         };
         match seen {
@@ -193,11 +194,11 @@ pub(crate) fn evaluate_ops(
     part: &Part,
 ) -> Result<Evaluation, Fault> {
     let mut evaluator = Evaluator::new(view, state, version, part);
-    for (list, op) in &part.ops {
+    for (position, (list, op)) in part.ops.iter().enumerate() {
         let seen = match op {
             Op::Range(range) => evaluator.range(range),
             Op::Put(put) => evaluator.put(*list, put),
-            Op::DeleteRange(delete) => evaluator.delete(*list, delete),
+            Op::DeleteRange(delete) => evaluator.delete(position, delete),
             Op::Record(_) => Ok(()),
             Op::Txn(_) | Op::Empty => Err(Reject::KeyNotFound.into()),
         };
@@ -217,9 +218,11 @@ struct Evaluator<'a> {
     view: &'a dyn View,
     state: &'a State,
     version: ClusterVersion,
-    counts_only: bool,
-    /// The spans that earlier operations delete, if their lists run.
-    deleted: Vec<(u32, Span)>,
+    part: &'a Part,
+    /// The positions of the earlier operations that delete keys, if their lists run.
+    deleted: BTreeSet<usize>,
+    /// The positions of all deletes of the part, once a put has needed them.
+    deletes: Option<SpanIndex<usize>>,
     bytes_left: usize,
     delete_bytes_left: usize,
     pairs: BTreeMap<Bytes, KeyValue>,
@@ -227,13 +230,14 @@ struct Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    fn new(view: &'a dyn View, state: &'a State, version: ClusterVersion, part: &Part) -> Self {
+    fn new(view: &'a dyn View, state: &'a State, version: ClusterVersion, part: &'a Part) -> Self {
         Self {
             view,
             state,
             version,
-            counts_only: part.counts_only,
-            deleted: Vec::new(),
+            part,
+            deleted: BTreeSet::new(),
+            deletes: None,
             bytes_left: Threshold::FoundBytes.get(),
             delete_bytes_left: limits::DELETE_BYTES_MAX,
             pairs: BTreeMap::new(),
@@ -263,16 +267,18 @@ impl<'a> Evaluator<'a> {
 
     fn put(&mut self, list: u32, put: &Put) -> Result<(), ReadError> {
         check_put(self.view, put)?;
-        if needs_existing(put) {
+        if needs_existing(put) && !self.deleted.is_empty() {
             // Only reachable through the gaps in the check for duplicate keys.
-            let deleted = self.deleted.iter().filter(|(_, span)| span.contains(&put.key));
-            let refused = |(after, _): &(u32, Span)| Refused { list, after: Some(*after), reject: Reject::KeyNotFound };
-            self.found.refused.extend(deleted.map(refused));
+            let deletes = self.deletes.get_or_insert_with(|| deletes_of(self.part));
+            let mut earlier = deletes.overlapping(&txn::Span::Key(put.key.clone()));
+            earlier.retain(|position| self.deleted.contains(position));
+            let refused = |at: usize| Refused { list, after: Some(self.part.ops[at].0), reject: Reject::KeyNotFound };
+            self.found.refused.extend(earlier.into_iter().map(refused));
         }
         self.take(&Span::Key(put.key.clone()), usize::from(put.prev_kv))
     }
 
-    fn delete(&mut self, list: u32, delete: &DeleteRange) -> Result<(), ReadError> {
+    fn delete(&mut self, position: usize, delete: &DeleteRange) -> Result<(), ReadError> {
         let span = Span::new(&delete.key, &delete.range_end);
         let version = self.version;
         let (bytes_left, mut fits, mut count) = (&mut self.delete_bytes_left, true, 0);
@@ -286,11 +292,11 @@ impl<'a> Evaluator<'a> {
         if !fits {
             return Err(Reject::TooMuchToDelete.into());
         }
-        if self.counts_only {
+        if self.part.counts_only {
             self.found.counted += count;
             return Ok(());
         }
-        self.deleted.push((list, span.clone()));
+        self.deleted.insert(position);
         self.take(&span, if delete.prev_kv { usize::MAX } else { 0 })
     }
 
@@ -323,6 +329,14 @@ impl<'a> Evaluator<'a> {
         let shows_first = range.limit > 0 && RangeStream::supports(range) && self.deleted.is_empty();
         usize::try_from(range.limit).ok().filter(|_| shows_first).unwrap_or(usize::MAX)
     }
+}
+
+fn deletes_of(part: &Part) -> SpanIndex<usize> {
+    let delete = |(position, (_, op)): (usize, &(u32, Op))| match op {
+        Op::DeleteRange(delete) => Some((locked(Span::new(&delete.key, &delete.range_end)), position)),
+        _ => None,
+    };
+    part.ops.iter().enumerate().filter_map(delete).collect()
 }
 
 fn pair(key: Bytes, row: &Bytes, with_value: bool) -> Result<KeyValue, Fault> {

@@ -28,8 +28,8 @@ mod response;
 mod salvage;
 
 pub use decision::decide;
-pub(crate) use earlier_writes::EarlierWrites;
-pub(crate) use early_vote::{EarlyVote, early_vote};
+pub(crate) use earlier_writes::{EarlierWrites, RecordWrites, Records};
+pub(crate) use early_vote::{EarlyVote, Wait, early_vote};
 pub(crate) use evaluation::complete;
 pub use evaluation::{Chosen, Evaluation, choose_branches};
 pub use part::{GroupsOf, Part, fails_early, footprint, locked, split};

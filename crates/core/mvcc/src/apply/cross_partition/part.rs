@@ -10,7 +10,6 @@ use base::{GroupId, Revision};
 use txn::Footprint;
 
 use super::evaluation::Chosen;
-use crate::apply::txn::needs_existing;
 use crate::model::auth::{Need, Right};
 use crate::model::command::{Command, Compare, LeaseInstance, Op, Put, Txn};
 use crate::model::commit_record::CommitRecord;
@@ -101,16 +100,17 @@ impl Part {
         self.listed_record().and_then(|(list, record)| chosen.contains(list).then_some(record))
     }
 
-    /// Whether neither its effect nor its response depends on any pair.
-    pub(crate) fn is_blind(&self) -> bool {
-        let is_plain = |op: &Op| matches!(op, Op::Put(put) if !put.prev_kv && !needs_existing(put));
-        self.compares.is_empty() && self.ops.iter().all(|(_, op)| is_plain(op) || matches!(op, Op::Record(_)))
-    }
-
     /// The keys that it uses.
     #[must_use]
     pub fn footprint(&self) -> Footprint {
         footprint_of(self.needs())
+    }
+
+    /// The keys of its compares and of its commit record, as if it only read them.
+    pub(crate) fn compared_keys(&self) -> Footprint {
+        let compared = self.compares.iter().map(|(_, _, compare)| locked(Span::new(&compare.key, &compare.range_end)));
+        let record = self.record().map(|record| txn::Span::Key(record.key.clone()));
+        Footprint { shared: compared.chain(record).collect(), exclusive: Vec::new() }
     }
 
     /// The permissions that it requires.

@@ -45,6 +45,8 @@ pub struct TxnStep {
     pub advanced: Vec<Arc<Record>>,
     /// Whether further records could do so, but need an [`Entry::Resume`].
     pub is_paused: bool,
+    /// The number of queued records that were examined, as a measure of the work. It differs between replicas.
+    pub examined: usize,
     /// The [`Store::floor`] after it.
     pub floor: Revision,
 }
@@ -67,7 +69,7 @@ impl Participant<'_> {
         let listed = self.list_ending_keys(entry)?;
         let response = txn::apply(self, listed.as_ref().unwrap_or(entry), revision)?;
         let mut record = entry.txn().map(|txn| self.record(txn.id)).transpose()?.flatten();
-        let Cascade { advanced, is_paused, .. } = match &record {
+        let Cascade { advanced, is_paused, examined, .. } = match &record {
             Some(record) => self.advance(record, before)?,
             None if *entry == Entry::Resume => self.resume()?,
             None => Cascade::default(),
@@ -76,7 +78,7 @@ impl Participant<'_> {
             record = Some(Arc::clone(own));
         }
         let floor = self.floor();
-        self.steps.push(TxnStep { entry: entry.clone(), response, record, advanced, is_paused, floor });
+        self.steps.push(TxnStep { entry: entry.clone(), response, record, advanced, is_paused, examined, floor });
         split::drain(self.store, None);
         self.store.maybe_catch_up();
         Ok(())

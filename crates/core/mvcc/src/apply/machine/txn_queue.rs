@@ -1,17 +1,17 @@
 //! The open records of ordered transactions, by revision and by key. `txn_participant::ordered` advances them.
 //!
-//! Invariant: the queue is a function of the records, so a replica that has restarted examines the same ones at the
-//! same entries.
+//! Invariant: which records advance at an entry is a function of the records, so a replica that has restarted advances
+//! the same ones. What each is known to [`Wait`] for only spares examinations that would change nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base::{Fault, Revision};
 use txn::{Footprint, Locks, Progress, Record};
 
 use super::txn_table::{TxnTable, decoded};
-use crate::apply::cross_partition::{Chosen, EarlierWrites, Part};
+use crate::apply::cross_partition::{Chosen, EarlierWrites, Part, RecordWrites, Records, Wait};
 use crate::model::commit_record::CommitRecord;
 
 pub(super) const QUEUED: &[u8] = b"of a queued transaction";
@@ -32,12 +32,47 @@ impl Queued {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone)]
+struct Slot {
+    queued: Queued,
+    /// Built when a later record first needs it.
+    writes: OnceLock<Result<RecordWrites, Fault>>,
+    /// The record under which it is listed in [`Queue::waiters`].
+    awaited: Option<Revision>,
+}
+
+#[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
-    records: BTreeMap<Revision, Queued>,
+    records: BTreeMap<Revision, Slot>,
     keys: Locks<Revision>,
-    /// The keys of the records that wait for earlier ones.
-    blocked: Locks<Revision>,
+    /// The records that wait for earlier ones, and those of them that have not voted.
+    blocked: BTreeSet<Revision>,
+    unvoted: BTreeSet<Revision>,
+    /// The keys through which blocked records wait for any earlier one.
+    watched: Locks<Revision>,
+    /// Each record that is awaited by its revision, with a record that waits for it.
+    waiters: BTreeSet<(Revision, Revision)>,
+}
+
+/// Queues are equal if their records are.
+impl PartialEq for Queue {
+    fn eq(&self, other: &Self) -> bool {
+        self.records.values().map(|slot| &slot.queued).eq(other.records.values().map(|slot| &slot.queued))
+    }
+}
+
+impl Eq for Queue {}
+
+impl Records for Queue {
+    fn writes(&self, revision: Revision) -> Result<&RecordWrites, Fault> {
+        let Slot { queued: Queued { record, part }, writes, .. } = &self.records[&revision];
+        let index = || {
+            let branch = record.position().and_then(|position| position.branch.clone());
+            let chosen = branch.map(|branch| decoded(QUEUED, branch, Chosen::decode)).transpose()?;
+            Ok(RecordWrites::new(revision, part, record.footprint().expect("a queued record is open"), chosen.as_ref()))
+        };
+        writes.get_or_init(index).as_ref().map_err(Fault::clone)
+    }
 }
 
 impl Queue {
@@ -45,7 +80,7 @@ impl Queue {
         let mut queue = Self::default();
         for record in table.open() {
             if let Some((revision, queued)) = Queued::decode(record)? {
-                queue.set(revision, queued);
+                queue.set(revision, queued, Wait::Any);
             }
         }
         Ok(queue)
@@ -56,21 +91,29 @@ impl Queue {
     }
 
     pub(super) fn get(&self, revision: Revision) -> Option<&Queued> {
-        self.records.get(&revision)
+        self.records.get(&revision).map(|slot| &slot.queued)
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
-        self.records.values().map(|queued| &*queued.part)
+        self.records.values().map(|slot| &*slot.queued.part)
     }
 
     /// The records that waited for earlier ones when they were last examined.
-    pub(super) fn blocked(&self) -> impl Iterator<Item = Revision> {
-        self.records.iter().filter(|(_, queued)| queued.record.is_blocked()).map(|(revision, _)| *revision)
+    pub(super) const fn blocked(&self) -> &BTreeSet<Revision> {
+        &self.blocked
+    }
+
+    /// The records after `revision` that have not voted.
+    pub(super) fn unvoted_after(&self, revision: Revision) -> impl Iterator<Item = (Revision, &Queued)> {
+        let later = self.unvoted.range((Bound::Excluded(revision), Bound::Unbounded));
+        later.map(|later| (*later, &self.records[later].queued))
     }
 
     /// Adds or replaces a record, or removes it if it has finished.
-    pub(super) fn set(&mut self, revision: Revision, queued: Queued) {
-        self.blocked.release(revision);
+    pub(super) fn set(&mut self, revision: Revision, queued: Queued, wait: Wait) {
+        self.end_wait(revision);
+        self.blocked.remove(&revision);
+        self.unvoted.remove(&revision);
         let Some(footprint) = queued.record.footprint() else {
             self.keys.release(revision);
             self.records.remove(&revision);
@@ -79,10 +122,48 @@ impl Queue {
         if self.keys.held_by(revision) != Some(footprint) {
             self.keys.hold(revision, footprint.clone());
         }
-        if queued.record.is_blocked() {
-            self.blocked.hold(revision, footprint.clone());
+        let is_blocked = queued.record.is_blocked();
+        if queued.record.vote.is_none() {
+            self.unvoted.insert(revision);
         }
-        self.records.insert(revision, queued);
+        if self.records.insert(revision, Slot { queued, writes: OnceLock::new(), awaited: None }).is_none() {
+            // The waits of later records were determined without this one.
+            for later in self.blocked.range(revision..).copied().collect::<Vec<_>>() {
+                self.set_wait(later, Wait::Any);
+            }
+        }
+        if is_blocked {
+            self.blocked.insert(revision);
+            self.set_wait(revision, wait);
+        }
+    }
+
+    /// Records what a blocked record waits for.
+    pub(super) fn set_wait(&mut self, revision: Revision, wait: Wait) {
+        self.end_wait(revision);
+        let slot = self.records.get_mut(&revision).expect("a blocked record is queued");
+        let (keys, awaited) = match wait {
+            Wait::Any => (slot.queued.record.footprint().cloned(), None),
+            Wait::Record(earlier) => (None, Some(earlier)),
+            Wait::Compares(earlier) => (Some(slot.queued.part.compared_keys()), earlier),
+        };
+        slot.awaited = awaited;
+        self.waiters.extend(awaited.map(|earlier| (earlier, revision)));
+        if let Some(keys) = keys {
+            self.watched.hold(revision, keys);
+        }
+    }
+
+    fn end_wait(&mut self, revision: Revision) {
+        self.watched.release(revision);
+        if let Some(earlier) = self.records.get_mut(&revision).and_then(|slot| slot.awaited.take()) {
+            self.waiters.remove(&(earlier, revision));
+        }
+    }
+
+    /// The last record below `revision` that conflicts with these keys.
+    pub(super) fn last_blocker(&self, revision: Revision, footprint: &Footprint) -> Option<Revision> {
+        self.keys.last_conflict(footprint, revision)
     }
 
     /// Whether a record below `revision` conflicts with these keys.
@@ -95,25 +176,19 @@ impl Queue {
         let footprint = Footprint { shared: vec![txn::Span::Key(commit.key.clone())], exclusive: Vec::new() };
         let is_same = |other: &CommitRecord| other.id == commit.id && other.sequence == commit.sequence;
         let mut writers = self.keys.conflicts(&footprint, Bound::Excluded(revision));
-        writers.any(|earlier| self.records[&earlier].part.record().is_some_and(is_same))
+        writers.any(|earlier| self.records[&earlier].queued.part.record().is_some_and(is_same))
     }
 
-    /// The later records that may be waiting for the one at `revision`. May contain duplicates.
-    pub(super) fn blocked_by(&self, revision: Revision) -> impl Iterator<Item = Revision> {
+    /// The later records that may advance when the one at `revision` changes. May contain duplicates.
+    pub(super) fn waiting_for(&self, revision: Revision) -> impl Iterator<Item = Revision> {
         let footprint = self.keys.held_by(revision).into_iter();
-        let conflicting = footprint.flat_map(|footprint| self.blocked.conflicts(footprint, Bound::Unbounded));
-        conflicting.filter(move |other| *other > revision)
+        let watching = footprint.flat_map(|footprint| self.watched.conflicts(footprint, Bound::Unbounded));
+        let waiters = self.waiters.range((revision, revision)..).take_while(move |(earlier, _)| *earlier == revision);
+        watching.filter(move |other| *other > revision).chain(waiters.map(|(_, waiter)| *waiter))
     }
 
-    /// The writes of the records below `revision` that conflict with these keys.
-    pub(super) fn earlier_writes(&self, revision: Revision, footprint: &Footprint) -> Result<EarlierWrites<'_>, Fault> {
-        let mut writes = EarlierWrites::default();
-        for earlier in self.keys.conflicts(footprint, Bound::Excluded(revision)).collect::<BTreeSet<_>>() {
-            let Queued { record, part } = &self.records[&earlier];
-            let branch = record.position().and_then(|position| position.branch.clone());
-            let chosen = branch.map(|branch| decoded(QUEUED, branch, Chosen::decode)).transpose()?;
-            writes.add(earlier, part, record.footprint().expect("a queued record is open"), chosen.as_ref());
-        }
-        Ok(writes)
+    /// The writes of the records below `revision`.
+    pub(super) fn earlier_writes(&self, revision: Revision) -> EarlierWrites<'_> {
+        EarlierWrites { keys: &self.keys, records: self, below: revision }
     }
 }

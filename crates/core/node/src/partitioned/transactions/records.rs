@@ -142,7 +142,15 @@ mod tests {
     }
 
     fn step(entry: Entry) -> TxnStep {
-        TxnStep { entry, response: None, record: None, advanced: Vec::new(), is_paused: false, floor: Revision(0) }
+        TxnStep {
+            entry,
+            response: None,
+            record: None,
+            advanced: Vec::new(),
+            is_paused: false,
+            examined: 0,
+            floor: Revision(0),
+        }
     }
 
     fn second(number: u64) -> Instant {

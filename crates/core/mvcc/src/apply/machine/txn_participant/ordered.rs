@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Invariant: conflicting records write in the order of their revisions. A record waits only for lower revisions, and
-//! is examined again whenever one of those changes, so the queue cannot deadlock.
+//! advances at the first change of a conflicting one after which it can, so the queue cannot deadlock. It is examined
+//! again only after a change that it [`Wait`]s for, or if it is refused.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -20,9 +21,7 @@ use super::super::txn_queue::{QUEUED, Queued};
 use super::super::txn_table::decoded;
 use super::super::{commits, lease_copies, split};
 use super::Participant;
-use crate::apply::cross_partition::{
-    Chosen, EarlierWrites, EarlyVote, Evaluation, Part, choose_branches, complete, early_vote,
-};
+use crate::apply::cross_partition::{Chosen, EarlyVote, Evaluation, Part, Wait, choose_branches, complete, early_vote};
 use crate::metadata::lease::SealedCopies;
 use crate::model::reject::Reject;
 use crate::model::span::Span;
@@ -33,10 +32,13 @@ use crate::store::state::State;
 /// The records that one entry releases. A batch of the engine ends only between entries, so their size is bounded.
 #[derive(Default)]
 pub(super) struct Cascade {
-    /// See [`TxnStep`](super::TxnStep) for both.
+    /// See [`TxnStep`](super::TxnStep) for these three.
     pub(super) advanced: Vec<Arc<Record>>,
     pub(super) is_paused: bool,
+    pub(super) examined: usize,
     due: BTreeSet<Revision>,
+    /// The records that have changed, as they were before.
+    changed: Vec<Arc<Record>>,
     /// What they have read, written and replaced. Unlike the size of the batch, this is the same on all replicas.
     bytes: usize,
 }
@@ -45,6 +47,14 @@ impl Cascade {
     fn is_full(&self) -> bool {
         self.bytes > Threshold::CascadeBytes.get()
     }
+}
+
+/// The result of examining a record.
+struct Examined {
+    /// The record, if it has changed.
+    next: Option<Queued>,
+    /// What it waits for, if it is still blocked.
+    wait: Wait,
 }
 
 impl Participant<'_> {
@@ -86,40 +96,87 @@ impl Participant<'_> {
         };
         let mut cascade = Cascade::default();
         let Some((revision, queued)) = first else { return Ok(cascade) };
-        cascade.due.extend(self.queue.blocked_by(revision));
-        let next = self.examine(&queued, &mut cascade)?;
-        self.queue.set(revision, next.unwrap_or(queued));
-        self.examine_due(cascade)
+        self.release_waiters(revision, &mut cascade);
+        let Examined { next, wait } = self.examine(revision, &queued, &mut cascade)?;
+        self.queue.set(revision, next.unwrap_or(queued), wait);
+        self.examine_due(revision, cascade)
     }
 
     pub(super) fn resume(&mut self) -> Result<Cascade, Fault> {
-        self.examine_due(Cascade { due: self.queue.blocked().collect(), ..Cascade::default() })
+        self.examine_due(Revision(0), Cascade { due: self.queue.blocked().clone(), ..Cascade::default() })
     }
 
-    fn examine_due(&mut self, mut cascade: Cascade) -> Result<Cascade, Fault> {
-        while let Some(revision) = cascade.due.pop_first() {
+    /// Notes that the record at `revision` is about to change.
+    fn release_waiters(&self, revision: Revision, cascade: &mut Cascade) {
+        cascade.due.extend(self.queue.waiting_for(revision));
+        cascade.changed.extend(self.queue.get(revision).map(|before| Arc::clone(&before.record)));
+    }
+
+    /// Examines the due records after `last`, in order.
+    fn examine_due(&mut self, mut last: Revision, mut cascade: Cascade) -> Result<Cascade, Fault> {
+        while let Some(revision) = self.next_due(last, &cascade)? {
             if Threshold::CascadeBytes.record(cascade.is_full()) {
+                // What they have waited for may be gone.
+                for revision in std::mem::take(&mut cascade.due) {
+                    self.queue.set_wait(revision, Wait::Any);
+                }
                 return Ok(Cascade { is_paused: true, ..cascade });
             }
+            cascade.due.remove(&revision);
+            last = revision;
             let queued = self.queue.get(revision).expect("a blocked record is queued").clone();
-            if let Some(next) = self.examine(&queued, &mut cascade)? {
-                cascade.due.extend(self.queue.blocked_by(revision));
-                self.queue.set(revision, next);
+            match self.examine(revision, &queued, &mut cascade)? {
+                Examined { next: Some(next), wait } => {
+                    self.release_waiters(revision, &mut cascade);
+                    self.queue.set(revision, next, wait);
+                }
+                Examined { next: None, wait } => self.queue.set_wait(revision, wait),
             }
         }
         Ok(cascade)
     }
 
-    /// Lets a record vote and write as far as it can. If that changes it, stores and returns it.
-    fn examine(&mut self, queued: &Queued, cascade: &mut Cascade) -> Result<Option<Queued>, Fault> {
-        let voted = self.maybe_vote(queued)?;
+    /// The first record after `last` that may advance. A refusal depends on no earlier record, so nothing announces it.
+    fn next_due(&self, last: Revision, cascade: &Cascade) -> Result<Option<Revision>, Fault> {
+        let due = cascade.due.first().copied();
+        if cascade.changed.is_empty() {
+            return Ok(due);
+        }
+        let before_due = self.queue.unvoted_after(last).take_while(|(it, _)| due.is_none_or(|due| *it < due));
+        for (revision, Queued { record, part }) in before_due {
+            let conflicts = |changed: &Arc<Record>| {
+                changed.footprint().zip(record.footprint()).is_some_and(|(one, other)| one.conflicts(other))
+            };
+            let is_refused = self.has_moved(part)
+                || commits::refusal(self.store, self.settings, part.record(), Revision(revision.0 - 1))?.is_some();
+            if is_refused && cascade.changed.iter().any(conflicts) {
+                return Ok(Some(revision));
+            }
+        }
+        Ok(due)
+    }
+
+    /// Lets a record vote and write as far as it can. If that changes it, stores it.
+    fn examine(&mut self, revision: Revision, queued: &Queued, cascade: &mut Cascade) -> Result<Examined, Fault> {
+        cascade.examined += 1;
+        let voted = match self.maybe_vote(queued)? {
+            Ok(voted) => voted,
+            Err(wait) => return Ok(Examined { next: None, wait }),
+        };
         let written = self.maybe_write(voted.as_ref().unwrap_or(queued), cascade)?;
-        let Some(next) = written.or(voted) else { return Ok(None) };
+        let next = written.or(voted);
+        let record = &next.as_ref().unwrap_or(queued).record;
+        let blocker = match record.footprint() {
+            Some(footprint) if record.is_blocked() => self.queue.last_blocker(revision, footprint),
+            Some(_) | None => None,
+        };
+        let wait = blocker.map_or(Wait::Any, Wait::Record);
+        let Some(next) = next else { return Ok(Examined { next, wait }) };
         self.store_record(Arc::clone(&next.record));
         cascade.advanced.push(Arc::clone(&next.record));
         cascade.bytes += next.part.puts().map(|put| put.key.len() + put.value.len()).sum::<usize>();
         cascade.bytes += next.record.vote.as_ref().map_or(0, |vote| vote.evaluation.len());
-        Ok(Some(next))
+        Ok(Examined { next: Some(next), wait })
     }
 
     /// Counts the pairs that a write of these keys may move to history.
@@ -138,14 +195,16 @@ impl Participant<'_> {
         Ok(())
     }
 
-    fn maybe_vote(&self, Queued { record, part }: &Queued) -> Result<Option<Queued>, Fault> {
+    /// Returns the record with its vote, unless it had one before.
+    fn maybe_vote(&self, Queued { record, part }: &Queued) -> Result<Result<Option<Queued>, Wait>, Fault> {
         let Record { txn, vote: None, progress: Progress::Open { footprint, operations, position: Some(position) } } =
             &**record
         else {
-            return Ok(None);
+            return Ok(Ok(None));
         };
-        let Some(EarlyVote { evaluation, mut kind, narrowed }) = self.certain_vote(part, footprint, position)? else {
-            return Ok(None);
+        let EarlyVote { evaluation, mut kind, narrowed } = match self.certain_vote(part, footprint, position)? {
+            Ok(vote) => vote,
+            Err(wait) => return Ok(Err(wait)),
         };
         let mut position = position.clone();
         // The only vote is the decision, so the record needs no further entry.
@@ -163,29 +222,34 @@ impl Participant<'_> {
             None => Progress::Open { footprint: footprint.clone(), operations: operations.clone(), position },
         };
         let record = Arc::new(Record { txn: txn.clone(), vote, progress });
-        Ok(Some(Queued { record, part: narrowed.map_or_else(|| Arc::clone(part), Arc::new) }))
+        Ok(Ok(Some(Queued { record, part: narrowed.map_or_else(|| Arc::clone(part), Arc::new) })))
     }
 
-    fn certain_vote(&self, part: &Part, footprint: &Footprint, at: &Position) -> Result<Option<EarlyVote>, Fault> {
+    fn certain_vote(
+        &self,
+        part: &Part,
+        footprint: &Footprint,
+        at: &Position,
+    ) -> Result<Result<EarlyVote, Wait>, Fault> {
         if self.has_moved(part) {
-            return Ok(Some(EarlyVote::refusing(part, Reject::Moved)));
+            return Ok(Ok(EarlyVote::refusing(part, Reject::Moved)));
         }
         // An earlier attempt or copy of the same request must finish first.
         if part.record().is_some_and(|record| self.queue.may_write(at.revision, record)) {
-            return Ok(None);
+            return Ok(Err(Wait::Compares(None)));
         }
         let state = self.state_before(at.revision);
         if let Some(reject) = commits::refusal(self.store, self.settings, part.record(), state.revision)? {
-            return Ok(Some(EarlyVote::refusing(part, reject)));
+            return Ok(Ok(EarlyVote::refusing(part, reject)));
         }
         // Until it votes, an end can be vetoed, so that one stalled transaction does not keep all its leases alive.
-        if !part.ends().is_empty() && self.queue.blocks(at.revision, footprint) {
-            return Ok(None);
+        if !part.ends().is_empty()
+            && let Some(blocker) = self.queue.last_blocker(at.revision, footprint)
+        {
+            return Ok(Err(Wait::Record(blocker)));
         }
-        let earlier = match part.is_blind() || planted(Defect::VoteIgnoresQueue) {
-            true => EarlierWrites::default(),
-            false => self.queue.earlier_writes(at.revision, footprint)?,
-        };
+        let earlier =
+            self.queue.earlier_writes(if planted(Defect::VoteIgnoresQueue) { Revision(0) } else { at.revision });
         early_vote(&self.store.rows, &state, self.store.version, part, &earlier, at.fails_early)
     }
 
@@ -211,7 +275,8 @@ impl Participant<'_> {
             vote.evaluation = complete(&self.store.rows, &state, self.store.version, part, &chosen, early)?.encode();
             vote.kind = VoteKind::Complete;
         }
-        if !cascade.due.is_empty() || self.queue.blocked_by(revision).next().is_some() {
+        // The count only decides whether later records advance.
+        if self.queue.blocked().last().is_some_and(|last| *last > revision) {
             self.count_replaced(footprint, cascade)?;
         }
         self.commit(part, &chosen, revision)?;
