@@ -243,6 +243,7 @@ mod slow {
                 status.out.contains("stored data is damaged") && status.out.contains("sinew recover"),
                 "{status:?}"
             );
+            assert!(status.code == Some(1) && status.out.contains("Can still lose  none"), "{status:?}");
 
             cluster.running().into_iter().for_each(|at| cluster.kill(at));
             limited(&recover_words(&cluster, &[])[..2]).fails(1, &key(DAMAGED[0])[..4]);

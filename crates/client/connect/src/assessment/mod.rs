@@ -60,10 +60,12 @@ pub struct Observed<'a> {
 pub enum Availability<'a> {
     /// All of them.
     Available,
-    /// All of them, but a voter has failed and the next failure is one too many.
+    /// All of them, but a voter has failed or is damaged, and the next failure is one too many.
     AtRisk,
     /// All but writes that need space; in a fenced cluster, all but writes.
     ReadOnly,
+    /// All but reads of lost rows, and writes to a group of which all running voters are damaged.
+    Damaged,
     /// All but those for the partitions that this report names.
     Leaderless(&'a str),
     /// All but those for partitions without a majority.
@@ -104,6 +106,7 @@ impl<'a> Assessment<'a> {
     /// Which requests succeed.
     pub fn availability(&self) -> Availability<'a> {
         let lacks_a_voter = self.groups().iter().any(|voters| self.count_progressing(voters) < voters.len());
+        let intact = self.intact_voters_of_damaged_groups();
         let (lost, all) = self.lost_partitions();
         let has_quorum = self.read_failure.is_none() || self.voters_alive() > self.voters().len() / 2;
         match self.read_failure {
@@ -113,15 +116,17 @@ impl<'a> Assessment<'a> {
             None if lost > 1 => Availability::Unavailable("no partition has a majority"),
             None if self.refuses_writes() => Availability::ReadOnly,
             None if let Some(report) = self.leaderless_partitions() => Availability::Leaderless(report),
-            None if lacks_a_voter && self.failures_left() == 0 => Availability::AtRisk,
+            None if intact == Some(0) => Availability::Damaged,
+            None if (lacks_a_voter || intact.is_some()) && self.failures_left() == 0 => Availability::AtRisk,
             None => Availability::Available,
         }
     }
 
-    /// How many more voters may fail before the cluster or one of its partitions stops.
+    /// How many more voters may fail before the cluster or one of its partitions stops, or has no intact replica.
     pub fn failures_left(&self) -> usize {
         let spare = |voters: &Vec<u64>| self.count_progressing(voters).saturating_sub(voters.len() / 2 + 1);
-        self.groups().iter().map(spare).min().filter(|_| self.read_failure.is_none()).unwrap_or(0)
+        let spare_copies = self.intact_voters_of_damaged_groups().map(|intact| intact.saturating_sub(1));
+        self.groups().iter().map(spare).chain(spare_copies).min().filter(|_| self.read_failure.is_none()).unwrap_or(0)
     }
 
     /// The active alarms.
@@ -228,6 +233,17 @@ impl<'a> Assessment<'a> {
     fn count_progressing(&self, ids: &[u64]) -> usize {
         let statuses = self.members.iter().filter(|member| ids.contains(&member.id)).filter_map(|member| member.status);
         statuses.filter(|status| !reports(status, ServerError::NoProgress)).count()
+    }
+
+    /// Of the groups with a voter that reports damage, the fewest voters that make progress and report none.
+    fn intact_voters_of_damaged_groups(&self) -> Option<usize> {
+        let partitions = self.placement.into_iter().flat_map(|placement| &placement.partitions);
+        let groups = std::iter::once((0, self.voters())).chain(partitions.map(|it| (it.number, it.voters.clone())));
+        let counts = groups.filter_map(|(group, voters)| {
+            let (damaged, others): (Vec<u64>, _) = voters.iter().partition(|id| self.reports_damage_in(**id, group));
+            (!damaged.is_empty()).then(|| self.count_progressing(&others))
+        });
+        counts.min()
     }
 
     /// Of the partitions that the cluster manages, the number without a majority and the total.

@@ -76,6 +76,7 @@ impl<'a> Diagnosis<'a> {
         use Finding::{CutOff, NoLeader, PartitionsLost, Rejecting, Unreachable};
         let has = |is: fn(&Finding<'_>) -> bool| all.iter().any(is);
         let has_failure = has(|it| matches!(it, Unreachable(_) | CutOff(_) | Rejecting(_) | NoLeader(_)));
+        let has_damage = has(|it| matches!(it, Finding::Damaged(..)));
         let is_unavailable = self.assessment.read_failure.is_some();
         let is_moving = (self.assessment.managed())
             .is_some_and(|it| it.growth.is_some() || it.partitions.iter().any(|it| !it.moves.is_empty()));
@@ -85,7 +86,7 @@ impl<'a> Diagnosis<'a> {
             // The status of the etcd API has only a list of texts, in which these are mixed with causes.
             Finding::Reported(_, error) => match ServerError::parse(error) {
                 Some(ServerError::PartitionsWithoutLeader) => has_failure,
-                Some(ServerError::ReplicasMissing) => has_failure || is_moving,
+                Some(ServerError::ReplicasMissing) => has_failure || is_moving || has_damage,
                 _ => false,
             },
             PartitionsLost(_) => has_failure,

@@ -119,6 +119,11 @@ impl<'a> Assessment<'a> {
             && self.node(id).is_none_or(|node| node.reachable)
     }
 
+    /// Whether a member reports damage that concerns its replica of a group.
+    pub(super) fn reports_damage_in(&self, id: u64, group: u32) -> bool {
+        self.reports_damage(id) && self.node(id).is_none_or(|it| it.unusable.is_empty() || it.unusable.contains(&group))
+    }
+
     fn reports_damage(&self, id: u64) -> bool {
         self.status_of(id).is_some_and(|status| reports(status, ServerError::DataDamaged))
     }

@@ -24,7 +24,7 @@ pub(super) fn describe(survey: &Survey, is_root: bool) -> Value {
         Availability::Available => "available",
         Availability::AtRisk => "at_risk",
         Availability::ReadOnly => "read_only",
-        Availability::Leaderless(_) | Availability::PartlyLost { .. } => "partial",
+        Availability::Damaged | Availability::Leaderless(_) | Availability::PartlyLost { .. } => "partial",
         Availability::Unavailable(_) => "unavailable",
     };
     let settings = placement.settings.clone().unwrap_or_default();

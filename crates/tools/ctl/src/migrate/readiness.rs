@@ -64,6 +64,7 @@ fn assess(placement: &ListNodesResponse, status: &StatusResponse) -> Option<Stri
         Availability::ReadOnly => Some(advice()),
         Availability::PartlyLost { lost, all } => Some(format!("no majority in {lost} of {all} partitions: {remedy}")),
         Availability::Unavailable(reason) => Some(format!("{reason}: {remedy}")),
+        Availability::Damaged => Some("a group has no intact replica; see `sinew status`".to_owned()),
         Availability::Leaderless(report) => Some(format!("{report}; see `sinew status`")),
         Availability::Available | Availability::AtRisk => {
             // A member raises no alarm in the first seconds after its start, but refuses writes already.

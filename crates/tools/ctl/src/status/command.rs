@@ -157,9 +157,9 @@ impl Report {
                     };
                     match (&impaired[..], stopped) {
                         ([], _) => format!("{groups} would have no majority"),
-                        (_, None) => format!("down, cut off or catching up: {}", self.names(&impaired)),
+                        (_, None) => format!("down, cut off, damaged or catching up: {}", self.names(&impaired)),
                         _ => format!(
-                            "{groups} would have no majority (down, cut off or catching up: {})",
+                            "{groups} would have no majority (down, cut off, damaged or catching up: {})",
                             self.names(&impaired)
                         ),
                     }

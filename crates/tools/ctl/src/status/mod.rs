@@ -36,6 +36,8 @@ use crate::nodes::{Listing, growth};
 use crate::print::{Object, abridged, bytes, duration, grid, list};
 use crate::quote::printable;
 
+const NO_INTACT_REPLICA: &str = "writes are refused where every running replica is damaged";
+
 /// The status of the cluster.
 struct Report {
     cluster: u64,
@@ -245,6 +247,7 @@ impl Report {
             Availability::ReadOnly => {
                 format!("FOR READS ONLY, {voters_up}; writes that need space are refused, see below")
             }
+            Availability::Damaged => format!("IN PARTS, {voters_up}; {NO_INTACT_REPLICA}"),
             Availability::Leaderless(partitions) => format!("IN PARTS, {voters_up}; {partitions}"),
             Availability::AtRisk => format!("AT RISK, {voters_up}; requests succeed until the next member fails"),
             Availability::Available => {
@@ -566,6 +569,21 @@ Trouble         none
         assert_eq!([7, 4].map(|down| managed(down, &[&[1, 2, 3], &[2, 3, 4]]).failures_left()), [1, 0]);
         assert_eq!(managed(7, &[&[1], &[2]]).failures_left(), 0);
         assert_eq!([0, 1].map(|down| managed(down, &[&[3, 4, 5, 6, 7]]).failures_left()), [1, 0]);
+    }
+
+    #[test]
+    fn a_group_needs_an_intact_replica() {
+        let with_damage = |down, damaged: &[usize]| {
+            let mut report = managed(down, &[&[1, 2, 3], &[4, 5, 6]]);
+            for id in damaged {
+                let status = report.members[id - 1].status.as_mut().expect("it responds");
+                status.errors.push("stored data is damaged: a table".to_owned());
+            }
+            (report.failures_left(), report.availability().split(',').next().map_or_default(str::to_owned))
+        };
+        assert_eq!(with_damage(0, &[1, 4]), (1, "yes".to_owned()));
+        assert_eq!(with_damage(0, &[4, 5]), (0, "AT RISK".to_owned()));
+        assert_eq!(with_damage(6, &[4, 5]), (0, "IN PARTS".to_owned()));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use api::sinew::v1::node::State;
 use api::sinew::v1::partition_placement::Health;
 use connect::assessment::{Availability, Finding, LAG_ENTRIES_MAX, Notice};
 
-use super::{MemberStatus, Report, copies, zones};
+use super::{MemberStatus, NO_INTACT_REPLICA, Report, copies, zones};
 use crate::nodes::Listing;
 use crate::print::{abridged, bytes, rounded};
 use crate::quote::printable;
@@ -74,6 +74,7 @@ impl Report {
             (Availability::PartlyLost { lost, all }, ..) => {
                 format!("PARTLY UNAVAILABLE: requests for {lost} of {all} partitions fail")
             }
+            (Availability::Damaged, ..) => format!("PARTLY UNAVAILABLE: {NO_INTACT_REPLICA}"),
             (Availability::Leaderless(partitions), ..) => format!("PARTLY UNAVAILABLE: {partitions}"),
             (Availability::ReadOnly, ..) if self.assessment().is_fenced => "READ-ONLY: writes are refused".to_owned(),
             (Availability::ReadOnly, ..) => "READ-ONLY: writes that need disk space are refused".to_owned(),
