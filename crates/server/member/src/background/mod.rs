@@ -4,6 +4,7 @@
 //! - `quota_alarm`, `quota_advice`: the alarm of the storage quota, and an early warning.
 //! - `quota_usage`: measures the prefixes that have quotas.
 //! - `member_comparison`: corruption checks. `repair`: what a member does about a damaged engine.
+//! - `intact_members`: which members have no damage, for the planner at cluster version 6.
 //! - `handover`: gives up leadership while this member's disk is full.
 //! - `events`, `history_id`, `lease_end_limit`: record events, the history ID and the limit for deletes in the log.
 //! - `certificates`: reloads them, and warns before they expire.
