@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{GroupId, NodeId};
+use node::moves::ReplicaChange;
 use placement::{Role, Row};
 
 use super::cluster::ClusterView;
-use crate::machine::{Machine, MachineStatus, Rows};
+use crate::machine::{Machine, MachineStatus, PendingChange, Rows};
 
 /// How long after a fault a decision may still rest on older reports.
 const REPORT_DELAY_US: u64 = 3_000_000;
@@ -58,6 +59,10 @@ impl Copies {
             }
         }
         for (group, intact) in self.intact_rows(cluster) {
+            // Its rows are compared with the earlier ones when it is open again.
+            if is_closed_for_recovery(cluster, group) {
+                continue;
+            }
             let history = self.groups.entry(group).or_insert(History { intact, settled_at: 0 });
             let is_excused = self.struck_at[&group] + REPORT_DELAY_US >= history.settled_at;
             if history.intact & !intact != 0 && !is_excused {
@@ -86,6 +91,16 @@ fn rows_on(cluster: ClusterView<'_>, machine: &Machine, group: GroupId) -> Rows 
     let is_voter = machine.replica_id(group).is_some_and(is_voter);
     let set_aside = machine.set_aside.get(&group).map_or(0, |data| data.intact);
     if is_voter { set_aside | machine.intact_rows(group) } else { set_aside }
+}
+
+/// Whether the survivor of a recovery has closed its replica in order to found the group again from it.
+fn is_closed_for_recovery(cluster: ClusterView<'_>, group: GroupId) -> bool {
+    let Some(row) = cluster.topology.rows.get(&group).filter(|row| row.recovery().is_some()) else { return false };
+    let is_recovery = |pending: &PendingChange| matches!(pending.change, ReplicaChange::Recover { .. });
+    let mut survivors = cluster.machines.iter().filter(|it| row.replica_on(it.id).is_some() && !is_destroyed(it));
+    survivors.any(|it| {
+        !it.holds(group) && it.process.as_ref().is_none_or(|it| it.changes.get(&group).is_some_and(is_recovery))
+    })
 }
 
 fn is_settled(cluster: ClusterView<'_>, group: GroupId) -> bool {
