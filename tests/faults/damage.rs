@@ -16,6 +16,7 @@ use crate::support::http;
 use crate::support::json_client::Http;
 use crate::support::load::Load;
 use crate::support::members::renew;
+use crate::support::metrics::metrics;
 use crate::support::repairs::{
     compact_log, engine, fill, flush, flush_all, has_all, key, next_tree, reports, started, wait_for_repairs,
 };
@@ -295,6 +296,8 @@ mod slow {
             }
             for (repairs, damaged) in [(1, key(320)), (2, key(163))] {
                 flush_all(&cluster).await;
+                let data_bytes = cluster.client(2).status().await.expect("a status").db_size as f64;
+                let before = metrics(&cluster, 2).await.sum("sinew_peer_received_bytes_total");
                 flip(&engine(&cluster, 2), &pairs[&damaged]);
                 // A snapshot is received into this directory, so the repair cannot finish yet.
                 let received = next_tree(&cluster, 2);
@@ -312,6 +315,11 @@ mod slow {
                 pairs.extend(written);
                 disk.delay_syncs(&received, Duration::ZERO);
                 wait_for_repairs(&cluster, 2, repairs).await;
+                let received = metrics(&cluster, 2).await.sum("sinew_peer_received_bytes_total") - before;
+                assert!(
+                    received > 0.05 * data_bytes && received <= 0.3 * data_bytes,
+                    "{received} of {data_bytes} bytes"
+                );
                 assert_eq!(cluster.output(2).matches("installing a snapshot").count(), repairs);
                 has_all(&cluster, 2, &pairs).await;
             }

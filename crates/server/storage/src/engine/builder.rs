@@ -53,7 +53,9 @@ impl Built {
     /// [`Fault::Io`].
     pub fn flush(&self) -> Result<(), Fault> {
         self.store.seal();
-        self.store.flush().map(drop)
+        self.store.flush()?;
+        assert!(!self.store.has_sealed(), "the tree is flushed");
+        Ok(())
     }
 
     /// From here on the files stay, whatever happens: the pointer may name them.
