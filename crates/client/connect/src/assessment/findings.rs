@@ -176,11 +176,11 @@ impl<'a> Diagnosis<'a> {
 
     /// The status of a member, if it has responded.
     pub fn status(&self, id: u64) -> Option<&'a StatusResponse> {
-        self.assessment.members.iter().find(|member| member.id == id)?.status
+        self.assessment.status_of(id)
     }
 
     pub(super) fn node(&self, id: u64) -> Option<&'a Node> {
-        self.assessment.placement?.nodes.iter().find(|node| node.id == id)
+        self.assessment.node(id)
     }
 
     fn of_members(&self) -> Vec<Finding<'a>> {

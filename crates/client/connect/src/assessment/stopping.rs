@@ -128,11 +128,11 @@ impl<'a> Assessment<'a> {
         self.status_of(id).is_some_and(|status| reports(status, ServerError::DataDamaged))
     }
 
-    fn status_of(&self, id: u64) -> Option<&'a StatusResponse> {
+    pub(super) fn status_of(&self, id: u64) -> Option<&'a StatusResponse> {
         self.members.iter().find(|member| member.id == id)?.status
     }
 
-    fn node(&self, id: u64) -> Option<&'a Node> {
+    pub(super) fn node(&self, id: u64) -> Option<&'a Node> {
         self.placement?.nodes.iter().find(|node| node.id == id)
     }
 }
