@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::ClusterVersion;
 use tokio::sync::watch;
 
 use crate::request::TopologyEditor;
@@ -15,12 +16,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs until `stop` changes, or the reports name the damage.
 pub(super) async fn run(state: Arc<MemberState>, editor: Arc<TopologyEditor>, mut stop: watch::Receiver<bool>) {
     while tokio::time::timeout(POLL_INTERVAL, stop.changed()).await.is_err() {
-        let is_planner = state.topology.get().is_managed && state.node_status.look(|it| it.leader == Some(state.me));
-        if !is_planner {
-            state.damage.set_intact_members(Default::default());
-            continue;
+        if state.member_list.cluster_version() >= ClusterVersion::REPORTED_DAMAGE {
+            return;
         }
-        let Some(intact) = editor.intact_members().await else { return };
-        state.damage.set_intact_members(intact);
+        let is_planner = state.topology.get().is_managed && state.node_status.look(|it| it.leader == Some(state.me));
+        let intact = if is_planner { editor.intact_members().await } else { None };
+        state.damage.set_intact_members(intact.unwrap_or_default());
     }
 }

@@ -271,8 +271,8 @@ impl Progress {
             (Some(obstacle), _) => format!("it is not repaired, because {obstacle}"),
             (None, 0) => "the repair is about to begin".to_owned(),
             (None, _) if self.lacks_space => {
-                "it is not repaired, because the disk has no space for a second copy of the \
-                                              damaged data; enlarge it, or replace this member"
+                "it is not repaired, because the disk has no space for a second copy of the damaged data; \
+                 enlarge it, or replace this member"
                     .to_owned()
             }
             (None, count) => {
