@@ -514,6 +514,8 @@ defects! {
     RecordFloorNotRaised = "X51",
     /// A settlement does not wait for its own queued transaction.
     SettlePassesQueue = "X52",
+    /// A waiting record is examined at every change of a conflicting one.
+    WaitsForAnyChange = "X53",
     /// The cursor of an import advances in group 0 before the partitions have applied the changes.
     CursorBeforePartitions = "I1",
     /// An import is finished without noting the partitions that have keys of a lease.

@@ -52,9 +52,9 @@ thresholds! {
     PastEvents = 2048, 0..=8;
     /// History rows of one key that such a range steps over; with more, it seeks to the next key.
     HistoryRows = 8, 1..=3;
-    /// Pairs that one partition reads from past revisions for a transaction over several; more are refused.
+    /// Pairs that one partition reads from past revisions for a transaction over several, up to cluster version 6.
     PastPairs = 2048, 1..=6;
-    /// Bytes of pairs that one partition reads for such a transaction; more are refused.
+    /// Bytes of pairs that one partition reads for such a transaction. Beyond either, it is refused.
     FoundBytes = 4 * 1024 * 1024, 40..=200;
     /// Entries of the lease queue that are examined in one tick, so that no tick takes long.
     LeasesPerTick = 4096, 1..=2;
@@ -76,6 +76,8 @@ thresholds! {
     BatchBytes = limits::APPLY_BYTES_MAX, 512..=4096;
     /// Bytes of queued transactions that one entry executes. The production value is part of the data format.
     CascadeBytes = 4 * 1024 * 1024, 40..=200;
+    /// Bytes of pairs in all votes of a transaction. If its response needs more, they are read after the commit.
+    VoteBytes = 256 * 1024, 40..=400;
 }
 
 const COUNT: usize = Threshold::ALL.len();

@@ -61,10 +61,10 @@ pub enum Error {
     /// The write may have been applied, or may still be.
     #[error("{0}")]
     Unknown(Text),
-    /// The write was applied at this revision, but its response is too large to be sent.
+    /// The write was applied at this revision, but its response is too large to be sent, or cannot be read.
     #[error(
-        "the request was executed at revision {0}, but its response is too large to be sent; do not repeat it, and \
-         request fewer keys"
+        "the request was executed at revision {0}, but its response is too large to be sent, or could not be read; do \
+         not repeat it, and request fewer keys"
     )]
     ResponseDropped(Revision),
     /// The write was applied at this revision, but these members have not confirmed it. It is reported as an unknown

@@ -183,6 +183,8 @@ pub struct Config {
     pub distributes_keys: bool,
     /// Whether most of the load is transactions over several keys. It has no effect with one partition.
     pub mostly_transactions: bool,
+    /// Whether such a load includes bursts of wide transactions on the same keys, which form long queues.
+    pub wide_transactions: bool,
     /// Whether most serializable reads use a consistency level: session or bounded staleness.
     pub read_levels: bool,
     /// How the members and the leaders of partitions are chosen. With [`LeaderPolicy::Manual`] the operator
@@ -245,6 +247,7 @@ impl Config {
             partitions: PartitionCount::ONE,
             distributes_keys: stream(seed, 10).below(2) == 0,
             mostly_transactions: false,
+            wide_transactions: false,
             read_levels: false,
             leaders: if stream(seed, 14).below(4) > 0 { LeaderPolicy::Colocated } else { LeaderPolicy::Manual },
             remote_calls: false,
@@ -369,6 +372,12 @@ impl Config {
             operations_per_second: self.operations_per_second / 2,
             ..self
         }
+    }
+
+    /// Switches to a workload of mostly transactions, with bursts of wide ones.
+    #[must_use]
+    pub fn with_wide_transactions(self) -> Self {
+        Self { wide_transactions: true, ..self.with_mostly_transactions() }
     }
 
     /// Whether the cluster is founded with several partitions, and therefore with a revision oracle.

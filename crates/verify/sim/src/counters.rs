@@ -155,6 +155,10 @@ counters! {
     QueuedWrites = "writes repeated as transactions",
     /// Votes that lacked pairs of the response.
     IncompleteVotes = "incomplete votes",
+    /// Transactions whose votes lacked the pairs for the response.
+    ResponsesRead = "responses read after the commit",
+    /// A measure of the state machine's work, which takes no simulated time.
+    FruitlessExaminations = "examinations that left a queued record waiting",
     /// Votes whose false compare ended a transaction at once.
     EarlyFailures = "transactions that failed early",
     /// Revisions from the revision oracle that were checked when a partition's leader used them.

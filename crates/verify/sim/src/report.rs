@@ -50,6 +50,8 @@ pub enum FailureKind {
     Split,
     /// A write committed although its permission had been revoked, or the cluster had been fenced.
     Forbidden,
+    /// The work of applying an entry grows with the length of a queue of transactions.
+    Work,
     /// An assertion failed in the code under test.
     Panic,
     /// Too few operations succeeded for the run to test anything.

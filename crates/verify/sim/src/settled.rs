@@ -238,7 +238,9 @@ impl Settled {
                 // Proposed by the leader itself.
                 continue;
             }
-            let positions = unmatched.get_mut(payload).map(|positions| take(positions, history, *at, Some(outcome)));
+            let positions = unmatched
+                .get_mut(payload)
+                .map(|positions| take(positions, history, *at, |reply| is_response_of(reply, outcome)));
             let Some(position) = positions.flatten() else {
                 return Err(format!("a command applied at {at} matches no pending request: {outcome:?}"));
             };
@@ -275,9 +277,10 @@ pub(crate) fn resolve(
         }
     }
     groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut unmatched))?;
-    for Committed { command, outcome, at } in transactions.committed()? {
-        let positions =
-            unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, outcome.as_ref()));
+    for Committed { command, revision, outcome, at } in transactions.committed()? {
+        // The history's checkers verify a response that was read after the commit.
+        let is_same = |reply: &Outcome| outcome.as_ref().map_or(reply.revision == revision, |it| reply == it);
+        let positions = unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, is_same));
         let Some(position) = positions.flatten() else {
             return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
         };
@@ -332,19 +335,21 @@ fn written_by(steps: &[TxnStep]) -> impl Iterator<Item = (TxnId, Revision)> {
     })
 }
 
-/// Removes and returns the operation that produced this outcome: one that received it, or else one without a response.
+/// Whether a client's response is this outcome.
+fn is_response_of(reply: &Outcome, outcome: &Outcome) -> bool {
+    // With several partitions, the revision in the response to a lease command comes from a read barrier.
+    let is_about_lease = matches!(reply.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);
+    reply.result == outcome.result && (is_about_lease || reply.revision == outcome.revision)
+}
+
+/// Removes and returns the operation that produced an outcome: one that received it, or else one without a response.
 /// Equal commands are interchangeable.
 fn take(
     positions: &mut Vec<usize>,
     history: &[(Operation, Option<Moment>)],
     at: u64,
-    outcome: Option<&Outcome>,
+    is_same: impl Fn(&Outcome) -> bool,
 ) -> Option<usize> {
-    let is_same = |reply: &Outcome| {
-        // With several partitions, the revision in the response to a lease command comes from a read barrier.
-        let is_about_lease = matches!(reply.result, OutcomeResult::LeaseGrant(_) | OutcomeResult::LeaseRevoke);
-        outcome.is_some_and(|it| reply.result == it.result && (is_about_lease || reply.revision == it.revision))
-    };
     let has_reply =
         |position: &usize| matches!(&history[*position].0.reply, ClientReply::Outcome(reply) if is_same(reply));
     let open =

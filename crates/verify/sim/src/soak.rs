@@ -96,6 +96,7 @@ impl Config {
         };
         let config = usual.with_profile(profile).with_partitions(partitions);
         let config = if partitions > 2 && prng.below(2) == 0 { config.with_mostly_transactions() } else { config };
+        let config = Self { wide_transactions: config.seed.is_multiple_of(3), ..config };
         let has_stored_logs = partitions > 1 && !is_upgraded && stream(seed, 115).below(STORED_LOGS_EVERY) == 0;
         let config = if has_stored_logs { config.with_stored_logs() } else { config };
         let mut placement = stream(seed, 70);

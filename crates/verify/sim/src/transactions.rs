@@ -22,6 +22,8 @@ struct PartState {
     early_vote: Option<Vote>,
     /// The vote that no longer changes.
     vote: Option<Vote>,
+    /// Its evaluation with the reads that it is not stored with, if a replica has reported them.
+    with_reads: Option<Bytes>,
     opened_at: u64,
     closed_at: Option<u64>,
 }
@@ -66,10 +68,14 @@ impl TxnState {
 
     /// The request that a commit at `revision` has applied.
     fn request(&self, revision: Revision) -> Result<Request, String> {
-        let votes = self.parts.values().map(|part| part.vote.as_ref().or(part.early_vote.as_ref()));
-        let votes: Vec<_> = votes.collect::<Option<_>>().ok_or("a partition has not voted")?;
+        let evaluation = |part: &PartState| {
+            let vote = part.vote.as_ref().or(part.early_vote.as_ref())?;
+            Some(part.with_reads.as_ref().unwrap_or(&vote.evaluation).clone())
+        };
+        let encoded: Vec<_> =
+            self.parts.values().map(evaluation).collect::<Option<_>>().ok_or("a partition has not voted")?;
         let parts = self.parts.iter().map(|(group, part)| (*group, part.operations.clone())).collect();
-        let evaluations: Result<_, _> = votes.iter().map(|vote| Evaluation::decode(vote.evaluation.clone())).collect();
+        let evaluations: Result<_, _> = encoded.into_iter().map(Evaluation::decode).collect();
         Ok(Request { parts, evaluations: evaluations.map_err(|error| error.to_string())?, revision })
     }
 }
@@ -95,7 +101,8 @@ pub(crate) struct Transactions {
 /// A transaction that was committed.
 pub(crate) struct Committed {
     pub(crate) command: Command,
-    /// `None` if a partition was lost before it could complete its vote. No client has a response then.
+    pub(crate) revision: Revision,
+    /// `None` if the votes lack pairs: they are too large, or a partition was lost before it could complete its vote.
     pub(crate) outcome: Option<Outcome>,
     /// When its first partition had applied that.
     pub(crate) at: u64,
@@ -119,6 +126,7 @@ impl Transactions {
                 operations: prepare.operations.clone(),
                 early_vote: None,
                 vote: None,
+                with_reads: None,
                 opened_at: at,
                 closed_at: None,
             });
@@ -128,6 +136,13 @@ impl Transactions {
         }
         for record in step.advanced.iter().chain(&step.record) {
             self.states.entry(record.txn.id).or_default().on_record(group, record, at)?;
+        }
+        for (id, evaluation) in &step.with_reads {
+            let Some(part) = self.states.get_mut(id).and_then(|state| state.parts.get_mut(&group)) else { continue };
+            let first = part.with_reads.get_or_insert_with(|| evaluation.clone());
+            if first != evaluation {
+                return Err(format!("{id} reads {evaluation:?} in {group}, but {first:?} on another node"));
+            }
         }
         Ok(())
     }
@@ -169,7 +184,7 @@ impl Transactions {
             let is_complete = state.parts.values().all(|part| part.vote.is_some());
             let request = state.request(*revision).map_err(invalid)?;
             let (command, outcome) = self.outcome(&request, is_complete).map_err(invalid)?;
-            committed.push(Committed { command, outcome, at: *at });
+            committed.push(Committed { command, revision: *revision, outcome, at: *at });
         }
         committed.sort_by_key(|committed| committed.at);
         Ok(committed)
@@ -179,8 +194,8 @@ impl Transactions {
         let Request { parts, evaluations, revision } = request;
         let command =
             self.commands.get(parts).ok_or("no client requested it, or not all of its partitions prepared")?;
-        let outcome = is_complete.then(|| build_response(command, evaluations, *revision));
-        Ok((command.clone(), outcome.transpose().map_err(|fault| fault.to_string())?))
+        let outcome = if is_complete { build_response(command, evaluations, *revision).ok() } else { None };
+        Ok((command.clone(), outcome))
     }
 }
 
@@ -193,6 +208,10 @@ pub(crate) fn count_step(step: &TxnStep, counters: &mut Counters) {
         Entry::Finish(..) if is_blocked => counters.count(Counter::QueuedCommits),
         _ => {}
     }
+    // An entry examines its own record. A resumption follows an election or much useful work, and examines all.
+    if step.entry != Entry::Resume {
+        counters.add(Counter::FruitlessExaminations, step.examined.saturating_sub(step.advanced.len() + 1) as u64);
+    }
     for vote in step.advanced.iter().filter_map(|record| record.vote.as_ref()) {
         match vote.kind {
             VoteKind::Incomplete => counters.count(Counter::IncompleteVotes),
@@ -200,4 +219,17 @@ pub(crate) fn count_step(step: &TxnStep, counters: &mut Counters) {
             VoteKind::Abort | VoteKind::Locking | VoteKind::Complete => {}
         }
     }
+}
+
+/// Checks that the work of the state machines has grown no faster than the number of records that had to wait.
+pub(crate) fn check_work(counters: &Counters) -> Result<(), String> {
+    /// A record waits for several events in turn, and is examined once more after each restart and each pause.
+    const EXAMINATIONS_MAX: u64 = 4;
+    let waits = [Counter::QueuedPrepares, Counter::QueuedCommits, Counter::QueuedLeaseEnds];
+    let waits: u64 = waits.into_iter().map(|counter| counters.get(counter)).sum();
+    let examinations = counters.get(Counter::FruitlessExaminations);
+    if examinations > EXAMINATIONS_MAX * waits {
+        return Err(format!("records have waited {waits} times, and were examined {examinations} times in vain"));
+    }
+    Ok(())
 }

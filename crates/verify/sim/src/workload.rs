@@ -127,6 +127,11 @@ pub enum Intent {
         /// Whether the response has the previous pair of key 0.
         prev_kv: bool,
     },
+    /// Write the same many keys as other clients in one transaction, and list the first few of all keys.
+    PutMany {
+        /// Whether it also deletes a range, so that it cannot vote before the earlier ones that do.
+        deletes: bool,
+    },
     /// Write two keys in one transaction, if the first is absent or not.
     PutBoth {
         /// One key.
@@ -186,6 +191,10 @@ pub(crate) const KEYS_MAX: u64 = 40;
 pub(crate) const VALUES: &str = "k";
 /// The clients that write one of those keys at the same time.
 const BURSTING_CLIENTS: u64 = 3;
+/// The clients that send a wide transaction at the same time.
+const WIDE_CLIENTS: u64 = 32;
+/// The keys that such a transaction writes. It may delete the following ones.
+pub(crate) const WIDE_KEYS: u64 = 12;
 /// Keys that hold lists.
 pub(crate) const LISTS: u64 = 4;
 /// The key prefix of lists.
@@ -247,6 +256,10 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
     all.extend(locks(config, end));
     if config.mostly_transactions && config.is_ever_partitioned() {
         all.extend(bursts(config, end));
+        if config.wide_transactions {
+            let first = all.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
+            all.extend(wide_bursts(config, first, end));
+        }
     }
     all.sort_by_key(|operation| operation.at);
     all
@@ -313,6 +326,23 @@ fn bursts(config: &Config, end: u64) -> Vec<PlannedOperation> {
             all.push(PlannedOperation { at, client, node, timeout_us: 1_500_000, intent });
         }
         at += between(&mut prng, 100_000, 1_000_000);
+    }
+    all
+}
+
+/// The operations of the clients from `first` on, all of which send a wide transaction every few seconds.
+fn wide_bursts(config: &Config, first: u64, end: u64) -> Vec<PlannedOperation> {
+    let mut prng = stream(config.seed, 113);
+    let mut all = Vec::new();
+    let mut at = between(&mut prng, 1_000_000, 3_000_000);
+    while at < end {
+        let deleting_percent = *pick(&mut prng, &[30, 100, 100]);
+        for client in first..first + WIDE_CLIENTS {
+            let intent = Intent::PutMany { deletes: percent(&mut prng, deleting_percent) };
+            let node = NodeId(between(&mut prng, 1, config.nodes));
+            all.push(PlannedOperation { at, client, node, timeout_us: 9_000_000, intent });
+        }
+        at += between(&mut prng, 6_000_000, 12_000_000);
     }
     all
 }

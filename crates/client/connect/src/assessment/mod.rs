@@ -83,10 +83,21 @@ pub enum Availability<'a> {
 /// and could not recover a partition anyway.
 pub fn lost_partition_remedy(placement: &ListNodesResponse) -> &'static str {
     let voters = || placement.nodes.iter().filter(|node| matches!(node.role(), Role::Voter | Role::Leader));
-    match voters().filter(|node| node.reachable).count() > voters().count() / 2 {
-        true => "start the missing nodes, or see `sinew partition recover`",
-        false => "start the missing nodes; if they run, check the network and the peer certificates",
+    if voters().filter(|node| node.reachable).count() <= voters().count() / 2 {
+        return "start the missing nodes; if they run, check the network and the peer certificates";
     }
+    let mut lost = placement.partitions.iter().filter(|partition| partition.health() == Health::Unavailable);
+    match lost.any(|partition| has_only_damaged_survivors(placement, partition)) {
+        true => "start the missing nodes; the replica that remains is damaged, so if they are lost, see `sinew recover`",
+        false => "start the missing nodes, or see `sinew partition recover`",
+    }
+}
+
+/// `sinew partition recover` refuses such a partition, because it would delete the last copy of its keys.
+fn has_only_damaged_survivors(placement: &ListNodesResponse, partition: &PartitionPlacement) -> bool {
+    let holds = |node: &&Node| partition.voters.contains(&node.id) || partition.learners.contains(&node.id);
+    let mut survivors = placement.nodes.iter().filter(|node| node.reachable).filter(holds).peekable();
+    survivors.peek().is_some() && survivors.all(|node| node.unusable.contains(&partition.number))
 }
 
 /// What a fence for the cluster `standby` means, and what to do.

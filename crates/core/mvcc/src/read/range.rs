@@ -135,6 +135,22 @@ pub(super) fn collect(
     Ok((RangeResult { kvs, more, count: i64::try_from(count).unwrap_or(i64::MAX) }, stopped_at))
 }
 
+/// Runs a request on all pairs of its range, which are in key order.
+pub(crate) fn range_of_pairs<'a>(request: &RangeRequest, pairs: impl Iterator<Item = &'a KeyValue>) -> RangeResult {
+    let mut collector = Collector::new(request, usize::MAX, false);
+    let mut count = 0;
+    for kv in pairs {
+        count += 1;
+        if !collector.is_full()
+            && let Some(kv) = projected(request, kv.clone())
+        {
+            collector.offer(kv);
+        }
+    }
+    let (kvs, more, _) = collector.finish();
+    RangeResult { kvs, more, count }
+}
+
 /// Counts the keys of a range.
 #[derive(Default)]
 pub(crate) struct Tally {
@@ -313,16 +329,20 @@ impl<'a> Collector<'a> {
 #[inline]
 pub(super) fn selected(request: &RangeRequest, key: Bytes, row: &Bytes) -> Result<Option<KeyValue>, Fault> {
     let header = rows::read_header(row)?;
-    let mut kv = rows::key_value(key, &header, row);
+    Ok(projected(request, rows::key_value(key, &header, row)))
+}
+
+#[inline]
+fn projected(request: &RangeRequest, mut kv: KeyValue) -> Option<KeyValue> {
     if !passes(request, &kv) {
-        return Ok(None);
+        return None;
     }
     if request.keys_only && request.sort_target != SortTarget::Value {
         // etcd serves these from its index, which does not store leases.
         kv.value = Bytes::new();
         kv.lease = LeaseId(0);
     }
-    Ok(Some(kv))
+    Some(kv)
 }
 
 /// The size of a pair in a response, including overhead.

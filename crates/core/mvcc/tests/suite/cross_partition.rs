@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use base::{GroupId, NodeId, Revision, Threshold};
+use base::{ClusterVersion, GroupId, NodeId, Revision, Threshold};
 use mvcc::cross_partition::{
     Evaluation, FOUND_BYTES_MAX, Part, build_response, choose_branches, decide, fails_early, footprint, split,
 };
@@ -13,7 +13,9 @@ use txn::{CommitProtocol, Entry, Footprint, Isolation, TxnId};
 use crate::group::{Group, stamped};
 use crate::multi_partition_reads::World;
 use crate::store::{delete, delete_of, get, put, put_of, span, success};
-use crate::transaction::{ORDERED, committed, entry, evaluation_of, finish, part_of, prepare, prepare_as, record_of};
+use crate::transaction::{
+    ORDERED, committed, entry, evaluation_of, finish, part_of, prepare, prepare_as, record_of, sent_evaluation_of,
+};
 
 /// What a transaction came to.
 type Ended = Result<Outcome, Reject>;
@@ -75,7 +77,7 @@ impl World {
             let store = &mut self.parts[group.0 as usize - 1];
             store.apply(&prepare_as(isolation, &txn, revision.0, part));
             votes.insert(*group, record_of(store, &txn).vote.expect("nothing is queued before it"));
-            evaluations.push(evaluation_of(store, &txn));
+            evaluations.push(sent_evaluation_of(store, &txn));
         }
         let mut meanwhile = meanwhile.iter();
         self.write_beside(meanwhile.next(), &command);
@@ -88,7 +90,14 @@ impl World {
             self.parts[group.0 as usize - 1].apply(&finish(txn.clone(), outcome.clone()));
             self.write_beside(meanwhile.next(), &command);
         }
-        let response = build_response(&command, &evaluations, revision).unwrap();
+        let response = build_response(&command, &evaluations, revision).unwrap_or_else(|missing| {
+            self.second_reads += 1;
+            let all = mvcc::Joined::new(self.parts.iter().map(Group::view).collect(), Revision(self.revision)).unwrap();
+            match mvcc::read_txn(&all, &missing.txn(), usize::MAX).unwrap().result {
+                OutcomeResult::Txn(read) => missing.build_response(&command, read),
+                other => panic!("{missing:?} ends with {other:?}"),
+            }
+        });
         (revision.0, choose_branches(&evaluations).map(|_| response))
     }
 
@@ -158,7 +167,7 @@ fn parts_and_evaluations_have_these_bytes() {
     let compare = crate::store::compare("a", mvcc::CompareResult::Equal, mvcc::CompareTarget::Version(0));
     let nested = Txn { success: vec![Op::DeleteRange(delete_of("b", ""))], ..Txn::default() };
     let whole = Txn { compares: vec![compare], success: vec![Op::Txn(nested)], failure: vec![] };
-    let mut world = World::new(1);
+    let mut world = World::at_version(1, ClusterVersion(6));
     world.parts[0].apply_at(2, put("b", "1"));
     let part = split(&Command::Txn(whole.clone()), &|_, _| vec![GroupId(1)]).remove(&GroupId(1)).unwrap();
     let golden = b"\x01\0\x01\0\x01\0\0\x01a\0\0\0\0\x01\x02\x02\x01\x01b\0\0\0\0";
@@ -170,7 +179,13 @@ fn parts_and_evaluations_have_these_bytes() {
     assert_eq!(found.encode().as_ref(), b"\x01\x01\0\x01\0\0\x02\0\0\x01\x01b\x04\x04\x02\0\x011\0");
     let chosen = choose_branches([&found]).unwrap();
     assert_eq!(chosen.encode().as_ref(), b"\0\x02");
-    for bytes in [&golden[..], &found.encode()[..]] {
+    let mut latest = Group::latest(&std::sync::Arc::default(), 1);
+    latest.apply_at(2, put("b", "1"));
+    latest.apply(&command);
+    let [stored, sent] = [evaluation_of, sent_evaluation_of].map(|of| of(&latest, &txn).encode());
+    assert_eq!(stored.as_ref(), b"\x02\x01\0\x01\0\0\x02\0\0");
+    assert_eq!(sent.as_ref(), b"\x02\x01\0\x01\0\0\x02\0\x01\0\0\0\x01\0\x01b\0\x01");
+    for bytes in [&golden[..], &found.encode()[..], &stored, &sent] {
         for cut in 0..bytes.len() {
             let cut = bytes::Bytes::copy_from_slice(&bytes[..cut]);
             assert!(Part::decode(cut.clone()).is_err() && Evaluation::decode(cut).is_err());
@@ -179,8 +194,8 @@ fn parts_and_evaluations_have_these_bytes() {
 }
 
 #[test]
-fn only_values_in_the_response_count_against_the_bound() {
-    let mut world = World::new(2);
+fn only_values_in_the_response_count_against_the_bound_of_version_6() {
+    let mut world = World::at_version(2, ClusterVersion(6));
     let large = "v".repeat(FOUND_BYTES_MAX / 4);
     let puts = (0..10).map(|number| Op::Put(put_of(&format!("b{number}"), &large)));
     world.across(&success(puts.chain([Op::Put(put_of("x", "1"))]).collect()), &[]).unwrap();
@@ -195,6 +210,49 @@ fn only_values_in_the_response_count_against_the_bound() {
     ] {
         world.across(&txn, &[]).unwrap();
     }
+}
+
+#[test]
+fn no_vote_is_stored_with_pairs_and_large_ones_are_read_after_the_commit() {
+    let mut world = World::new(2);
+    let large = "v".repeat(FOUND_BYTES_MAX / 4);
+    let puts = (0..10).map(|number| Op::Put(put_of(&format!("b{number}"), &large)));
+    world.across(&success(puts.chain([Op::Put(put_of("x", "small"))]).collect()), &[]).unwrap();
+    world.across(&success(vec![Op::Range(get("x")), Op::Put(put_of("y", ""))]), &[]).unwrap();
+    assert_eq!(world.second_reads, 0);
+    let failing = Txn { failure: vec![Op::Range(span("b", "c"))], ..success(vec![Op::Put(put_of("y", ""))]) };
+    world.across(&Txn { compares: vec![crate::store::never()], ..failing }, &[]).unwrap();
+    world
+        .across(&success(vec![Op::DeleteRange(mvcc::DeleteRange { prev_kv: true, ..delete_of("b", "c") })]), &[])
+        .unwrap();
+    assert_eq!(world.second_reads, 2);
+    for record in world.parts.iter().flat_map(|part| mvcc::txn_records(&*part.view()).unwrap().records) {
+        assert!(record.vote.as_ref().is_some_and(|vote| vote.evaluation.len() < 12), "{record:?}");
+    }
+}
+
+#[test]
+fn keys_that_a_response_only_counts_are_not_read() {
+    let mut world = World::new(2);
+    let key = |number: usize| format!("b{number:01000}");
+    for hundreds in 0..FOUND_BYTES_MAX / 40_000 {
+        let puts = (0..100).map(|number| Op::Put(put_of(&key(100 * hundreds + number), "")));
+        world.across(&success(puts.collect()), &[]).unwrap();
+    }
+    let all = span("b", "c");
+    let last = RangeRequest { limit: 2, sort_order: mvcc::SortOrder::Descend, ..all.clone() };
+    for op in [
+        Op::Range(RangeRequest { count_only: true, ..all.clone() }),
+        Op::Range(RangeRequest { limit: 1, ..all }),
+        Op::Range(RangeRequest { sort_target: mvcc::SortTarget::Mod, ..last.clone() }),
+        Op::Range(last),
+    ] {
+        world.across(&success(vec![Op::Put(put_of(&key(1), "changed")), op]), &[]).unwrap();
+    }
+    let delete = Op::DeleteRange(mvcc::DeleteRange { prev_kv: false, ..delete_of("b", "c") });
+    world.across(&success(vec![delete, Op::Put(put_of("cleared", ""))]), &[]).unwrap();
+    assert_eq!(world.second_reads, 0);
+    assert_eq!(world.parts.iter().map(|part| part.machine.state().keys).sum::<u64>(), 1);
 }
 
 /// Salvages two stores after these steps of a transaction that writes `a` and `b`, and a later write of `z`.

@@ -4,13 +4,17 @@ use std::sync::Arc;
 
 use base::{ClusterVersion, Fault, GroupId, Revision};
 use bytes::Bytes;
-use mvcc::{Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space, Stamped, View, mark, sweep};
+use mvcc::{
+    Change, Command, Engine as _, GroupEngine, Machine, MemEngine, Outcome, Space, Stamped, TxnStep, View, mark, sweep,
+};
 
 #[derive(Clone)]
 pub(crate) struct Group {
     pub(crate) engine: GroupEngine<MemEngine>,
     pub(crate) machine: Machine,
     pub(crate) applied: u64,
+    /// The steps of transactions in the last batch.
+    pub(crate) steps: Vec<TxnStep>,
     /// Changes up to here were reported.
     reported: Revision,
 }
@@ -22,7 +26,7 @@ impl Group {
         let machine = Machine::open(&engine).unwrap();
         let applied = mark(&*engine.view()).unwrap().map_or(0, |mark| u64::from_be_bytes(mark[..].try_into().unwrap()));
         let reported = machine.state().revision;
-        Self { engine, machine, applied, reported }
+        Self { engine, machine, applied, steps: Vec::new(), reported }
     }
 
     /// A new group, after its first leader has raised it to the latest cluster version.
@@ -51,6 +55,7 @@ impl Group {
         }
         let outcome = outcome.expect("an outcome was asked for");
         self.applied += 1;
+        self.steps = apply.take_txn_steps();
         let (batch, changes) = apply.finish(Bytes::copy_from_slice(&self.applied.to_be_bytes()));
         self.engine.write(batch)?;
         for change in &changes {

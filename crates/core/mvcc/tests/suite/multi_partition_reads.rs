@@ -75,6 +75,8 @@ pub(crate) struct World {
     pub(crate) revision: i64,
     /// What the one store gets after the transaction that is open.
     pub(crate) later: Vec<(i64, Put)>,
+    /// The transactions whose responses were read after their commits.
+    pub(crate) second_reads: usize,
 }
 
 impl World {
@@ -92,7 +94,7 @@ impl World {
             store.apply(&raise_version);
             store.apply(&Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 }));
         }
-        Self { shared, parts, whole, past: Vec::new(), revision: 1, later: Vec::new() }
+        Self { shared, parts, whole, past: Vec::new(), revision: 1, later: Vec::new(), second_reads: 0 }
     }
 
     pub(crate) fn place(&self, key: &[u8]) -> usize {
@@ -272,7 +274,11 @@ fn compare(view: &dyn View, expected: &dyn View, reads: &Reads) -> Result<(), Te
 }
 
 fn run(parts: u64, steps: &[Step], reads: &Reads, defect: Defect) -> Result<(), TestCaseError> {
-    let mut world = World::new(parts);
+    // In an upgrade, the partitions reach the latest version one by one.
+    let mut world = World::at_version(parts, ClusterVersion::BASELINE);
+    for part in world.parts.iter_mut().skip([0, 0, 1, usize::MAX][steps.len() % 4]) {
+        part.apply(&Command::ClusterVersion(ClusterVersion::LATEST));
+    }
     if defect == Defect::ForgetsFloor {
         // It gets everything but compactions.
         let forgetful = |step: &&Step| !matches!(step, Step::Compact(_));
@@ -323,9 +329,9 @@ fn coverage_of_fixed_cases() -> Result<Coverage, String> {
 
 #[test]
 fn random_cases_reach_both_sides_of_every_threshold_of_the_store() {
-    use Threshold::{BucketKeys, CountEvents, CountedKeys, FoundBytes, HistoryRows, PastEvents, PastPairs};
+    use Threshold::{BucketKeys, CountEvents, CountedKeys, FoundBytes, HistoryRows, PastEvents, PastPairs, VoteBytes};
     let missed = coverage_of_fixed_cases().unwrap().missed();
-    for threshold in [BucketKeys, CountedKeys, CountEvents, PastEvents, HistoryRows, PastPairs, FoundBytes] {
+    for threshold in [BucketKeys, CountedKeys, CountEvents, PastEvents, HistoryRows, PastPairs, FoundBytes, VoteBytes] {
         assert!(!missed.contains(&threshold), "{threshold:?} is among {missed:?}");
     }
 }

@@ -50,6 +50,12 @@ pub(crate) fn evaluation_of(store: &Group, txn: &Txn) -> Evaluation {
     Evaluation::decode(record_of(store, txn).vote.expect("it has voted").evaluation).unwrap()
 }
 
+/// The evaluation that a leader sends for a vote of the last batch.
+pub(crate) fn sent_evaluation_of(store: &Group, txn: &Txn) -> Evaluation {
+    let with_reads = store.steps.iter().find_map(|step| step.with_reads.get(&txn.id));
+    with_reads.map_or_else(|| evaluation_of(store, txn), |bytes| Evaluation::decode(bytes.clone()).unwrap())
+}
+
 /// The outcome that follows from the store's vote, if the other participant agrees.
 pub(crate) fn decide(store: &Group, txn: &Txn) -> Outcome {
     let revision = record_of(store, txn).vote.expect("it has voted").revision;

@@ -12,7 +12,7 @@ use base::Index;
 use bytes::Bytes;
 use mvcc::{Command, Identity, Lease, LeaseInstance, LeaseStep, Need, Outcome, OutcomeResult, Reject, Right};
 
-use super::host::WriteHost;
+use super::host::{ResponseReader, WriteHost};
 use super::leases::{is_about_leases, may_access_all_keys, seal, stored_lease};
 use super::write::{cover_switch, write};
 use crate::host::{HostError as _, wait_for_move};
@@ -25,7 +25,7 @@ const REAUTHORIZE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The sender of one write, and the member's checks of it. `E` is the error type of the [`WriteHost`].
 ///
 /// The synchronous methods are on the path of every put, so they must be cheap.
-pub trait WriteContext<E> {
+pub trait WriteContext<E>: ResponseReader {
     /// Whether a member has issued the write itself, rather than a client.
     fn is_from_member(&self) -> bool;
 
@@ -139,7 +139,7 @@ async fn attempt<H: WriteHost>(
             Ok(outcome) if host.epoch() != layout.epoch() => Box::pin(cover_switch(host, command, outcome)).await,
             result => result,
         },
-        Layout::Partitioned(_) => write(host, command, identity, &authorization).await,
+        Layout::Partitioned(_) => write(host, context, command, identity, &authorization).await,
     })
 }
 

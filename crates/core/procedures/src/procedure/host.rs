@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base::{GroupId, LeaseId, Revision};
 use bytes::Bytes;
-use mvcc::{Auth, Command, Outcome};
+use mvcc::{Auth, Command, Outcome, Txn, TxnResult};
 
 use crate::host::{HostError as _, Member};
 use node::{LeaseRequestKind, TxnPart};
@@ -17,6 +17,12 @@ pub struct Decision {
     pub committed_at: Option<Revision>,
     /// What each partition read and compared, encoded.
     pub evaluations: Vec<Bytes>,
+}
+
+/// Reads what the votes of a committed transaction lack for its response.
+pub trait ResponseReader {
+    /// Runs a read-only transaction at past revisions, without a check of permissions. Returns `None` if it fails.
+    fn read(&self, txn: Txn) -> impl Future<Output = Option<TxnResult>>;
 }
 
 /// Whether a step on these local replicas is to be repeated at their current holders: it was not applied, and one of

@@ -11,6 +11,7 @@ use mvcc::{
 };
 
 use super::remote_tests::keys;
+use super::test_cluster::Unreadable;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
 use super::{AttachedKeys, attached_keys};
@@ -22,7 +23,7 @@ const LEASE: LeaseId = LeaseId(7);
 const MEMBERS: [u64; 3] = [1, 2, 3];
 
 fn run(cluster: &Cluster, member: u64, command: &Command) -> Result<OutcomeResult, Error> {
-    match write(&cluster.member(member), command, None, &Authorization::at(Index(0)))
+    match write(&cluster.member(member), &Unreadable, command, None, &Authorization::at(Index(0)))
         .now_or_never()
         .expect("the host never blocks")
     {

@@ -10,6 +10,7 @@ use mvcc::{
 };
 
 use super::leases::seal;
+use super::test_cluster::Unreadable;
 use super::test_cluster::{Cluster, PARTITIONS};
 use super::write::write;
 use super::{AttachedKeys, RuleRefusal, WriteHost, add_rule, attached_keys, authorize_leases};
@@ -33,7 +34,7 @@ fn rejected<T>(reject: Reject) -> Result<T, Error> {
 
 /// Runs a write on a member. A rejection by the state machine is returned as an error.
 fn run(cluster: &Cluster, member: u64, command: &Command) -> Result<Revision, Error> {
-    match now(write(&cluster.member(member), command, None, &Authorization::at(Index(0))))? {
+    match now(write(&cluster.member(member), &Unreadable, command, None, &Authorization::at(Index(0))))? {
         Outcome { result: OutcomeResult::Rejected(reject), .. } => rejected(reject),
         outcome => Ok(outcome.revision),
     }
@@ -87,7 +88,7 @@ fn a_revocation_is_acknowledged_for_the_absent_partitions_of_its_lease() {
     run(&cluster, 2, &Command::Put(leased(&keys(&cluster, "b")[0]))).unwrap();
     let acknowledged = || member.freshness(|known| known.acknowledged(&PARTITIONS[1..]));
     let before = acknowledged();
-    let outcome = now(write(&member, &revoke, None, &Authorization::at(Index(0)))).unwrap();
+    let outcome = now(write(&member, &Unreadable, &revoke, None, &Authorization::at(Index(0)))).unwrap();
     assert!(outcome.revision > before, "the member has not seen the last write");
     assert_eq!(acknowledged(), outcome.revision);
 }

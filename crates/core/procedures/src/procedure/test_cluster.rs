@@ -220,3 +220,12 @@ impl WriteHost for Member<'_> {
         Ok(true)
     }
 }
+
+/// The reader of a member at which every read fails.
+pub(super) struct Unreadable;
+
+impl super::ResponseReader for Unreadable {
+    async fn read(&self, _: mvcc::Txn) -> Option<mvcc::TxnResult> {
+        None
+    }
+}

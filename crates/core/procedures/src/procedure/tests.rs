@@ -16,6 +16,7 @@ use mvcc::{
 };
 use placement::Table;
 
+use super::test_cluster::Unreadable;
 use super::write::write;
 use super::{Decision, WriteHost, serve_write};
 use crate::call::scripted::{ScriptedCaller, ending_with};
@@ -106,6 +107,10 @@ impl WriteHost for Member<'_, Scripted> {
                 refusal.extend([0; 3]);
                 Decision { committed_at: None, evaluations: vec![refusal.into()] }
             }
+            // An encoded `Evaluation` without reads.
+            OutcomeResult::ResponseTooLarge => {
+                Decision { committed_at: Some(Revision(10)), evaluations: vec![vec![2, 0, 0, 0, 0].into()] }
+            }
             _ => Decision { committed_at: Some(Revision(10)), evaluations: vec![Evaluation::default().encode()] },
         })
     }
@@ -124,8 +129,9 @@ fn run(
     let results = RefCell::new(results.into_iter().collect());
     let caller = ScriptedCaller::new(Holders::All(vec![NodeId(1)]), []);
     let host = Scripted { results, lease_exists, caller, has_remote_calls: false, ..member(Vec::new()) };
-    let outcome =
-        write(&host.host(), command, None, &Authorization::at(Index(0))).now_or_never().expect("the host never blocks");
+    let outcome = write(&host.host(), &Unreadable, command, None, &Authorization::at(Index(0)))
+        .now_or_never()
+        .expect("the host never blocks");
     assert!(host.results.borrow().is_empty(), "fewer proposals than the script expects");
     outcome.map(|outcome| outcome.result)
 }
@@ -156,7 +162,7 @@ fn proposals_after_conflict(command: &Command, rejects: &[Reject]) -> usize {
     let results = [Reject::Conflict].iter().chain(rejects).copied().map(rejected).chain([applied()]).collect();
     let caller = ScriptedCaller::new(Holders::All(vec![NodeId(1)]), []);
     let host = Scripted { results: RefCell::new(results), caller, has_remote_calls: false, ..member(Vec::new()) };
-    let outcome = write(&host.host(), command, None, &Authorization::at(Index(0))).now_or_never().unwrap();
+    let outcome = write(&host.host(), &Unreadable, command, None, &Authorization::at(Index(0))).now_or_never().unwrap();
     assert_eq!(outcome.map(|outcome| outcome.result), applied());
     host.admitted.get()
 }
@@ -177,6 +183,14 @@ fn a_conflicting_write_that_reads_too_much_to_queue_is_repeated_until_a_timeout(
     assert_eq!(proposals_after_conflict(&put(0), &[Reject::TooMuchToRead, Reject::Conflict]), 3);
     let rejects = [Reject::Conflict, Reject::TooMuchToRead].into_iter().chain([Reject::Conflict; 100]);
     assert_eq!(run(&put(0), None, rejects.map(rejected)), Err(Failure::Contention.into()));
+}
+
+#[test]
+fn a_committed_transaction_whose_pairs_cannot_be_read_is_not_repeated() {
+    let results = || [rejected(Reject::Conflict), Ok(OutcomeResult::ResponseTooLarge)];
+    let with_previous = Command::Put(Put { key: "key".into(), prev_kv: true, ..Put::default() });
+    assert_eq!(run(&with_previous, None, results()), Ok(OutcomeResult::ResponseTooLarge));
+    assert_eq!(run(&put(0), None, results()), applied(), "this response needs no pairs");
 }
 
 #[test]
@@ -239,7 +253,7 @@ fn a_remote_write_has_three_outcomes_wherever_its_call_breaks() {
         (vec![Ok(Bytes::from_static(b"no outcome"))], Err(Error::Unknown), None),
     ] {
         let host = member(calls.clone());
-        let result = write(&host.host(), &put(0), None, &Authorization::at(Index(0)))
+        let result = write(&host.host(), &Unreadable, &put(0), None, &Authorization::at(Index(0)))
             .now_or_never()
             .expect("the host never blocks");
         assert_eq!(result.map(|outcome| outcome.result), expected, "{calls:?}");
@@ -260,7 +274,7 @@ fn a_holder_proposes_only_well_formed_writes_and_never_calls_onward() {
     };
     let sender = member(vec![Err(CallError::Failed(CallFailure::Lost))]);
     assert_eq!(
-        write(&sender.host(), &put(0), None, &Authorization::at(Index(7))).now_or_never(),
+        write(&sender.host(), &Unreadable, &put(0), None, &Authorization::at(Index(7))).now_or_never(),
         Some(Err(Error::Unknown))
     );
     let (_, call) = sender.caller.sent.take().remove(0);

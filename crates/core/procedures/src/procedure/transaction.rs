@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use base::limits::ENTRY_BYTES_MAX;
-use base::{Fault, GroupId};
+use base::{DecodeError, Fault, GroupId};
 use mvcc::cross_partition::{Evaluation, Part, build_response, split};
 use mvcc::{Command, Need, Outcome, OutcomeResult, Reject, Right};
 use txn::Span;
 
-use super::host::WriteHost;
+use super::host::{ResponseReader, WriteHost};
 use super::lease_copies::LeaseCopies;
 use super::query::{Query, Response};
 use super::scatter::{execute, scatter};
@@ -25,23 +25,24 @@ const PREPARE_OVERHEAD_BYTES: usize = 4096;
 const SPAN_OVERHEAD_BYTES: usize = 16;
 
 /// A command with its parts.
-pub(super) struct Transaction<'a> {
+pub(super) struct Transaction<'a, R> {
     command: &'a Command,
     authorized: &'a Authorization,
+    reader: &'a R,
     parts: BTreeMap<GroupId, Part>,
     written: Vec<GroupId>,
     copies: LeaseCopies,
 }
 
-impl<'a> Transaction<'a> {
-    pub(super) fn new(command: &'a Command, routing: &Routing, authorized: &'a Authorization) -> Self {
+impl<'a, R: ResponseReader> Transaction<'a, R> {
+    pub(super) fn new(command: &'a Command, routing: &Routing, authorized: &'a Authorization, reader: &'a R) -> Self {
         let parts = split(command, &|span, revision| routing.groups(&routing.reach_of(span, revision)));
         let parts: BTreeMap<_, _> =
             parts.into_iter().map(|(group, part)| (group, part.routed(routing.known()))).collect();
         let needs: Vec<_> = parts.iter().map(|(group, part)| (*group, part.needs())).collect();
         let is_write = |need: &Need| matches!(need, Need::Keys(Right::Write, _));
         let written = needs.iter().filter(|(_, needs)| needs.iter().any(is_write)).map(|(id, _)| *id).collect();
-        Self { command, authorized, parts, written, copies: LeaseCopies::of(needs) }
+        Self { command, authorized, reader, parts, written, copies: LeaseCopies::of(needs) }
     }
 
     /// Whether each prepare fits in a log entry. It lists the keys again, so it is larger than the command.
@@ -105,12 +106,20 @@ impl<'a> Transaction<'a> {
             parts.insert(*group, TxnPart { footprint: part.footprint(), operations: authorized.mark(&part.encode()) });
         }
         let decision = host.transact(self.command, parts).await?;
-        let corrupt = |error: base::DecodeError| Fault::corrupt("the result of a partition", error.to_string());
         let evaluations: Result<Vec<_>, _> = decision.evaluations.into_iter().map(Evaluation::decode).collect();
+        let corrupt = |error: DecodeError| Fault::corrupt("the result of a partition", error.to_string());
+        let evaluations = evaluations.map_err(|error| Failure::Fault(corrupt(error)))?;
         let revision = decision.committed_at.unwrap_or_default();
-        let outcome =
-            evaluations.map_err(corrupt).and_then(|evaluations| build_response(self.command, &evaluations, revision));
-        Ok(outcome.map_err(Failure::Fault)?)
+        let missing = match build_response(self.command, &evaluations, revision) {
+            Ok(outcome) => return Ok(outcome),
+            Err(missing) => missing,
+        };
+        drop(evaluations);
+        Ok(match Box::pin(self.reader.read(missing.txn())).await {
+            Some(read) => missing.build_response(self.command, read),
+            // The command is applied, so this must not become an error after which it is repeated.
+            None => Outcome { revision, result: OutcomeResult::ResponseTooLarge },
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use futures_util::future::join;
 use mvcc::{Command, Identity, Import, LeaseInstance, LeaseRevoke, LeaseStep, Outcome, OutcomeResult, Reject};
 
 use super::compaction::compact;
-use super::host::WriteHost;
+use super::host::{ResponseReader, WriteHost};
 use super::import::{finish_import, import_changes, is_standby};
 use super::partition_write::write_partition;
 use super::reroute::Reroute;
@@ -29,6 +29,7 @@ const CONFLICT_BACKOFF: Duration = Duration::from_millis(50);
 /// The first error of the host, or a [`Failure`].
 pub(super) async fn write<H: WriteHost>(
     host: &H,
+    reader: &impl ResponseReader,
     command: &Command,
     identity: Option<&Identity>,
     authorized: &Authorization,
@@ -40,7 +41,7 @@ pub(super) async fn write<H: WriteHost>(
     let mut reroute = Reroute::default();
     loop {
         let routing = host.routing();
-        match attempt(host, command, identity, authorized, &routing).await {
+        match attempt(host, reader, command, identity, authorized, &routing).await {
             Ok(Outcome { result: OutcomeResult::Rejected(Reject::Moved), .. }) => {}
             Err(error) if error.is_moved() => {}
             result => return result,
@@ -74,6 +75,7 @@ pub(super) async fn cover_switch<H: WriteHost>(
 /// Routes and proposes a command once. It has not been applied if the result is [`Reject::Moved`].
 async fn attempt<H: WriteHost>(
     host: &H,
+    reader: &impl ResponseReader,
     command: &Command,
     identity: Option<&Identity>,
     authorized: &Authorization,
@@ -108,18 +110,21 @@ async fn attempt<H: WriteHost>(
             if matches!(command, Command::Settle(_)) {
                 return Box::pin(repeat_while_conflicting(host, write)).await;
             }
-            Box::pin(join_queue(host, Transaction::new(command, routing, authorized), write)).await
+            Box::pin(join_queue(host, Transaction::new(command, routing, authorized, reader), write)).await
         }
-        Route::CrossPartition => Box::pin(Transaction::new(command, routing, authorized).admit_and_run(host)).await,
+        Route::CrossPartition => {
+            Box::pin(Transaction::new(command, routing, authorized, reader).admit_and_run(host)).await
+        }
         Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await,
     }
 }
 
 /// Repeats a write that conflicts with queued transactions as a transaction, which waits behind them and so cannot
-/// starve. One that is too large for that, or reads too much, is instead repeated as it is, until its keys are free.
+/// starve. One that is too large for that, or reads too much for cluster version 6, is instead repeated as it is,
+/// until its keys are free.
 async fn join_queue<H: WriteHost, W>(
     host: &H,
-    transaction: Transaction<'_>,
+    transaction: Transaction<'_, impl ResponseReader>,
     write: impl Fn() -> W,
 ) -> Result<Outcome, H::Error>
 where

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use base::Revision;
 use base::planted::{Defect, planted};
+use bytes::Bytes;
 
 use super::{Effect, Holder, Participant, Query, QueuePosition, Role, Work};
 use crate::entry::{Entry, Message, Response, To};
 use crate::footprint::Footprint;
-use crate::record::{Record, VoteKind};
+use crate::record::{Record, Vote, VoteKind};
 use crate::transaction::{Txn, TxnId};
 
 /// A transaction is not named while this many records and older named ones conflict with it. That bounds the cost of
@@ -79,11 +80,12 @@ impl<W> Participant<W> {
     }
 
     /// Handles a record that has voted or finished in the queue. Called on every replica, before
-    /// [`Participant::applied`] for the entry that caused it.
-    pub fn advanced(&mut self, record: &Arc<Record>, effects: &mut Vec<Effect<W>>) {
+    /// [`Participant::applied`] for the entry that caused it. `with_reads` is sent in place of the stored evaluation.
+    pub fn advanced(&mut self, record: &Arc<Record>, with_reads: Option<&Bytes>, effects: &mut Vec<Effect<W>>) {
         let id = record.txn.id;
         if let Some(vote) = &record.vote {
-            let response = Response::Prepared(vote.clone());
+            let evaluation = with_reads.unwrap_or(&vote.evaluation).clone();
+            let response = Response::Prepared(Vote { evaluation, ..*vote });
             self.respond(id, Query::Vote, &response, effects);
             let before = self.record(id).and_then(|before| before.vote.as_ref());
             if self.role != Role::Follower && before.is_some_and(|vote| vote.kind == VoteKind::Incomplete) {

@@ -79,7 +79,7 @@ impl Leader {
         leader.propose(Entry::Prepare(part(txn, key)));
         leader.admitted();
         leader.apply(&Entry::Prepare(part(txn, key)), revision);
-        leader.participant.advanced(&vote(&mut leader.store, txn.id), &mut Vec::new());
+        leader.participant.advanced(&vote(&mut leader.store, txn.id), None, &mut Vec::new());
         leader
     }
 }
@@ -203,7 +203,7 @@ fn readers_and_watches_wait_for_prepared_writes_at_or_below_their_revision() {
     leader.apply(&commit(&holder, 7), 0);
     assert_eq!(leader.participant.first_prepared(), first, "it has yet to write");
     let outcome = leader.store.records[&holder.id].decided().expect("it is committed");
-    leader.participant.advanced(&leader.store.records[&holder.id].closed(outcome).into(), &mut Vec::new());
+    leader.participant.advanced(&leader.store.records[&holder.id].closed(outcome).into(), None, &mut Vec::new());
     let first = leader.participant.first_prepared();
     assert!(is_readable(first, Revision(9)));
     assert_eq!(complete_to(first, Revision(9)), Revision(9));

@@ -45,6 +45,7 @@ impl pb::commits_server::Commits for CommitsService {
     async fn commit(&self, request: Request<pb::CommitRequest>) -> Result<Response<pb::CommitResponse>, Status> {
         self.state.metrics.txns.add(1);
         let context = self.authorizer.context(&request).for_txn(request.metadata())?.for_write(request.metadata())?;
+        let context = context.with_response_permit();
         let fences = Fences::read(request.metadata())?;
         let pb::CommitRequest { record, txn } = request.into_inner();
         let mut txn = convert::txn_request(txn.unwrap_or_default()).map_err(Error::from)?;
@@ -62,7 +63,7 @@ impl pb::commits_server::Commits for CommitsService {
             txn: Some(convert::txn_response(self.state.header(revision), result)),
             ticket,
         };
-        let permit = self.blocking.response_permit(response.encoded_len()).await;
+        let permit = self.blocking.response_permit(&context, response.encoded_len()).await;
         Ok(ResponsePermit::attach(permit.map_err(|_| Error::ResponseDropped(revision))?, Response::new(response)))
     }
 

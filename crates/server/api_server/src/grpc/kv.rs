@@ -7,7 +7,7 @@ use api::etcdserverpb as pb;
 use base::Revision;
 use member::convert;
 use member::errors::{self, Error};
-use member::request::{Authorizer, BlockingReads, Fences, Kv, Reader, RequestPath, ResponsePermit, Writer};
+use member::request::{Authorizer, BlockingReads, Context, Fences, Kv, Reader, RequestPath, ResponsePermit, Writer};
 use member::state::MemberState;
 use mvcc::{Command, Op, OpResult, OutcomeResult};
 use prost::Message;
@@ -43,8 +43,8 @@ impl KvService {
     }
 
     /// Waits until the response fits into the budget for large responses.
-    async fn permitted<M: Message>(&self, message: M) -> Result<Response<M>, Status> {
-        let permit = self.blocking.response_permit(message.encoded_len()).await?;
+    async fn permitted<M: Message>(&self, context: &Context, message: M) -> Result<Response<M>, Status> {
+        let permit = self.blocking.response_permit(context, message.encoded_len()).await?;
         Ok(with_permit(message, permit))
     }
 }
@@ -103,7 +103,7 @@ impl pb::kv_server::Kv for KvService {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         self.state.metrics.deletes.add(1);
-        let context = self.authorizer.context(&request).for_write(request.metadata())?;
+        let context = self.authorizer.context(&request).for_write(request.metadata())?.with_response_permit();
         let fences = Fences::read(request.metadata())?;
         let delete = convert::delete_request(request.into_inner());
         let (revision, result) = if fences.is_empty() {
@@ -119,7 +119,7 @@ impl pb::kv_server::Kv for KvService {
             }
         };
         let response = convert::delete_response(self.state.header(revision), result);
-        self.permitted(response).await.map_err(|_| Error::ResponseDropped(revision).into())
+        self.permitted(&context, response).await.map_err(|_| Error::ResponseDropped(revision).into())
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
@@ -135,7 +135,7 @@ impl pb::kv_server::Kv for KvService {
             let (revision, result, permit) = read.map_err(|error| self.state.read_error(error))?;
             return Ok(with_permit(convert::txn_response(self.state.header(revision), result), permit));
         }
-        let context = context.for_write(&metadata)?;
+        let context = context.for_write(&metadata)?.with_response_permit();
         let expanded = self.additions.expand(&context, &mut txn.success).await?;
         let executed = if fences.is_empty() {
             self.kv.txn(&context, txn).await
@@ -148,7 +148,7 @@ impl pb::kv_server::Kv for KvService {
         };
         let response = convert::txn_response(self.state.header(revision), result);
         // If the response does not fit, the write was applied nevertheless, and the error must report that.
-        self.permitted(response)
+        self.permitted(&context, response)
             .await
             .map_err(|status| if wrote { Error::ResponseDropped(revision).into() } else { status })
     }

@@ -18,6 +18,7 @@ use base::{Ack, Consistency};
 use tonic::metadata::MetadataMap;
 use txn::CommitProtocol;
 
+use super::ResponsePermit;
 use crate::access::caller::Caller;
 use crate::errors::Error;
 use crate::shared::requester::Requester;
@@ -37,6 +38,8 @@ pub struct Context {
     pub(super) is_large_txn: bool,
     /// Whether a put of this key is exempt from the quotas of prefixes.
     pub(super) is_exempt_key: fn(&[u8]) -> bool,
+    /// Receives the memory that a write reserves to read its response.
+    pub(super) response_permit: Option<ResponsePermit>,
 }
 
 /// On whose behalf a request runs.
@@ -62,6 +65,7 @@ impl Context {
             commit_protocol: None,
             is_large_txn: false,
             is_exempt_key: |_| false,
+            response_permit: None,
         }
     }
 
@@ -75,6 +79,12 @@ impl Context {
     #[must_use]
     pub fn with_exempt_keys(self, is_exempt_key: fn(&[u8]) -> bool) -> Self {
         Self { is_exempt_key, ..self }
+    }
+
+    /// The context of a write whose response may be large; see [`super::read_limits::ReadPermits::response_permit`].
+    #[must_use]
+    pub fn with_response_permit(self) -> Self {
+        Self { response_permit: Some(ResponsePermit::default()), ..self }
     }
 
     /// Adds the read options in `metadata`.

@@ -17,6 +17,7 @@ use procedures::read::ReadView;
 use procedures::remote::feed::Page;
 use watch_hub::PageRead;
 
+use super::Context;
 use super::page_permit::{OverduePages, PagePermit};
 use super::response_permit::{ResponsePermit, UNIT_BYTES, units};
 use crate::errors::{self, Error};
@@ -309,10 +310,17 @@ impl ReadPermits {
         Ok((rest, chunk))
     }
 
-    /// The permit that the finished response to a write must hold; a small response needs none.
-    pub async fn response_permit(&self, bytes: usize) -> Result<Option<ResponsePermit>, Error> {
+    /// The permit that the finished response to a write must hold; a small response needs none. A write that has read
+    /// its response keeps the permit of that read, or it would wait behind later reads while it occupies the memory.
+    pub async fn response_permit(&self, context: &Context, bytes: usize) -> Result<Option<ResponsePermit>, Error> {
         if bytes < UNRESERVED_BYTES {
             return Ok(None);
+        }
+        if let Some(held) = &context.response_permit {
+            if bytes < held.bytes() + UNRESERVED_BYTES {
+                return Ok(Some(held.clone()));
+            }
+            held.replace(None);
         }
         if bytes > response_bytes_max() {
             return Err(errors::response_too_large());
@@ -380,7 +388,7 @@ mod tests {
         let permits = ReadPermits::new();
         assert_eq!(attempts(&permits, 200, || {}).await, Some(1));
         assert_eq!(attempts(&permits, 300, || {}).await, None);
-        let unsent = Cell::new(permits.response_permit(200 << 20).await.unwrap());
+        let unsent = Cell::new(permits.response_permit(&Context::MEMBER, 200 << 20).await.unwrap());
         assert_eq!(attempts(&permits, 200, move || drop(unsent.take())).await, Some(2));
     }
 

@@ -25,6 +25,12 @@ impl ResponsePermit {
         *self.0.lock() = permit;
     }
 
+    /// Takes over the share of another permit.
+    pub(super) fn take_from(&self, other: &Self) {
+        let share = other.0.lock().take();
+        self.replace(share);
+    }
+
     /// Puts a permit into the extensions of its response, where the client port finds it.
     pub fn attach<M>(permit: Option<Self>, mut response: tonic::Response<M>) -> tonic::Response<M> {
         if let Some(permit) = permit {

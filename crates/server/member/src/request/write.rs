@@ -11,9 +11,10 @@ use std::sync::Arc;
 use base::{Ack, GroupId, Index, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult, Reject};
-use procedures::procedure::{WriteContext, authorize_and_write};
+use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult, Reject, Txn, TxnResult};
+use procedures::procedure::{ResponseReader, WriteContext, authorize_and_write};
 use procedures::routing::Layout;
+use tracing::debug;
 
 use super::context::Sender;
 use super::throttle::Throttle;
@@ -103,6 +104,18 @@ impl Writer {
 struct ServerWrite<'a> {
     writer: &'a Writer,
     context: &'a Context,
+}
+
+impl ResponseReader for ServerWrite<'_> {
+    async fn read(&self, txn: Txn) -> Option<TxnResult> {
+        let read = self.writer.reader.txn(&Context::MEMBER, txn).await;
+        let (_, result, permit) =
+            read.inspect_err(|error| debug!(%error, "cannot read the response to a write")).ok()?;
+        if let (Some(held), Some(permit)) = (&self.context.response_permit, permit) {
+            held.take_from(&permit);
+        }
+        Some(result)
+    }
 }
 
 impl WriteContext<Error> for ServerWrite<'_> {

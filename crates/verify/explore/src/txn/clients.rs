@@ -247,7 +247,14 @@ impl State {
         }
         let evaluations = votes.iter().map(|vote| Evaluation::decode(vote.evaluation.clone()));
         let evaluations: Vec<_> = evaluations.collect::<Result<_, _>>().map_err(fault)?;
-        let result = build_response(&config.requests[request].command, &evaluations, revision).map_err(fault)?.result;
+        let Ok(mvcc::Outcome { result, .. }) =
+            build_response(&config.requests[request].command, &evaluations, revision)
+        else {
+            // The member reads the pairs at the preceding revision, which never changes (Q4).
+            self.see(true, Situation::ReadsMissing);
+            self.pending.remove(&request);
+            return self.history.execute(request, revision);
+        };
         let is_rejected = matches!(result, OutcomeResult::Rejected(_));
         if is_rejected && *outcome != Outcome::Aborted {
             return Err(format!("Q2: {id} commits, and its client gets {result:?}"));

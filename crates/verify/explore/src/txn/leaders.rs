@@ -298,7 +298,7 @@ impl State {
         for step in &applied.steps {
             leader.must_resume |= step.is_paused;
             for record in &step.advanced {
-                leader.participant.advanced(record, &mut effects);
+                leader.participant.advanced(record, step.with_reads.get(&record.txn.id), &mut effects);
             }
             leader.participant.applied(&step.entry, step.response.as_ref(), &leader.replica.known, &mut effects);
         }

@@ -2,7 +2,7 @@
 //!
 //! Invariant Q13: a plain end skips only a lease that an open record uses.
 
-use base::{Revision, Threshold};
+use base::Revision;
 use mvcc::{Need, OutcomeResult, Reject, SplitState, TxnStep};
 use txn::{Entry, Footprint, Outcome, Progress, Record, Span, VoteKind};
 
@@ -72,12 +72,11 @@ impl State {
         Ok(false)
     }
 
-    /// Whether a reject has a cause that the single store lacks: a limit, a split, a compaction, or an ending lease.
+    /// Whether a reject has a cause that the single store lacks: a split, a compaction, or an ending lease.
     pub(super) fn has_local_cause(&mut self, config: &Config, request: usize, reject: Reject) -> Result<bool, String> {
         let parts = &config.requests[request].parts;
         let states: Vec<_> = parts.keys().map(|group| self.leaders[index_of(*group)].replica.store.state()).collect();
         Ok(match reject {
-            Reject::TooMuchToRead => Threshold::FoundBytes.get() < Threshold::FoundBytes.production(),
             Reject::Moved => states.iter().any(|state| state.split != SplitState::Unused),
             Reject::Compacted => states.iter().any(|state| state.compacted > START),
             Reject::LeaseNotFound => {

@@ -152,7 +152,7 @@ impl Searches {
         let election = Budget { elections: 1, ..Budget::default() };
         self.add(GROWING, search("queued-election", &[blind(), swap()], election, &[S::ElectedWhileBlocked]));
         let loss = Budget { losses: 1, ..Budget::default() };
-        let pairs = search("lost-pairs", &[blind(), reader()], loss, &[S::IncompleteVote]);
+        let pairs = search("lost-pairs", &[blind(), reader()], loss, &[S::IncompleteVote, S::ReadsMissing]);
         self.add(&[Small, Medium], Config { delays: Delays { entries: true, ..LATE_RESPONSES }, ..pairs });
     }
 

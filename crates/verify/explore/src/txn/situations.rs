@@ -15,6 +15,8 @@ situations! {
     KeptOut,
     /// A vote lacks pairs.
     IncompleteVote,
+    /// A complete vote reaches the coordinator without the pairs that the response needs.
+    ReadsMissing,
     /// A false compare removes operations from a record.
     Narrowed,
     /// A client gets its response from one false compare.

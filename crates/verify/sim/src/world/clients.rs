@@ -17,8 +17,8 @@ use crate::config::Config;
 use crate::history::{ClientReply, ClientRequest, Operation};
 use crate::locks::LockCall;
 use crate::workload::{
-    ACCOUNTS, BANK, FORKS, Intent, LEASED, LISTS, LISTS_PREFIX, PAIRS, PlannedOperation, TOTAL, account_bytes,
-    key_bytes, list_bytes, prefix_end,
+    ACCOUNTS, BANK, FORKS, Intent, KEYS_MAX, LEASED, LISTS, LISTS_PREFIX, PAIRS, PlannedOperation, TOTAL, WIDE_KEYS,
+    account_bytes, key_bytes, list_bytes, prefix_end,
 };
 use locking::{Holding, read_fence};
 
@@ -323,6 +323,7 @@ impl Clients {
                 ClientRequest::Write(Command::Txn(Txn { compares, success, failure }))
             }
             Intent::PutHot { other, prev_kv } => self.put_hot(client, other, prev_kv),
+            Intent::PutMany { deletes } => self.put_many(client, deletes),
             Intent::Grant { ttl_s } => self.grant(client, ttl_s),
             Intent::KeepAlive => match self.clients[client as usize].lease {
                 Some(lease) => ClientRequest::KeepAlive(lease),
@@ -383,6 +384,17 @@ impl Clients {
     fn put_hot(&mut self, client: u64, other: u64, prev_kv: bool) -> ClientRequest {
         let hot = Put { prev_kv, ..put(key_bytes(0), self.value(client, 0)) };
         let success = vec![Op::Put(hot), Op::Put(put(key_bytes(other), self.value(client, 0)))];
+        ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }))
+    }
+
+    fn put_many(&mut self, client: u64, deletes: bool) -> ClientRequest {
+        let mut success: Vec<_> =
+            (0..WIDE_KEYS).map(|key| Op::Put(put(key_bytes(key), self.value(client, 0)))).collect();
+        if deletes {
+            let (key, range_end) = (key_bytes(WIDE_KEYS).into(), key_bytes(WIDE_KEYS + 2).into());
+            success.push(Op::DeleteRange(DeleteRange { key, range_end, prev_kv: false }));
+        }
+        success.push(Op::Range(RangeRequest { limit: 2, ..read(key_bytes(0), Some(key_bytes(KEYS_MAX)), false) }));
         ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }))
     }
 

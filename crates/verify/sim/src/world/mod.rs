@@ -527,6 +527,7 @@ impl<'a> World<'a> {
         if !self.has_lost_writes() && !self.config.imports {
             self.check(FailureKind::History, result);
         }
+        self.check(FailureKind::Work, crate::transactions::check_work(&self.counters));
         let verdict = match self.failure.take().or_else(|| self.vacuous()) {
             Some(failure) => Verdict::Failed(failure),
             None => Verdict::Passed,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base::{Consistency, GroupId, Revision};
 use mvcc::partial::PAGE_BYTES_MAX;
-use mvcc::{ListCounts, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, View};
+use mvcc::{ListCounts, Outcome, OutcomeResult, RangeRequest, ReadError, Reject, Txn, TxnResult, View};
 use node::protocol::{CallGrants, KnownGrants, Request, Response};
 use placement::Reach;
 use procedures::consistency::{Recency, Refresh};
@@ -154,6 +154,25 @@ impl From<remote::Error<Self>> for Error {
             remote::Error::Mismatched(what) => Self::Unexpected(format!("a holder responds with the wrong {what}")),
             remote::Error::Fault(fault) => Failure::Fault(fault).into(),
             remote::Error::Host(error) => error,
+        }
+    }
+}
+
+impl SimHost {
+    /// See [`procedures::procedure::ResponseReader`].
+    pub(super) async fn read_response(&self, txn: Txn) -> Option<TxnResult> {
+        let reading = Reading::Txn(txn);
+        match retry_moved(self, || attempt(self, &reading, None)).await {
+            Ok(ClientReply::Outcome(Outcome { result: OutcomeResult::Txn(result), .. })) => {
+                self.reads.note(Note::Count(Counter::ResponsesRead));
+                Some(result)
+            }
+            Err(Error::Unexpected(detail)) => {
+                self.reads.note(Note::Miscounted(detail));
+                None
+            }
+            // A compaction, or a fault.
+            Ok(_) | Err(_) => None,
         }
     }
 }

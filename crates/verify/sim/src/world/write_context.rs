@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base::{GroupId, Index};
 use bytes::Bytes;
-use mvcc::{Command, Identity, Need, Outcome, Replication};
+use mvcc::{Command, Identity, Need, Outcome, OutcomeResult, Replication, Txn, TxnResult};
 use procedures::host::{Failure, Member as _};
-use procedures::procedure::{WriteContext, WriteHost as _, authorize_and_write, authorize_leases};
+use procedures::procedure::{ResponseReader, WriteContext, WriteHost as _, authorize_and_write, authorize_leases};
 use procedures::read;
 use procedures::remote::Caller as _;
 use procedures::routing::Layout;
@@ -37,7 +37,11 @@ pub(super) struct SimWrite<'a> {
 
 impl SimWrite<'_> {
     pub(super) async fn execute(&self, command: &Command) -> Result<Outcome, Error> {
-        authorize_and_write(self.host, self, command).await
+        match authorize_and_write(self.host, self, command).await? {
+            // The ledger of transactions resolves it.
+            Outcome { result: OutcomeResult::ResponseTooLarge, .. } => Err(Error::Unknown),
+            outcome => Ok(outcome),
+        }
     }
 
     fn check_locally(&self, needs: &[Need]) -> Result<Option<Identity>, Error> {
@@ -46,6 +50,12 @@ impl SimWrite<'_> {
         let identity = Identity { user: user.to_owned(), revision: auth.revision() };
         auth.check(Some(&identity), needs, &*self.host.stores.view(GroupId::META)).map_err(Failure::from)?;
         Ok(Some(identity))
+    }
+}
+
+impl ResponseReader for SimWrite<'_> {
+    async fn read(&self, txn: Txn) -> Option<TxnResult> {
+        self.host.read_response(txn).await
     }
 }
 

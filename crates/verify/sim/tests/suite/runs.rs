@@ -189,6 +189,19 @@ fn conflicting_transactions_queue_and_stay_serializable() {
 }
 
 #[test]
+fn wide_transactions_cause_little_work_and_x53_needless_examinations_are_found() {
+    let wide = |seed| config(seed, Profile::Calm, 4).with_partitions(4).with_wide_transactions();
+    let mut counters = Counters::default();
+    for seed in 0..3 {
+        counters.merge(&passes(&wide(seed)).counters);
+    }
+    met(&counters, &[Counter::QueuedPrepares, Counter::IncompleteVotes, Counter::ResponsesRead]);
+    let planted = |seed| sim::run(&Config { defect: Some(base::Defect::WaitsForAnyChange), ..wide(seed) });
+    let failure = (0..3).find_map(|seed| planted(seed).verdict.failure().cloned());
+    assert_eq!(failure.map(|failure| failure.kind), Some(sim::FailureKind::Work));
+}
+
+#[test]
 fn conflicting_transactions_stay_serializable_during_an_upgrade() {
     check_conflicts(Releases::Upgraded, &[Counter::ClustersRaised, Counter::Rollbacks, Counter::QueuedPrepares]);
 }

@@ -6,9 +6,12 @@ use bytes::Bytes;
 
 use super::evaluation::{Compared, Evaluation, Refused};
 use super::part::Part;
+use super::reads::{Counted, Reads};
 use crate::model::command::Op;
 
 const VERSION: u8 = 1;
+/// The version of an evaluation that omits keys, or has no reads at all.
+const PARTIAL_READS_VERSION: u8 = 2;
 
 impl Part {
     /// Encodes it.
@@ -29,11 +32,17 @@ impl Part {
 }
 
 impl Evaluation {
-    /// Encodes it.
+    /// Encodes it, in the first version that can express it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![VERSION];
-        self.put(&mut out);
+        let whole = self.reads.as_ref().filter(|reads| reads.omitted.is_empty());
+        let mut out = Vec::new();
+        out.push(if whole.is_some() { VERSION } else { PARTIAL_READS_VERSION });
+        put!(&mut out, self.nested_in, self.compared, self.refused);
+        match whole {
+            Some(reads) => put!(&mut out, reads.counted, reads.pairs, reads.past),
+            None => self.reads.put(&mut out),
+        }
         out.into()
     }
 
@@ -42,12 +51,24 @@ impl Evaluation {
     /// # Errors
     /// The input is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        Reader::versioned(bytes, VERSION, "version of an evaluation")?.read_last("end of an evaluation")
+        let mut reader = Reader::new(bytes);
+        let is_known = |version: &u8| [VERSION, PARTIAL_READS_VERSION].contains(version);
+        let version = reader.read_if("version of an evaluation", is_known)?;
+        let (nested_in, compared, refused) = reader.read("evaluation")?;
+        let reads = if version == VERSION {
+            let (counted, pairs, past) = reader.read("reads of an evaluation")?;
+            Some(Reads { counted, pairs, past, omitted: Vec::new() })
+        } else {
+            reader.read("reads of an evaluation")?
+        };
+        reader.finish("end of an evaluation")?;
+        Ok(Self { nested_in, compared, refused, reads })
     }
 }
 
 codec!(struct Part { counts_only, nested_in, compares, ops: read_ops, ends, rules, is_unauthorized });
-codec!(struct Evaluation { nested_in, compared, refused, counted, pairs, past });
+codec!(struct Reads { counted, pairs, past, omitted });
+codec!(struct Counted { revision, key, range_end });
 
 /// A part has no nested transactions: their operations are in its lists.
 fn read_ops(reader: &mut Reader, what: &'static str) -> Result<Vec<(u32, Op)>, DecodeError> {

@@ -24,6 +24,9 @@ use crate::read::scan;
 use crate::store::engine::View;
 use crate::store::rows;
 
+/// The last writers of a compared span that are examined on their own. Two can cause both results of a compare.
+const RECENT_WRITERS: usize = 2;
+
 /// What one record of the queue may write.
 #[derive(Debug, Clone)]
 pub(crate) struct RecordWrites {
@@ -50,10 +53,21 @@ pub(crate) trait Records {
     fn writes(&self, revision: Revision) -> Result<&RecordWrites, Fault>;
 }
 
+/// The changes of earlier records after which an uncertain compare may be certain. No other change can decide it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Triggers {
+    /// Any change of one of these records.
+    pub(crate) records: BTreeSet<Revision>,
+    /// Any change of a record that may write one of these keys.
+    pub(crate) changed: Vec<txn::Span>,
+    /// The commit or the write of such a record.
+    pub(crate) committed: Vec<txn::Span>,
+}
+
 /// A put, or else a delete.
 #[derive(Clone, Copy)]
-pub(super) struct Write<'a> {
-    pub(super) put: Option<&'a Put>,
+pub(crate) struct Write<'a> {
+    pub(crate) put: Option<&'a Put>,
     revision: Revision,
     is_certain: bool,
 }
@@ -89,7 +103,7 @@ impl RecordWrites {
 
 impl<'a> EarlierWrites<'a> {
     /// The writes to keys of a span, in order.
-    pub(super) fn within(&self, span: &Span) -> Result<Vec<Write<'a>>, Fault> {
+    pub(crate) fn within(&self, span: &Span) -> Result<Vec<Write<'a>>, Fault> {
         let read = reading(span);
         let writers: BTreeSet<Revision> = self.keys.conflicts(&read, Bound::Excluded(self.below)).collect();
         let mut writes = Vec::new();
@@ -101,43 +115,96 @@ impl<'a> EarlierWrites<'a> {
 
     /// The last record that may write a key of a span.
     pub(super) fn last_writer(&self, span: &Span) -> Result<Option<Revision>, Fault> {
-        let read = reading(span);
-        let mut below = self.below;
-        while let Some(writer) = self.keys.last_conflict(&read, below) {
-            if self.records.writes(writer)?.within(&read.shared[0]).next().is_some() {
-                return Ok(Some(writer));
-            }
-            below = writer;
-        }
-        Ok(None)
+        Ok(self.last_writes(span, 1)?.last().map(|write| write.revision))
     }
 
-    /// Like [`compare::evaluate`] after these writes; `None` if the result depends on them.
-    pub(super) fn evaluate(&self, view: &dyn View, compare: &Compare) -> Result<Option<(bool, bool)>, Fault> {
+    /// The writes of the last `records` that write keys of a span, in order.
+    fn last_writes(&self, span: &Span, mut records: usize) -> Result<Vec<Write<'a>>, Fault> {
+        let read = reading(span);
+        let mut writes = Vec::new();
+        let mut below = self.below;
+        while records > 0
+            && let Some(writer) = self.keys.last_conflict(&read, below)
+        {
+            let later = writes.len();
+            writes.splice(..0, self.records.writes(writer)?.within(&read.shared[0]));
+            records -= usize::from(writes.len() > later);
+            below = writer;
+        }
+        Ok(writes)
+    }
+
+    /// Like [`compare::evaluate`] after these writes. If the result depends on them, returns `None`, and adds what may
+    /// change that to `triggers`.
+    ///
+    /// Further uncertain writes only add states. So a result that a part of the writes leaves open stays open while
+    /// that part is unchanged, and the end of one record wakes few others.
+    pub(super) fn evaluate(
+        &self,
+        view: &dyn View,
+        compare: &Compare,
+        triggers: &mut Triggers,
+    ) -> Result<Option<(bool, bool)>, Fault> {
         let span = Span::new(&compare.key, &compare.range_end);
-        let writes = self.within(&span)?;
-        if writes.is_empty() {
+        let recent = self.last_writes(&span, RECENT_WRITERS)?;
+        let Some(first_recent) = recent.first().map(|write| write.revision) else {
             return compare::evaluate(view, compare).map(Some);
-        }
-        if let Span::Key(key) = &span {
-            // Whether a key is found matters only for a range, which other partitions share.
-            return Ok(States::after(view, compare, key, &writes)?.result(compare).map(|holds| (true, holds)));
-        }
-        // A range that holds continues to, if it loses no key and all new versions pass.
-        if writes.iter().any(|write| write.put.is_none()) || compare::evaluate(view, compare)? != (true, true) {
-            return Ok(None);
-        }
-        let mut by_key: BTreeMap<&Bytes, Vec<&Write>> = BTreeMap::new();
-        for (put, write) in writes.iter().filter_map(|write| Some((write.put?, write))) {
-            by_key.entry(&put.key).or_default().push(write);
-        }
-        for (key, writes) in by_key {
-            let states = States::after(view, compare, key, writes)?;
-            if (States { may_be_absent: false, ..states }).result(compare) != Some(true) {
-                return Ok(None);
+        };
+        if !is_open_in_any_state(compare, &span, &recent) {
+            let mut writes = self.within(&span)?;
+            if let Some(result) = evaluate_after(view, compare, &span, &writes)? {
+                return Ok(Some(result));
+            }
+            writes.retain(|write| write.is_certain || write.revision >= first_recent);
+            match evaluate_after(view, compare, &span, &writes)? {
+                Some(_) => triggers.changed.push(locked(span)),
+                None => triggers.committed.push(locked(span)),
             }
         }
-        Ok(Some((true, true)))
+        triggers.records.extend(recent.iter().map(|write| write.revision));
+        Ok(None)
+    }
+}
+
+/// The result of a compare after some writes to its span; `None` if it depends on which of them happen.
+fn evaluate_after(
+    view: &dyn View,
+    compare: &Compare,
+    span: &Span,
+    writes: &[Write<'_>],
+) -> Result<Option<(bool, bool)>, Fault> {
+    if let Span::Key(key) = span {
+        let states = States::current(view, compare, key)?.after(compare, writes);
+        // Whether a key is found matters only for a range, which other partitions share.
+        return Ok(states.result(compare).map(|holds| (true, holds)));
+    }
+    // A range that holds continues to, if it loses no key and all new versions pass.
+    if writes.iter().any(|write| write.put.is_none()) || compare::evaluate(view, compare)? != (true, true) {
+        return Ok(None);
+    }
+    let mut by_key: BTreeMap<&Bytes, Vec<Write<'_>>> = BTreeMap::new();
+    for (put, write) in writes.iter().filter_map(|write| Some((write.put?, write))) {
+        by_key.entry(&put.key).or_default().push(*write);
+    }
+    for (key, writes) in by_key {
+        let states = States::current(view, compare, key)?.after(compare, &writes);
+        if (States { may_be_absent: false, ..states }).result(compare) != Some(true) {
+            return Ok(None);
+        }
+    }
+    Ok(Some((true, true)))
+}
+
+/// Whether the last writes to the span of a compare leave its result open, whatever precedes them.
+fn is_open_in_any_state(compare: &Compare, span: &Span, writes: &[Write<'_>]) -> bool {
+    let may_be = |holds: bool, writes: &[Write<'_>]| {
+        States::NONE.after(compare, writes).results(compare).any(|result| result == holds)
+    };
+    match span {
+        Span::Key(_) => may_be(true, writes) && may_be(false, writes),
+        Span::Range(..) | Span::From(_) => {
+            writes.iter().any(|write| write.put.is_none()) || may_be(false, &writes[writes.len() - 1..])
+        }
     }
 }
 
@@ -156,27 +223,26 @@ struct States {
 }
 
 impl States {
+    const NONE: Self = Self { may_be_absent: false, present: None };
     const ABSENT: Self = Self { may_be_absent: true, present: None };
 
     const fn exactly(target: i64) -> Self {
         Self { may_be_absent: false, present: Some((target, target)) }
     }
 
-    fn after<'a>(
-        view: &dyn View,
-        compare: &Compare,
-        key: &Bytes,
-        writes: impl IntoIterator<Item = &'a Write<'a>>,
-    ) -> Result<Self, Fault> {
-        let mut states = match scan::point(view, key, None)? {
+    fn current(view: &dyn View, compare: &Compare, key: &Bytes) -> Result<Self, Fault> {
+        Ok(match scan::point(view, key, None)? {
             Some(row) => Self::exactly(target_of(&compare.target, &rows::read_version(key.clone(), &row)?)),
             None => Self::ABSENT,
-        };
+        })
+    }
+
+    fn after(mut self, compare: &Compare, writes: &[Write<'_>]) -> Self {
         for write in writes {
-            let written = write.put.map_or(Self::ABSENT, |put| states.after_put(&compare.target, put, write.revision));
-            states = if write.is_certain { written } else { states.or(written) };
+            let written = write.put.map_or(Self::ABSENT, |put| self.after_put(&compare.target, put, write.revision));
+            self = if write.is_certain { written } else { self.or(written) };
         }
-        Ok(states)
+        self
     }
 
     fn after_put(self, target: &CompareTarget, put: &Put, revision: Revision) -> Self {
@@ -205,17 +271,22 @@ impl States {
 
     /// The result of the compare, if it is the same in all states.
     fn result(self, compare: &Compare) -> Option<bool> {
+        let mut results = self.results(compare);
+        let first = results.next()?;
+        results.all(|result| result == first).then_some(first)
+    }
+
+    /// Every result that the compare has in one of the states, possibly several times.
+    fn results(self, compare: &Compare) -> impl Iterator<Item = bool> {
         let operand = match compare.target {
             CompareTarget::Value(_) => 0,
             CompareTarget::Lease(lease) => lease.0,
             CompareTarget::ModRevision(revision) | CompareTarget::CreateRevision(revision) => revision.0,
             CompareTarget::Version(version) => version,
         };
-        let targets = self.present.into_iter().flat_map(|(low, high)| [low, operand.clamp(low, high), high]);
-        let if_present = targets.map(|target| order_passes(compare.result, target.cmp(&operand)));
-        let mut results = if_present.chain(self.may_be_absent.then(|| key_passes(compare, None)));
-        let first = results.next()?;
-        results.all(|result| result == first).then_some(first)
+        let targets = self.present.into_iter().flat_map(move |(low, high)| [low, operand.clamp(low, high), high]);
+        let if_present = targets.map(move |target| order_passes(compare.result, target.cmp(&operand)));
+        if_present.chain(self.may_be_absent.then(|| key_passes(compare, None)))
     }
 }
 

@@ -6,18 +6,19 @@
 use std::collections::BTreeSet;
 
 use base::planted::{Defect, planted};
-use base::{ClusterVersion, Fault, Revision, Threshold};
+use base::{ClusterVersion, Fault, Revision};
 use txn::VoteKind;
 
-use super::earlier_writes::EarlierWrites;
-use super::evaluation::{Compared, Evaluation, evaluate_ops};
+use super::earlier_writes::{EarlierWrites, Triggers};
+use super::evaluation::{Compared, Evaluation};
 use super::part::{Part, failure_of, success_of};
+use super::reads::{LATEST, Reads, needed_reads};
+use super::refusals::refusals;
+use crate::apply::legacy::{rules, stored_pairs};
 use crate::apply::txn::needs_existing;
-use crate::model::command::{Compare, Op};
-use crate::model::outcome::KeyValue;
+use crate::model::command::{Compare, Op, RangeRequest};
 use crate::model::reject::Reject;
 use crate::model::span::Span;
-use crate::read::range::stored_bytes;
 use crate::store::engine::View;
 use crate::store::state::State;
 
@@ -27,23 +28,29 @@ pub(crate) struct EarlyVote {
     pub(crate) kind: VoteKind,
     /// The part without the operations that its compares rule out, if there are any. Nothing needs to wait for those.
     pub(crate) narrowed: Option<Part>,
+    /// The reads that the evaluation lacks.
+    pub(crate) unread: Vec<RangeRequest>,
 }
 
 impl EarlyVote {
     pub(crate) fn refusing(part: &Part, reject: Reject) -> Self {
-        Self { evaluation: Evaluation::refusing(part, reject), kind: VoteKind::Abort, narrowed: None }
+        Self::aborting(Evaluation::refusing(part, reject))
+    }
+
+    const fn aborting(evaluation: Evaluation) -> Self {
+        Self { evaluation, kind: VoteKind::Abort, narrowed: None, unread: Vec::new() }
     }
 }
 
 /// Which of the earlier conflicting records must change before a blocked record can advance.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Wait {
     /// Any of them.
     Any,
     /// The one at this revision.
     Record(Revision),
-    /// One that may write a compared key or the commit record, or the one at this revision.
-    Compares(Option<Revision>),
+    /// Those that may decide a compare, or write the commit record.
+    Triggers(Triggers),
 }
 
 /// The vote, if it is certain. `state` is the state just before the transaction, and `view` lacks only `earlier`.
@@ -60,15 +67,24 @@ pub(crate) fn early_vote(
     }
     // A record may be examined many times, so it scans no range while it has to wait anyway.
     if !part.compares.iter().all(|(_, _, compare)| is_of_key(compare)) {
-        let Some((_, dead)) = compare(view, part, earlier, is_of_key)? else { return Ok(Err(Wait::Compares(None))) };
-        if let Some(writer) = deciding_writer(part, earlier, &dead)? {
-            return Ok(Err(Wait::Compares(Some(writer))));
+        let dead = match compare(view, part, earlier, is_of_key)? {
+            Ok((_, dead)) => dead,
+            Err(triggers) => return Ok(Err(Wait::Triggers(triggers))),
+        };
+        if let Some(writer) = deciding_writer(version, part, earlier, &dead)? {
+            return Ok(Err(Wait::Record(writer)));
         }
     }
-    let Some((compared, dead)) = compare(view, part, earlier, |_| true)? else { return Ok(Err(Wait::Compares(None))) };
+    let (compared, dead) = match compare(view, part, earlier, |_| true)? {
+        Ok(certain) => certain,
+        Err(triggers) => return Ok(Err(Wait::Triggers(triggers))),
+    };
     if fails_early && dead.contains(&success_of(0)) {
         let evaluation = Evaluation { nested_in: part.nested_in.clone(), compared, ..Evaluation::default() };
-        return Ok(Ok(EarlyVote { evaluation, kind: VoteKind::Abort, narrowed: None }));
+        return Ok(Ok(EarlyVote::aborting(evaluation)));
+    }
+    if let Some(writer) = deciding_writer(version, part, earlier, &dead)? {
+        return Ok(Err(Wait::Record(writer)));
     }
     let narrowed = part.ops.iter().any(|(list, _)| dead.contains(list)).then(|| {
         let mut narrowed = part.clone();
@@ -76,19 +92,23 @@ pub(crate) fn early_vote(
         narrowed
     });
     let part = narrowed.as_ref().unwrap_or(part);
-    if let Some(writer) = deciding_writer(part, earlier, &dead)? {
-        return Ok(Err(Wait::Compares(Some(writer))));
+    if rules::stores_pairs_in_votes(version) {
+        let Some((evaluation, kind)) = stored_pairs::vote(view, state, version, part, earlier)? else {
+            return Ok(Err(Wait::Any));
+        };
+        let evaluation = Evaluation { compared, ..evaluation };
+        return Ok(Ok(EarlyVote { evaluation, kind, narrowed, unread: Vec::new() }));
     }
-    let pending_bytes = pending_bytes(part, earlier)?;
-    let mut evaluation = Evaluation { compared, ..evaluate_ops(view, state, version, part)? };
-    if pending_bytes == 0 || planted(Defect::EarlyPairsReturned) {
-        return Ok(Ok(EarlyVote { evaluation, kind: VoteKind::Complete, narrowed }));
-    }
-    if !fits_with(&evaluation, pending_bytes) {
-        return Ok(Err(Wait::Any));
-    }
-    evaluation.pairs.clear();
-    Ok(Ok(EarlyVote { evaluation, kind: VoteKind::Incomplete, narrowed }))
+    let unread = needed_reads(part.ops.iter().map(|(_, op)| op));
+    let is_pending = may_change(&unread, earlier)? && !planted(Defect::EarlyPairsReturned);
+    let kind = if is_pending { VoteKind::Incomplete } else { VoteKind::Complete };
+    let evaluation = Evaluation {
+        nested_in: part.nested_in.clone(),
+        compared,
+        refused: refusals(view, state, version, part)?,
+        reads: unread.is_empty().then(Reads::default),
+    };
+    Ok(Ok(EarlyVote { evaluation, kind, narrowed, unread }))
 }
 
 /// The lists that cannot run, whatever the other partitions find.
@@ -98,18 +118,19 @@ const fn is_of_key(compare: &Compare) -> bool {
     compare.range_end.is_empty()
 }
 
-/// The selected compares whose results are certain; `None` if another one matters.
+/// The selected compares whose results are certain. If another one matters, returns what may make it certain.
 fn compare(
     view: &dyn View,
     part: &Part,
     earlier: &EarlierWrites<'_>,
     is_selected: fn(&Compare) -> bool,
-) -> Result<Option<(Vec<Compared>, DeadLists)>, Fault> {
+) -> Result<Result<(Vec<Compared>, DeadLists), Triggers>, Fault> {
     let mut compared = Vec::with_capacity(part.compares.len());
     let mut uncertain = Vec::new();
+    let mut triggers = Triggers::default();
     let mut dead = DeadLists::new();
     for (number, level, compare) in part.compares.iter().filter(|(_, _, compare)| is_selected(compare)) {
-        let Some((found, holds)) = earlier.evaluate(view, compare)? else {
+        let Some((found, holds)) = earlier.evaluate(view, compare, &mut triggers)? else {
             uncertain.push(success_of(*level));
             continue;
         };
@@ -124,50 +145,45 @@ fn compare(
             dead.extend([success_of(level), failure_of(level)]);
         }
     }
-    Ok(uncertain.iter().all(|list| dead.contains(list)).then_some((compared, dead)))
+    Ok(if uncertain.iter().all(|list| dead.contains(list)) { Ok((compared, dead)) } else { Err(triggers) })
 }
 
-/// The keys that an operation reads, and whether their state decides if it is rejected, as it does for the size of a
-/// range.
-fn read_by(op: &Op) -> Option<(Span, bool)> {
-    let (span, is_decisive) = match op {
-        Op::Put(put) if put.prev_kv || needs_existing(put) => (Span::Key(put.key.clone()), needs_existing(put)),
-        Op::Range(range) => (Span::new(&range.key, &range.range_end), range.revision.0 > 0),
-        Op::DeleteRange(delete) => (Span::new(&delete.key, &delete.range_end), false),
-        Op::Put(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => return None,
-    };
-    let is_decisive = is_decisive || !matches!(span, Span::Key(_));
-    Some((span, is_decisive))
+/// The keys whose state may decide whether an operation is rejected.
+fn decisive_keys(version: ClusterVersion, op: &Op) -> Option<Span> {
+    let unless_single = |span: Span| (!matches!(span, Span::Key(_))).then_some(span);
+    match op {
+        Op::Put(put) if needs_existing(put) => Some(Span::Key(put.key.clone())),
+        Op::DeleteRange(delete) => unless_single(Span::new(&delete.key, &delete.range_end)),
+        Op::Range(range) if range.revision > LATEST => Some(Span::new(&range.key, &range.range_end)),
+        Op::Range(range) if rules::stores_pairs_in_votes(version) => {
+            unless_single(Span::new(&range.key, &range.range_end))
+        }
+        Op::Put(_) | Op::Range(_) | Op::Txn(_) | Op::Record(_) | Op::Empty => None,
+    }
 }
 
 /// The last earlier record whose writes may decide whether an operation is rejected.
-fn deciding_writer(part: &Part, earlier: &EarlierWrites<'_>, dead: &DeadLists) -> Result<Option<Revision>, Fault> {
+fn deciding_writer(
+    version: ClusterVersion,
+    part: &Part,
+    earlier: &EarlierWrites<'_>,
+    dead: &DeadLists,
+) -> Result<Option<Revision>, Fault> {
     let mut last = None;
     for (_, op) in part.ops.iter().filter(|(list, _)| !dead.contains(list)) {
-        if let Some((span, true)) = read_by(op) {
+        if let Some(span) = decisive_keys(version, op) {
             last = last.max(earlier.last_writer(&span)?);
         }
     }
     Ok(last)
 }
 
-/// The most bytes of the pairs that the response needs and earlier writes may change. No such write is decisive.
-fn pending_bytes(part: &Part, earlier: &EarlierWrites<'_>) -> Result<usize, Fault> {
-    let mut bytes = 0;
-    for (_, op) in &part.ops {
-        let Some((Span::Key(key), false)) = read_by(op) else { continue };
-        let writes = earlier.within(&Span::Key(key.clone()))?;
-        if let Some(value_bytes) = writes.iter().map(|write| write.put.map_or(0, |put| put.value.len())).max() {
-            bytes += value_bytes + stored_bytes(&KeyValue { key, ..KeyValue::default() });
+/// Whether an earlier record may change the result of one of these reads.
+fn may_change(reads: &[RangeRequest], earlier: &EarlierWrites<'_>) -> Result<bool, Fault> {
+    for read in reads {
+        if earlier.last_writer(&Span::new(&read.key, &read.range_end))?.is_some() {
+            return Ok(true);
         }
     }
-    Ok(bytes)
-}
-
-/// Whether an evaluation is within its limits, and stays so with further pairs.
-fn fits_with(evaluation: &Evaluation, pending_bytes: usize) -> bool {
-    let is_size = |reject| matches!(reject, Reject::TooMuchToRead | Reject::TooMuchToDelete);
-    let pairs = evaluation.pairs.iter().chain(evaluation.past.iter().map(|(_, kv)| kv));
-    !evaluation.refused.iter().any(|refused| is_size(refused.reject))
-        && pairs.map(stored_bytes).sum::<usize>() + pending_bytes <= Threshold::FoundBytes.get()
+    Ok(false)
 }

@@ -3,13 +3,15 @@
 //! Invariant: the nesting levels and compares of a transaction have the same numbers in all its parts. The operations
 //! of a part are in execution order.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
-use txn::Footprint;
+use txn::{Footprint, SpanIndex};
 
 use super::evaluation::Chosen;
+use super::reads::LATEST;
 use crate::model::auth::{Need, Right};
 use crate::model::command::{Command, Compare, LeaseInstance, Op, Put, Txn};
 use crate::model::commit_record::CommitRecord;
@@ -34,8 +36,8 @@ pub struct Part {
     pub(crate) compares: Vec<(u32, u32, Compare)>,
     /// The operations, each with its list. None of them is a transaction.
     pub(crate) ops: Vec<(u32, Op)>,
-    /// The response contains only the number of deleted keys.
-    pub(super) counts_only: bool,
+    /// The response contains only the number of deleted keys. Only cluster version 6 and earlier ones use this.
+    pub(crate) counts_only: bool,
     /// Leases that end, with their keys here: in place of operations. See
     /// [`LeaseStep::End`](crate::LeaseStep::End).
     pub(crate) ends: Vec<LeaseInstance>,
@@ -76,7 +78,7 @@ impl Part {
     }
 
     /// The operations of the lists that run, in their order.
-    pub(crate) fn chosen<'a>(&'a self, chosen: &'a Chosen) -> impl Iterator<Item = &'a Op> {
+    pub(crate) fn chosen<'a>(&'a self, chosen: &'a Chosen) -> impl Iterator<Item = &'a Op> + Clone {
         self.ops.iter().filter(|(list, _)| chosen.contains(*list)).map(|(_, op)| op)
     }
 
@@ -106,11 +108,13 @@ impl Part {
         footprint_of(self.needs())
     }
 
-    /// The keys of its compares and of its commit record, as if it only read them.
-    pub(crate) fn compared_keys(&self) -> Footprint {
-        let compared = self.compares.iter().map(|(_, _, compare)| locked(Span::new(&compare.key, &compare.range_end)));
-        let record = self.record().map(|record| txn::Span::Key(record.key.clone()));
-        Footprint { shared: compared.chain(record).collect(), exclusive: Vec::new() }
+    /// The positions of its deletes among its operations.
+    pub(crate) fn deletes(&self) -> SpanIndex<usize> {
+        let delete = |(position, (_, op)): (usize, &(u32, Op))| match op {
+            Op::DeleteRange(delete) => Some((locked(Span::new(&delete.key, &delete.range_end)), position)),
+            _ => None,
+        };
+        self.ops.iter().enumerate().filter_map(delete).collect()
     }
 
     /// The permissions that it requires.
@@ -164,20 +168,18 @@ pub fn locked(span: Span) -> txn::Span {
 }
 
 /// The transaction that does what the command does. Anything but a put, a delete or a transaction does nothing.
-pub(super) fn whole(command: &Command) -> Txn {
-    let only = |op| Txn { success: vec![op], ..Txn::default() };
+pub(super) fn whole(command: &Command) -> Cow<'_, Txn> {
+    let only = |op| Cow::Owned(Txn { success: vec![op], ..Txn::default() });
     match command {
-        Command::Txn(txn) => txn.clone(),
+        Command::Txn(txn) => Cow::Borrowed(txn),
         Command::DeleteRange(delete) => only(Op::DeleteRange(delete.clone())),
         Command::Put(put) => only(Op::Put(put.clone())),
-        _ => Txn::default(),
+        _ => Cow::default(),
     }
 }
 
 /// The groups that may have keys of a span in the state at a revision; 0 is the latest.
 pub type GroupsOf<'a> = dyn Fn(&Span, Revision) -> Vec<GroupId> + 'a;
-
-const LATEST: Revision = Revision(0);
 
 /// Splits a transaction or a delete into one part for each partition.
 #[must_use]

@@ -1,222 +1,257 @@
-//! Builds the response to a cross-partition transaction by replaying it in a temporary store of the pairs that were
-//! read.
+//! Builds the response to a cross-partition transaction, by running its chosen operations on the pairs that were read.
 //!
-//! Invariant: the replay uses the same machine as a single store, so the response is the same. Compares have already
-//! been evaluated and are not repeated. The temporary store has no history: a read of a past revision runs in a
-//! separate store, whose latest state is what the partitions read at that revision.
+//! Invariant: the response is that of a single store. The partitions have evaluated the compares and checked the
+//! operations, so neither is repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::Bound;
 
-use base::{Fault, Revision, limits};
+use base::{Revision, limits};
 use bytes::Bytes;
 
-use super::evaluation::{Chosen, Evaluation, choose_branches, lease_of};
+use super::evaluation::{Chosen, Evaluation, choose_branches};
 use super::part::{failure_of, success_of, whole};
-use crate::apply::machine::Machine;
-use crate::apply::txn::read_op;
-use crate::metadata::lease::Lease;
-use crate::model::command::{Command, Op, RangeRequest, Txn};
-use crate::model::outcome::{KeyValue, OpResult, Outcome, OutcomeResult, TxnResult};
+use super::reads::{Counted, LATEST, Reads, needed_reads};
+use crate::model::command::{Command, DeleteRange, Op, Put, RangeRequest, Txn};
+use crate::model::outcome::{
+    DeleteResult, KeyValue, OpOutcome, OpResult, Outcome, OutcomeResult, PutResult, RangeResult, TxnResult,
+};
 use crate::model::response_budget::Budget;
-use crate::read::key_counts::BucketBuilder;
-use crate::store::engine::{Batch, Engine, MemEngine};
-use crate::store::keys;
-use crate::store::rows::{self, Header};
-use crate::store::state::{State, state};
+use crate::model::span::Span;
+use crate::read::range::{range_of_pairs, stored_bytes};
 
 /// Builds the client's response to a command that was applied at `revision`, or was rejected.
 ///
 /// # Errors
-/// The evaluations contradict each other.
-pub fn build_response(command: &Command, evaluations: &[Evaluation], revision: Revision) -> Result<Outcome, Fault> {
-    let result = match choose_branches(evaluations) {
-        Ok(chosen) => run(&whole(command), evaluations, &chosen, revision)?,
-        Err(reject) => OutcomeResult::Rejected(reject),
+/// The response needs pairs that a vote lacks.
+pub fn build_response(
+    command: &Command,
+    evaluations: &[Evaluation],
+    revision: Revision,
+) -> Result<Outcome, MissingReads> {
+    let chosen = match choose_branches(evaluations) {
+        Ok(chosen) => chosen,
+        Err(reject) => return Ok(Outcome { revision, result: OutcomeResult::Rejected(reject) }),
     };
-    let result = match (command, result) {
-        (Command::Txn(_), result) => result,
-        (_, OutcomeResult::Txn(mut txn)) => match txn.responses.pop().map(|only| only.result) {
+    let txn = whole(command);
+    let branch = Branch::choose(&txn, &chosen, &mut 0);
+    if evaluations.iter().any(|evaluation| evaluation.reads.is_none()) {
+        let mut ops = Vec::new();
+        branch.add_ops(&mut ops);
+        let requests = needed_reads(ops.into_iter());
+        if !requests.is_empty() {
+            return Err(MissingReads { chosen, requests, revision });
+        }
+    }
+    Ok(replay(command, &branch, evaluations.iter().filter_map(|evaluation| evaluation.reads.as_ref()), revision))
+}
+
+/// What has to be read before the response to an applied command can be built.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MissingReads {
+    chosen: Chosen,
+    requests: Vec<RangeRequest>,
+    revision: Revision,
+}
+
+impl MissingReads {
+    /// The read-only transaction that reads it.
+    #[must_use]
+    pub fn txn(&self) -> Txn {
+        let read = |request: &RangeRequest| {
+            let revision = if request.revision == LATEST { Revision(self.revision.0 - 1) } else { request.revision };
+            Op::Range(RangeRequest { revision, ..request.clone() })
+        };
+        Txn { success: self.requests.iter().map(read).collect(), ..Txn::default() }
+    }
+
+    /// Builds the response to `command` from the result of [`Self::txn`].
+    #[must_use]
+    pub fn build_response(self, command: &Command, read: TxnResult) -> Outcome {
+        let ranges = read.responses.into_iter().filter_map(|response| match response.result {
+            OpResult::Range(range) => Some(range),
+            OpResult::Put(_) | OpResult::DeleteRange(_) | OpResult::Txn(_) => None,
+        });
+        let reads = Reads::of_results(&self.requests, ranges.collect());
+        let txn = whole(command);
+        replay(command, &Branch::choose(&txn, &self.chosen, &mut 0), [&reads].into_iter(), self.revision)
+    }
+}
+
+fn replay<'a>(
+    command: &Command,
+    branch: &Branch<'_>,
+    reads: impl Iterator<Item = &'a Reads>,
+    revision: Revision,
+) -> Outcome {
+    let mut replay = Replay::new(reads, revision);
+    let mut txn = replay.run(branch);
+    let result = match command {
+        _ if !replay.budget.is_open() => OutcomeResult::ResponseTooLarge,
+        Command::Txn(_) => OutcomeResult::Txn(txn),
+        _ => match txn.responses.pop().map(|only| only.result) {
             Some(OpResult::DeleteRange(deleted)) => OutcomeResult::DeleteRange(deleted),
             Some(OpResult::Put(put)) => OutcomeResult::Put(put),
             _ => OutcomeResult::Txn(txn),
         },
-        (_, result) => result,
     };
-    Ok(Outcome { revision, result })
+    Outcome { revision, result }
 }
 
-/// Runs what was chosen of a transaction.
-fn run(txn: &Txn, evaluations: &[Evaluation], chosen: &Chosen, revision: Revision) -> Result<OutcomeResult, Fault> {
-    let mut path = Path { chosen, levels: 0, succeeded: Vec::new() };
-    let mut alone = path.choose(txn);
-    let mut past = Past { evaluations, stores: BTreeMap::new(), budget: Budget::new(limits::RESPONSE_BYTES_MAX) };
-    let mut ranges = Vec::new();
-    past.read(&mut alone, &mut ranges)?;
-    if !past.budget.is_open() {
-        return Ok(OutcomeResult::ResponseTooLarge);
-    }
-    let engine = store(evaluations.iter().flat_map(|evaluation| &evaluation.pairs), Revision(revision.0 - 1))?;
-    engine.write(leases(&alone))?;
-    let mut machine = Machine::open(&engine)?;
-    let mut apply = machine.begin(engine.view())?;
-    apply.bound_responses(past.budget.left());
-    let outcome = apply.execute(&Command::Txn(alone), true)?;
-    let mut result = outcome.expect("the outcome was requested").result;
-    if let OutcomeResult::Txn(result) = &mut result {
-        let counted: u64 = evaluations.iter().map(|evaluation| evaluation.counted).sum();
-        if let [only] = &mut result.responses[..]
-            && let OpResult::DeleteRange(deleted) = &mut only.result
-            && counted > 0
-        {
-            (only.revision, deleted.deleted) = (revision, i64::try_from(counted).unwrap_or(i64::MAX));
-        }
-        complete(result, &mut path.succeeded.into_iter(), &mut ranges.into_iter());
-    }
-    Ok(result)
+/// The list that runs at one nesting level.
+struct Branch<'a> {
+    succeeded: bool,
+    ops: &'a [Op],
+    /// One for each nested transaction among `ops`.
+    nested: Vec<Branch<'a>>,
 }
 
-/// What runs of a transaction.
-struct Path<'a> {
-    chosen: &'a Chosen,
-    /// The number of nested levels visited so far.
-    levels: u32,
-    /// Of each level that runs, whether its compares held.
-    succeeded: Vec<bool>,
-}
-
-impl Path<'_> {
-    /// The operations that run, without conditions.
-    fn choose(&mut self, txn: &Txn) -> Txn {
-        let level = self.levels;
-        let succeeded = self.chosen.contains(success_of(level));
-        self.succeeded.push(succeeded);
-        let mut success = Vec::new();
-        for (list, ops) in [(success_of(level), &txn.success), (failure_of(level), &txn.failure)] {
+impl<'a> Branch<'a> {
+    /// `level` is that of `txn`, and afterwards the last one in it.
+    fn choose(txn: &'a Txn, chosen: &Chosen, level: &mut u32) -> Self {
+        let lists = [(success_of(*level), &txn.success), (failure_of(*level), &txn.failure)];
+        let succeeded = chosen.contains(success_of(*level));
+        let mut nested = Vec::new();
+        for (list, ops) in lists {
             for op in ops {
-                let runs = self.chosen.contains(list);
-                match op {
-                    Op::Txn(nested) => {
-                        self.levels += 1;
-                        match runs {
-                            true => success.push(Op::Txn(self.choose(nested))),
-                            false => self.pass(nested),
-                        }
-                    }
-                    Op::Record(_) => {}
-                    op if runs => success.push(op.clone()),
-                    _ => {}
+                let Op::Txn(inner) = op else { continue };
+                *level += 1;
+                // The levels of a list that does not run are counted too.
+                let inner = Self::choose(inner, chosen, level);
+                if chosen.contains(list) {
+                    nested.push(inner);
                 }
             }
         }
-        Txn { compares: Vec::new(), success, failure: Vec::new() }
+        Self { succeeded, ops: if succeeded { &txn.success } else { &txn.failure }, nested }
     }
 
-    /// Counts the levels of what does not run.
-    fn pass(&mut self, txn: &Txn) {
-        for op in txn.success.iter().chain(&txn.failure) {
-            if let Op::Txn(nested) = op {
-                self.levels += 1;
-                self.pass(nested);
+    /// Appends its operations and those of the nested branches, in order.
+    fn add_ops(&self, ops: &mut Vec<&'a Op>) {
+        let mut nested = self.nested.iter();
+        for op in self.ops {
+            match op {
+                Op::Txn(_) => nested.next().expect("one branch for each nested transaction").add_ops(ops),
+                op => ops.push(op),
             }
         }
     }
 }
 
-/// Runs the reads of past revisions.
-struct Past<'a> {
-    evaluations: &'a [Evaluation],
-    stores: BTreeMap<Revision, MemEngine>,
+type Pairs = BTreeMap<Bytes, KeyValue>;
+
+/// The pairs that were read, as the operations so far have left them.
+struct Replay {
+    revision: Revision,
+    has_written: bool,
+    latest: Pairs,
+    past: BTreeMap<Revision, Pairs>,
+    omitted: BTreeMap<Counted, u64>,
+    /// See [`Reads::counted`].
+    counted: u64,
     budget: Budget,
 }
 
-impl Past<'_> {
-    /// Appends an entry to `results` for each range of `txn`: its result if it reads the past. Such a range is replaced
-    /// by a placeholder that returns no pairs.
-    fn read(&mut self, txn: &mut Txn, results: &mut Vec<Option<OpResult>>) -> Result<(), Fault> {
-        for op in &mut txn.success {
-            match op {
-                Op::Range(range) if range.revision.0 > 0 => {
-                    let revision = std::mem::take(&mut range.revision);
-                    results.push(Some(self.range(revision, range)?));
-                    range.count_only = true;
-                }
-                Op::Range(_) => results.push(None),
-                Op::Txn(nested) => self.read(nested, results)?,
-                Op::Put(_) | Op::DeleteRange(_) | Op::Record(_) | Op::Empty => {}
+impl Replay {
+    fn new<'a>(all: impl Iterator<Item = &'a Reads>, revision: Revision) -> Self {
+        let mut replay = Self {
+            revision,
+            has_written: false,
+            latest: Pairs::new(),
+            past: BTreeMap::new(),
+            omitted: BTreeMap::new(),
+            counted: 0,
+            budget: Budget::new(limits::RESPONSE_BYTES_MAX),
+        };
+        for reads in all {
+            replay.latest.extend(reads.pairs.iter().map(|kv| (kv.key.clone(), kv.clone())));
+            for (at, kv) in &reads.past {
+                replay.past.entry(*at).or_default().insert(kv.key.clone(), kv.clone());
             }
-        }
-        Ok(())
-    }
-
-    fn range(&mut self, revision: Revision, range: &RangeRequest) -> Result<OpResult, Fault> {
-        if !self.stores.contains_key(&revision) {
-            let found = self.evaluations.iter().flat_map(|evaluation| &evaluation.past);
-            let pairs = found.filter(|(at, _)| *at == revision).map(|(_, kv)| kv);
-            self.stores.insert(revision, store(pairs, revision)?);
-        }
-        let view = self.stores[&revision].view();
-        Ok(read_op(&*view, &state(&*view)?, range, &mut self.budget)?.result)
-    }
-}
-
-/// Sets `succeeded` at each level, and fills in the results of reads at past revisions.
-fn complete(
-    result: &mut TxnResult,
-    succeeded: &mut impl Iterator<Item = bool>,
-    ranges: &mut impl Iterator<Item = Option<OpResult>>,
-) {
-    result.succeeded = succeeded.next().unwrap_or_default();
-    for response in &mut result.responses {
-        match &mut response.result {
-            OpResult::Txn(nested) => complete(nested, succeeded, ranges),
-            OpResult::Range(_) => {
-                if let Some(past) = ranges.next().flatten() {
-                    response.result = past;
-                }
+            for (range, keys) in &reads.omitted {
+                let sum = replay.omitted.entry(range.clone()).or_default();
+                *sum = sum.saturating_add(*keys);
             }
-            OpResult::Put(_) | OpResult::DeleteRange(_) => {}
+            replay.counted = replay.counted.saturating_add(reads.counted);
         }
+        replay
     }
-}
 
-/// A store that has these pairs at `revision`.
-fn store<'a>(pairs: impl Iterator<Item = &'a KeyValue>, revision: Revision) -> Result<MemEngine, Fault> {
-    let pairs: BTreeMap<&Bytes, &KeyValue> = pairs.map(|kv| (&kv.key, kv)).collect();
-    let (mut rows, mut bucket_builder) = (BTreeMap::new(), BucketBuilder::default());
-    for (key, kv) in &pairs {
-        let row = row(kv);
-        rows.extend(bucket_builder.take(key, &row));
-        rows.insert(keys::current(key).into(), row);
-    }
-    rows.extend(bucket_builder.finish());
-    let state = State { revision, keys: pairs.len() as u64, ..State::FRESH };
-    rows.insert(Bytes::from_static(keys::STATE), state.encode());
-    let engine = MemEngine::new();
-    engine.write(Batch { rows: rows.into_iter().map(|(key, row)| (key, Some(row))).collect() })?;
-    Ok(engine)
-}
-
-/// Rows for the leases that the puts name. Each partition has already checked that they exist.
-fn leases(txn: &Txn) -> Batch {
-    let mut ids = BTreeSet::new();
-    named_leases(txn, &mut ids);
-    let row = |id| (keys::lease(id).into(), Some(Lease { id, instance: 1, ttl_s: 1, ..Lease::default() }.encode()));
-    Batch { rows: ids.into_iter().map(row).collect() }
-}
-
-fn row(kv: &KeyValue) -> Bytes {
-    let (create, modified) = (kv.create_revision.0, kv.mod_revision.0);
-    let header = Header { create, modified, version: kv.version, lease: kv.lease, value_at: 0 };
-    let mut row = Vec::with_capacity(kv.value.len() + 24);
-    rows::write_version(&mut row, &header, &kv.value);
-    row.into()
-}
-
-fn named_leases(txn: &Txn, leases: &mut BTreeSet<base::LeaseId>) {
-    for op in &txn.success {
-        leases.extend(lease_of(op));
-        if let Op::Txn(nested) = op {
-            named_leases(nested, leases);
+    fn run(&mut self, branch: &Branch<'_>) -> TxnResult {
+        let mut nested = branch.nested.iter();
+        let mut responses = Vec::with_capacity(branch.ops.len());
+        for op in branch.ops {
+            let result = match op {
+                _ if !self.budget.is_open() => break,
+                Op::Range(range) => OpResult::Range(self.range(range)),
+                Op::Put(put) => OpResult::Put(self.put(put)),
+                Op::DeleteRange(delete) => OpResult::DeleteRange(self.delete(delete)),
+                Op::Txn(_) => OpResult::Txn(self.run(nested.next().expect("one branch for each nested transaction"))),
+                Op::Record(_) | Op::Empty => continue,
+            };
+            let revision = match result {
+                OpResult::Txn(_) => Revision(0),
+                _ if self.has_written => self.revision,
+                _ => Revision(self.revision.0 - 1),
+            };
+            responses.push(OpOutcome { revision, result });
         }
+        TxnResult { succeeded: branch.succeeded, responses }
     }
+
+    fn range(&mut self, range: &RangeRequest) -> RangeResult {
+        let pairs = if range.revision > LATEST { self.past.get(&range.revision) } else { Some(&self.latest) };
+        let span = Span::new(&range.key, &range.range_end);
+        let mut result = range_of_pairs(range, pairs.into_iter().flat_map(|pairs| within(pairs, &span)));
+        result.count = total(result.count, self.omitted(range.revision, &range.key, &range.range_end));
+        self.budget.take(result.kvs.iter().map(stored_bytes).sum());
+        result
+    }
+
+    /// If the previous pair was not read, then no later operation shows the new one.
+    fn put(&mut self, put: &Put) -> PutResult {
+        self.has_written = true;
+        let previous = self.latest.remove(&put.key);
+        let created = KeyValue { create_revision: self.revision, ..KeyValue::default() };
+        let old = previous.as_ref().unwrap_or(&created);
+        let kv = KeyValue {
+            key: put.key.clone(),
+            value: if put.ignore_value { old.value.clone() } else { put.value.clone() },
+            lease: if put.ignore_lease { old.lease } else { put.lease },
+            create_revision: old.create_revision,
+            mod_revision: self.revision,
+            version: old.version.saturating_add(1),
+        };
+        self.latest.insert(put.key.clone(), kv);
+        PutResult { prev_kv: previous.filter(|kv| put.prev_kv && self.budget.take(stored_bytes(kv))) }
+    }
+
+    fn delete(&mut self, delete: &DeleteRange) -> DeleteResult {
+        let span = Span::new(&delete.key, &delete.range_end);
+        let mut prev_kvs: Vec<KeyValue> = within(&self.latest, &span).cloned().collect();
+        for kv in &prev_kvs {
+            self.latest.remove(&kv.key);
+        }
+        let unread = self.omitted(LATEST, &delete.key, &delete.range_end).saturating_add(self.counted);
+        let deleted = total(prev_kvs.len() as i64, unread);
+        self.has_written |= deleted > 0;
+        if !delete.prev_kv {
+            prev_kvs.clear();
+        }
+        self.budget.take(prev_kvs.iter().map(stored_bytes).sum());
+        DeleteResult { deleted, prev_kvs }
+    }
+
+    fn omitted(&self, revision: Revision, key: &Bytes, range_end: &Bytes) -> u64 {
+        self.omitted.get(&Counted::new(revision, key, range_end)).copied().unwrap_or(0)
+    }
+}
+
+fn within<'a>(pairs: &'a Pairs, span: &'a Span) -> impl Iterator<Item = &'a KeyValue> {
+    let from = pairs.range::<Bytes, _>((Bound::Included(span.start()), Bound::Unbounded));
+    from.map(|(_, kv)| kv).take_while(|kv| span.contains(&kv.key))
+}
+
+const fn total(read: i64, unread: u64) -> i64 {
+    read.saturating_add_unsigned(unread)
 }

@@ -7,7 +7,8 @@ use base::{ClusterVersion, DecodeError, Fault, Revision};
 use bytes::Bytes;
 
 use super::batch::{self, BatchPart, Branches, is_batch};
-use crate::apply::cross_partition::evaluation::{Compared, evaluate_ops};
+use super::stored_pairs::evaluate_ops;
+use crate::apply::cross_partition::evaluation::Compared;
 use crate::apply::cross_partition::{Chosen, Evaluation, Part};
 use crate::model::reject::Reject;
 use crate::read::compare;

@@ -1,6 +1,6 @@
 //! The rules of applying that older cluster versions have. Each function says whether an old rule is in force.
 //!
-//! Invariant: all of them return `false` from [`ClusterVersion::BASELINE`] on.
+//! Invariant: all of them return `false` from [`ClusterVersion::LATEST`] on.
 
 use base::ClusterVersion;
 
@@ -43,4 +43,14 @@ pub(crate) fn counts_all_deleted_values(version: ClusterVersion) -> bool {
 /// A store must not get the rows of commit records, which its other replicas may not know.
 pub(crate) fn lacks_commit_records(version: ClusterVersion) -> bool {
     version < ClusterVersion::COMMIT_RECORDS
+}
+
+/// A vote is stored with the pairs that it has read. Their size is limited, so it waits for the writers of its ranges.
+pub(crate) fn stores_pairs_in_votes(version: ClusterVersion) -> bool {
+    version < ClusterVersion::BOUNDED_QUEUES
+}
+
+/// A waiting record is refused, for a split or for its commit record, at the first change of a conflicting record.
+pub(crate) fn refuses_waiting_records(version: ClusterVersion) -> bool {
+    version < ClusterVersion::BOUNDED_QUEUES
 }

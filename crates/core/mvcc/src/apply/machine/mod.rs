@@ -207,6 +207,7 @@ impl Machine {
             txns: TxnChanges::default(),
             queue: if self.queue.is_empty() { Queue::load(&self.txns)? } else { std::mem::take(&mut self.queue) },
             txn_steps: Vec::new(),
+            txn_read_bytes_left: txn_participant::READ_BYTES_MAX,
             revisions: Vec::new(),
             stamped: 0,
             has_switched: false,
@@ -228,6 +229,7 @@ pub struct Apply<'a> {
     txns: TxnChanges,
     queue: Queue,
     txn_steps: Vec<TxnStep>,
+    txn_read_bytes_left: usize,
     revisions: Vec<Revision>,
     stamped: usize,
     has_switched: bool,
@@ -653,7 +655,16 @@ impl Apply<'_> {
     }
 
     fn participant(&mut self) -> Participant<'_> {
-        let Self { machine, txns, queue, txn_steps, store, settings, leases, .. } = self;
-        Participant { table: &machine.txns, changes: txns, queue, steps: txn_steps, store, settings, leases }
+        let Self { machine, txns, queue, txn_steps, txn_read_bytes_left, store, settings, leases, .. } = self;
+        Participant {
+            table: &machine.txns,
+            changes: txns,
+            queue,
+            steps: txn_steps,
+            read_bytes_left: txn_read_bytes_left,
+            store,
+            settings,
+            leases,
+        }
     }
 }

@@ -6,7 +6,7 @@
 
 mod ordered;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
@@ -32,6 +32,9 @@ use crate::store::engine::View;
 use crate::store::keys;
 use ordered::Cascade;
 
+/// The bytes of pairs that the votes of one batch report.
+pub(super) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// What one entry did about a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnStep {
@@ -43,6 +46,9 @@ pub struct TxnStep {
     pub record: Option<Arc<Record>>,
     /// The queued records that have voted or written as a result, by revision. They may include its own.
     pub advanced: Vec<Arc<Record>>,
+    /// The evaluations of those whose votes have become complete, with the reads that their responses need. They are
+    /// not stored, and large ones are left out, so they differ between replicas.
+    pub with_reads: BTreeMap<TxnId, Bytes>,
     /// Whether further records could do so, but need an [`Entry::Resume`].
     pub is_paused: bool,
     /// The number of queued records that were examined, as a measure of the work. It differs between replicas.
@@ -57,6 +63,8 @@ pub(super) struct Participant<'a> {
     pub(super) changes: &'a mut TxnChanges,
     pub(super) queue: &'a mut Queue,
     pub(super) steps: &'a mut Vec<TxnStep>,
+    /// What remains of [`READ_BYTES_MAX`].
+    pub(super) read_bytes_left: &'a mut usize,
     pub(super) store: &'a mut StagedStore,
     pub(super) settings: &'a Settings,
     pub(super) leases: &'a mut Leases,
@@ -65,11 +73,12 @@ pub(super) struct Participant<'a> {
 impl Participant<'_> {
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), Fault> {
         let revision = self.store.entered().unwrap_or(Revision(0));
+        self.queue.follow_version(self.store.version);
         let before = entry.txn().and_then(|txn| self.open_at(txn.id));
         let listed = self.list_ending_keys(entry)?;
         let response = txn::apply(self, listed.as_ref().unwrap_or(entry), revision)?;
         let mut record = entry.txn().map(|txn| self.record(txn.id)).transpose()?.flatten();
-        let Cascade { advanced, is_paused, examined, .. } = match &record {
+        let Cascade { advanced, with_reads, is_paused, examined, .. } = match &record {
             Some(record) => self.advance(record, before)?,
             None if *entry == Entry::Resume => self.resume()?,
             None => Cascade::default(),
@@ -78,7 +87,16 @@ impl Participant<'_> {
             record = Some(Arc::clone(own));
         }
         let floor = self.floor();
-        self.steps.push(TxnStep { entry: entry.clone(), response, record, advanced, is_paused, examined, floor });
+        self.steps.push(TxnStep {
+            entry: entry.clone(),
+            response,
+            record,
+            advanced,
+            with_reads,
+            is_paused,
+            examined,
+            floor,
+        });
         split::drain(self.store, None);
         self.store.maybe_catch_up();
         Ok(())

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
-use base::{Fault, Revision};
-use txn::{Footprint, Locks, Progress, Record};
+use base::planted::{Defect, planted};
+use base::{ClusterVersion, Fault, Revision};
+use txn::{Footprint, Locks, Outcome, Progress, Record};
 
 use super::txn_table::{TxnTable, decoded};
-use crate::apply::cross_partition::{Chosen, EarlierWrites, Part, RecordWrites, Records, Wait};
+use crate::apply::cross_partition::{Chosen, EarlierWrites, Part, RecordWrites, Records, Triggers, Wait};
 use crate::model::commit_record::CommitRecord;
 
 pub(super) const QUEUED: &[u8] = b"of a queued transaction";
@@ -37,8 +38,8 @@ struct Slot {
     queued: Queued,
     /// Built when a later record first needs it.
     writes: OnceLock<Result<RecordWrites, Fault>>,
-    /// The record under which it is listed in [`Queue::waiters`].
-    awaited: Option<Revision>,
+    /// The records under which it is listed in [`Queue::waiters`].
+    awaited: Vec<Revision>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -50,8 +51,12 @@ pub(super) struct Queue {
     unvoted: BTreeSet<Revision>,
     /// The keys through which blocked records wait for any earlier one.
     watched: Locks<Revision>,
+    /// Those through which they wait only for its commit or its write.
+    watched_for_commits: Locks<Revision>,
     /// Each record that is awaited by its revision, with a record that waits for it.
     waiters: BTreeSet<(Revision, Revision)>,
+    /// The cluster version by whose rules the waits were determined.
+    version: ClusterVersion,
 }
 
 /// Queues are equal if their records are.
@@ -126,11 +131,9 @@ impl Queue {
         if queued.record.vote.is_none() {
             self.unvoted.insert(revision);
         }
-        if self.records.insert(revision, Slot { queued, writes: OnceLock::new(), awaited: None }).is_none() {
+        if self.records.insert(revision, Slot { queued, writes: OnceLock::new(), awaited: Vec::new() }).is_none() {
             // The waits of later records were determined without this one.
-            for later in self.blocked.range(revision..).copied().collect::<Vec<_>>() {
-                self.set_wait(later, Wait::Any);
-            }
+            self.forget_waits(revision);
         }
         if is_blocked {
             self.blocked.insert(revision);
@@ -142,21 +145,35 @@ impl Queue {
     pub(super) fn set_wait(&mut self, revision: Revision, wait: Wait) {
         self.end_wait(revision);
         let slot = self.records.get_mut(&revision).expect("a blocked record is queued");
-        let (keys, awaited) = match wait {
-            Wait::Any => (slot.queued.record.footprint().cloned(), None),
-            Wait::Record(earlier) => (None, Some(earlier)),
-            Wait::Compares(earlier) => (Some(slot.queued.part.compared_keys()), earlier),
-        };
-        slot.awaited = awaited;
-        self.waiters.extend(awaited.map(|earlier| (earlier, revision)));
-        if let Some(keys) = keys {
-            self.watched.hold(revision, keys);
+        match if planted(Defect::WaitsForAnyChange) { Wait::Any } else { wait } {
+            Wait::Any => self.watched.hold(revision, slot.queued.record.footprint().cloned().unwrap_or_default()),
+            Wait::Record(earlier) => slot.awaited.push(earlier),
+            Wait::Triggers(Triggers { records, changed, committed }) => {
+                slot.awaited.extend(records);
+                self.watched.hold(revision, Footprint { shared: changed, exclusive: Vec::new() });
+                self.watched_for_commits.hold(revision, Footprint { shared: committed, exclusive: Vec::new() });
+            }
+        }
+        self.waiters.extend(slot.awaited.iter().map(|earlier| (*earlier, revision)));
+    }
+
+    /// Forgets the waits if the rules have changed. A replica that has restarted would not know them either.
+    pub(super) fn follow_version(&mut self, version: ClusterVersion) {
+        if std::mem::replace(&mut self.version, version) != version {
+            self.forget_waits(Revision(0));
+        }
+    }
+
+    fn forget_waits(&mut self, from: Revision) {
+        for revision in self.blocked.range(from..).copied().collect::<Vec<_>>() {
+            self.set_wait(revision, Wait::Any);
         }
     }
 
     fn end_wait(&mut self, revision: Revision) {
         self.watched.release(revision);
-        if let Some(earlier) = self.records.get_mut(&revision).and_then(|slot| slot.awaited.take()) {
+        self.watched_for_commits.release(revision);
+        for earlier in self.records.get_mut(&revision).into_iter().flat_map(|slot| slot.awaited.drain(..)) {
             self.waiters.remove(&(earlier, revision));
         }
     }
@@ -179,10 +196,13 @@ impl Queue {
         writers.any(|earlier| self.records[&earlier].queued.part.record().is_some_and(is_same))
     }
 
-    /// The later records that may advance when the one at `revision` changes. May contain duplicates.
-    pub(super) fn waiting_for(&self, revision: Revision) -> impl Iterator<Item = Revision> {
-        let footprint = self.keys.held_by(revision).into_iter();
-        let watching = footprint.flat_map(|footprint| self.watched.conflicts(footprint, Bound::Unbounded));
+    /// The later records that may advance when the one at `revision` becomes `next`. May contain duplicates.
+    pub(super) fn waiting_for(&self, revision: Revision, next: &Record) -> impl Iterator<Item = Revision> + use<'_> {
+        let is_committed = matches!(next.decided(), Some(Outcome::Committed { .. }));
+        let tables = [Some(&self.watched), is_committed.then_some(&self.watched_for_commits)];
+        let footprint = self.keys.held_by(revision);
+        let tables = tables.into_iter().filter_map(move |table| table.zip(footprint));
+        let watching = tables.flat_map(|(table, footprint)| table.conflicts(footprint, Bound::Unbounded));
         let waiters = self.waiters.range((revision, revision)..).take_while(move |(earlier, _)| *earlier == revision);
         watching.filter(move |other| *other > revision).chain(waiters.map(|(_, waiter)| *waiter))
     }

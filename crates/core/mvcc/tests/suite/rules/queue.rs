@@ -172,11 +172,11 @@ fn fences_checks_of_existence_and_outdated_swaps_vote_at_once() {
 }
 
 #[test]
-fn a_vote_waits_if_an_earlier_write_decides_whether_it_reads_too_much() {
+fn a_vote_of_version_6_waits_if_an_earlier_write_decides_whether_it_reads_too_much() {
     let large = "v".repeat(FOUND_BYTES_MAX * 2 / 3);
     for (before, after) in [("v", &*large), (&*large, "v")] {
         for commits in [false, true] {
-            let mut queue = Queue::new();
+            let mut queue = Queue(Group::at_version(&Arc::default(), 1, ClusterVersion(6)));
             queue.0.apply_at(2, put("a", before));
             queue.0.apply_at(3, put("b", &large));
             queue.prepare(5, success(vec![Op::Put(put_of("a", after))]));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use base::{Prng, Revision};
+use base::{ClusterVersion, Prng, Revision};
 use bytes::Bytes;
 use mvcc::{
     Command, Compare, CompareResult, CompareTarget, Engine as _, Machine, Op, Put, RangeRequest, TxnStep, txn_records,
@@ -12,10 +12,11 @@ use txn::{Isolation, Outcome};
 use super::commit_records::record;
 use crate::group::Group;
 use crate::store::{bytes, compare, delete_of, get, put_of, span, success};
-use crate::transaction::{committed, finish, numbered, part_of, prepare_as};
+use crate::transaction::{decide, finish, numbered, part_of, prepare_as};
 
 fn prepare(revision: i64, txn: mvcc::Txn) -> Command {
-    prepare_as(Isolation::Ordered { fails_early: true }, &numbered(revision), revision, &part_of(&Command::Txn(txn)))
+    let isolation = Isolation::Ordered { fails_early: txn.failure.is_empty() };
+    prepare_as(isolation, &numbered(revision), revision, &part_of(&Command::Txn(txn)))
 }
 
 fn apply(group: &mut Group, command: &Command) -> Vec<TxnStep> {
@@ -26,30 +27,60 @@ fn apply(group: &mut Group, command: &Command) -> Vec<TxnStep> {
     steps
 }
 
+const RECORDS: i64 = 200;
+
+/// Queues copies of a transaction, and ends each with `outcome`, in order.
+fn check_draining(version: ClusterVersion, txn: &mvcc::Txn, outcome: impl Fn(&Group, i64) -> Outcome) {
+    let mut group = Group::at_version(&Arc::default(), 1, version);
+    let mut examined = 0;
+    for revision in 2..2 + RECORDS {
+        examined += apply(&mut group, &prepare(revision, txn.clone()))[0].examined;
+    }
+    for revision in 2..2 + RECORDS {
+        let end = finish(numbered(revision), outcome(&group, revision));
+        examined += apply(&mut group, &end)[0].examined;
+    }
+    assert_eq!(group.machine.state().revision, Revision(1 + RECORDS));
+    assert!(examined <= 5 * RECORDS as usize, "{examined} examinations of {txn:?} at version {version}");
+}
+
 #[test]
 fn draining_a_queue_examines_each_record_a_few_times() {
-    const RECORDS: i64 = 200;
+    let puts = |value| (0..20).map(|number| Op::Put(put_of(&format!("c/{number}"), value))).collect::<Vec<_>>();
     let count = Op::Range(RangeRequest { count_only: true, ..span("c/", "c0") });
-    let puts = (0..20).map(|number| Op::Put(put_of(&format!("c/{number}"), "v")));
-    for compares in [vec![], vec![compare("absent", CompareResult::Equal, CompareTarget::Version(0))]] {
-        let txn = mvcc::Txn { compares, ..success(puts.clone().chain([count.clone()]).collect()) };
-        let revisions = 2..2 + RECORDS;
-        let prepares = revisions.clone().map(|revision| prepare(revision, txn.clone()));
-        let finishes = revisions.map(|revision| finish(numbered(revision), committed(revision)));
-        let mut group = Group::latest(&Arc::default(), 1);
-        let steps = prepares.chain(finishes).flat_map(|command| apply(&mut group, &command));
-        let examined: usize = steps.map(|step| step.examined).sum();
-        assert_eq!(group.machine.state().revision, Revision(1 + RECORDS));
-        assert!(examined <= 4 * RECORDS as usize, "{examined} examinations");
+    let is_absent = |key| compare(key, CompareResult::Equal, CompareTarget::Version(0));
+    let has_value = compare("c/0", CompareResult::Equal, CompareTarget::Value(bytes("a")));
+    let is_unchanged = compare("c/", CompareResult::Less, CompareTarget::ModRevision(Revision(2)));
+    let is_unchanged = Compare { range_end: bytes("c0"), ..is_unchanged };
+    let as_voted = |group: &Group, revision| decide(group, &numbered(revision));
+    for version in [ClusterVersion::BASELINE, ClusterVersion::LATEST] {
+        for compares in [vec![], vec![is_absent("absent")]] {
+            let txn = mvcc::Txn { compares, ..success([puts("v"), vec![count.clone()]].concat()) };
+            check_draining(version, &txn, as_voted);
+        }
+        // Each record waits until all earlier ones have ended.
+        for compare in [is_absent("c/0"), has_value.clone(), is_unchanged.clone()] {
+            let txn = mvcc::Txn { compares: vec![compare.clone()], success: puts("b"), failure: puts("a") };
+            check_draining(version, &txn, |_, _| Outcome::Aborted);
+            if compare != is_absent("c/0") {
+                check_draining(version, &txn, as_voted);
+            }
+        }
     }
 }
 
 fn random_txn(prng: &mut Prng) -> mvcc::Txn {
     let key = |prng: &mut Prng| prng.below(6).to_string();
+    let value = |prng: &mut Prng| prng.below(2).to_string();
     let mut txn = success(vec![Op::Range(get("other"))]);
     for _ in 0..prng.below(5) / 2 {
         let result = [CompareResult::Equal, CompareResult::Less, CompareResult::Greater][prng.below(3) as usize];
-        let single = compare(&key(prng), result, CompareTarget::Version(prng.below(4) as i64));
+        let target = match prng.below(4) {
+            0 => CompareTarget::Value(value(prng).into()),
+            1 => CompareTarget::ModRevision(Revision(prng.below(80) as i64)),
+            _ => CompareTarget::Version(prng.below(4) as i64),
+        };
+        let single = compare(&key(prng), result, target);
         txn.compares.push(if prng.below(5) == 0 { Compare { range_end: bytes("4"), ..single } } else { single });
     }
     for list in [&mut txn.success, &mut txn.failure] {
@@ -58,7 +89,7 @@ fn random_txn(prng: &mut Prng) -> mvcc::Txn {
             0 => None,
             1 => Some(Op::DeleteRange(delete_of(&written, "3"))),
             2 => Some(Op::Put(Put { ignore_value: true, ..put_of(&written, "") })),
-            _ => Some(Op::Put(put_of(&written, "v"))),
+            _ => Some(Op::Put(put_of(&written, &value(prng)))),
         });
         list.extend(match prng.below(4) {
             0 => Some(Op::Range(span(&key(prng), "5"))),
@@ -94,11 +125,14 @@ fn random_end(group: &Group, prng: &mut Prng) -> Option<Command> {
 #[test]
 fn a_replica_that_restarts_before_every_entry_advances_the_same_records() {
     let mut spared = 0;
-    for seed in 0..150 {
+    for seed in 0..std::env::var("SEEDS").map_or(300, |s| s.parse().unwrap()) {
         let prng = &mut Prng::new(seed);
-        let [mut running, mut restarting] = [(); 2].map(|()| Group::latest(&Arc::default(), 1));
+        let [mut running, mut restarting] =
+            [(); 2].map(|()| Group::at_version(&Arc::default(), 1, ClusterVersion::BASELINE));
+        let raised_at = 2 + prng.below(80) as i64;
         for revision in 2..80 {
             let command = match prng.below(5) {
+                _ if revision == raised_at => Some(Command::ClusterVersion(ClusterVersion::LATEST)),
                 0 | 1 => Some(prepare(revision, random_txn(prng))),
                 _ => random_end(&running, prng),
             };

@@ -268,7 +268,7 @@ impl Transactions {
             }
             site.applied(step, now);
             for record in &step.advanced {
-                site.participant.advanced(record, &mut effects);
+                site.participant.advanced(record, step.with_reads.get(&record.txn.id), &mut effects);
             }
             site.participant.applied(&step.entry, step.response.as_ref(), &site.known, &mut effects);
         }

@@ -147,6 +147,7 @@ mod tests {
             response: None,
             record: None,
             advanced: Vec::new(),
+            with_reads: BTreeMap::new(),
             is_paused: false,
             examined: 0,
             floor: Revision(0),

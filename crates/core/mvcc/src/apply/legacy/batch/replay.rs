@@ -10,6 +10,7 @@ use base::planted::{Defect, planted};
 use bytes::Bytes;
 
 use super::vote::Vote;
+use crate::apply::cross_partition::Reads;
 use crate::apply::cross_partition::evaluation::{Chosen, Compared, Evaluation, choose_branches};
 use crate::apply::cross_partition::part::Part;
 use crate::model::command::{Op, Put};
@@ -78,7 +79,8 @@ fn evaluate(pairs: &Pairs, part: &Part) -> Evaluation {
         Some(if needs_value { kv } else { KeyValue { value: Bytes::new(), ..kv } })
     });
     let nested_in = part.nested_in.clone();
-    Evaluation { nested_in, compared: compared.collect(), pairs: found.collect(), ..Evaluation::default() }
+    let reads = Some(Reads { pairs: found.collect(), ..Reads::default() });
+    Evaluation { nested_in, compared: compared.collect(), refused: Vec::new(), reads }
 }
 
 fn write(pairs: &mut Pairs, put: &Put, revision: Revision) {

@@ -10,7 +10,6 @@ use base::{ClusterVersion, Code, DecodeError, Fault, Reader};
 use bytes::Bytes;
 
 use super::{BATCH, read_size, read_slots};
-use crate::apply::cross_partition::evaluation::lease_of;
 use crate::apply::cross_partition::part::Part;
 use crate::apply::legacy::rules;
 use crate::metadata::lease::accepts_keys;
@@ -86,7 +85,7 @@ fn keys(part: &Part) -> impl Iterator<Item = (&Bytes, bool)> {
 }
 
 fn has_leases(view: &dyn View, part: &Part) -> Result<bool, Fault> {
-    for lease in part.ops.iter().filter_map(|(_, op)| lease_of(op)) {
+    for lease in part.puts().map(|put| put.lease).filter(|lease| lease.0 != 0) {
         if !accepts_keys(view, lease)? {
             return Ok(false);
         }

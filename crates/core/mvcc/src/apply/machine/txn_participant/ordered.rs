@@ -7,23 +7,32 @@
 //!
 //! Invariant: conflicting records write in the order of their revisions. A record waits only for lower revisions, and
 //! advances at the first change of a conflicting one after which it can, so the queue cannot deadlock. It is examined
-//! again only after a change that it [`Wait`]s for, or if it is refused.
+//! again only after a change that it [`Wait`]s for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
 use base::{Fault, Revision, Threshold};
-use txn::{CommitProtocol, Entry, Footprint, Outcome, Position, Prepare, Progress, Record, Store as _, Vote, VoteKind};
+use bytes::Bytes;
+use txn::{
+    CommitProtocol, Entry, Footprint, Outcome, Position, Prepare, Progress, Record, Store as _, Txn, TxnId, Vote,
+    VoteKind,
+};
 
 use super::super::txn_queue::{QUEUED, Queued};
 use super::super::txn_table::decoded;
 use super::super::{commits, lease_copies, split};
 use super::Participant;
-use crate::apply::cross_partition::{Chosen, EarlyVote, Evaluation, Part, Wait, choose_branches, complete, early_vote};
+use crate::apply::cross_partition::{
+    Chosen, EarlyVote, Evaluation, Part, Reads, Triggers, Wait, choose_branches, early_vote, needed_reads,
+};
+use crate::apply::legacy::{rules, stored_pairs};
 use crate::metadata::lease::SealedCopies;
+use crate::model::command::RangeRequest;
 use crate::model::reject::Reject;
+use crate::model::response_budget::Budget;
 use crate::model::span::Span;
 use crate::read::scan;
 use crate::store::rows::deleted_bytes;
@@ -32,14 +41,17 @@ use crate::store::state::State;
 /// The records that one entry releases. A batch of the engine ends only between entries, so their size is bounded.
 #[derive(Default)]
 pub(super) struct Cascade {
-    /// See [`TxnStep`](super::TxnStep) for these three.
+    /// See [`TxnStep`](super::TxnStep) for these four.
     pub(super) advanced: Vec<Arc<Record>>,
+    pub(super) with_reads: BTreeMap<TxnId, Bytes>,
     pub(super) is_paused: bool,
     pub(super) examined: usize,
     due: BTreeSet<Revision>,
-    /// The records that have changed, as they were before.
+    /// The revision of the record that the entry has prepared.
+    prepared: Option<Revision>,
+    /// The records that have changed, as they were before. Only [`rules::refuses_waiting_records`] needs them.
     changed: Vec<Arc<Record>>,
-    /// What they have read, written and replaced. Unlike the size of the batch, this is the same on all replicas.
+    /// What they have stored, written and replaced. Unlike the size of the batch, this is the same on all replicas.
     bytes: usize,
 }
 
@@ -94,11 +106,10 @@ impl Participant<'_> {
             Some((revision, known)) => Some((revision, Queued { record: Arc::clone(record), ..known.clone() })),
             None => Queued::decode(record)?,
         };
-        let mut cascade = Cascade::default();
-        let Some((revision, queued)) = first else { return Ok(cascade) };
-        self.release_waiters(revision, &mut cascade);
+        let Some((revision, queued)) = first else { return Ok(Cascade::default()) };
+        let mut cascade = Cascade { prepared: before.is_none().then_some(revision), ..Cascade::default() };
         let Examined { next, wait } = self.examine(revision, &queued, &mut cascade)?;
-        self.queue.set(revision, next.unwrap_or(queued), wait);
+        self.replace(revision, next.unwrap_or(queued), wait, &mut cascade);
         self.examine_due(revision, cascade)
     }
 
@@ -106,10 +117,13 @@ impl Participant<'_> {
         self.examine_due(Revision(0), Cascade { due: self.queue.blocked().clone(), ..Cascade::default() })
     }
 
-    /// Notes that the record at `revision` is about to change.
-    fn release_waiters(&self, revision: Revision, cascade: &mut Cascade) {
-        cascade.due.extend(self.queue.waiting_for(revision));
-        cascade.changed.extend(self.queue.get(revision).map(|before| Arc::clone(&before.record)));
+    /// Changes a record of the queue, and makes those due that wait for that.
+    fn replace(&mut self, revision: Revision, next: Queued, wait: Wait, cascade: &mut Cascade) {
+        cascade.due.extend(self.queue.waiting_for(revision, &next.record));
+        if rules::refuses_waiting_records(self.store.version) {
+            cascade.changed.extend(self.queue.get(revision).map(|before| Arc::clone(&before.record)));
+        }
+        self.queue.set(revision, next, wait);
     }
 
     /// Examines the due records after `last`, in order.
@@ -126,10 +140,7 @@ impl Participant<'_> {
             last = revision;
             let queued = self.queue.get(revision).expect("a blocked record is queued").clone();
             match self.examine(revision, &queued, &mut cascade)? {
-                Examined { next: Some(next), wait } => {
-                    self.release_waiters(revision, &mut cascade);
-                    self.queue.set(revision, next, wait);
-                }
+                Examined { next: Some(next), wait } => self.replace(revision, next, wait, &mut cascade),
                 Examined { next: None, wait } => self.queue.set_wait(revision, wait),
             }
         }
@@ -159,7 +170,7 @@ impl Participant<'_> {
     /// Lets a record vote and write as far as it can. If that changes it, stores it.
     fn examine(&mut self, revision: Revision, queued: &Queued, cascade: &mut Cascade) -> Result<Examined, Fault> {
         cascade.examined += 1;
-        let voted = match self.maybe_vote(queued)? {
+        let voted = match self.maybe_vote(queued, cascade)? {
             Ok(voted) => voted,
             Err(wait) => return Ok(Examined { next: None, wait }),
         };
@@ -196,16 +207,22 @@ impl Participant<'_> {
     }
 
     /// Returns the record with its vote, unless it had one before.
-    fn maybe_vote(&self, Queued { record, part }: &Queued) -> Result<Result<Option<Queued>, Wait>, Fault> {
+    fn maybe_vote(
+        &mut self,
+        Queued { record, part }: &Queued,
+        cascade: &mut Cascade,
+    ) -> Result<Result<Option<Queued>, Wait>, Fault> {
         let Record { txn, vote: None, progress: Progress::Open { footprint, operations, position: Some(position) } } =
             &**record
         else {
             return Ok(Ok(None));
         };
-        let EarlyVote { evaluation, mut kind, narrowed } = match self.certain_vote(part, footprint, position)? {
-            Ok(vote) => vote,
-            Err(wait) => return Ok(Err(wait)),
-        };
+        let is_new = cascade.prepared == Some(position.revision);
+        let EarlyVote { evaluation, mut kind, narrowed, unread } =
+            match self.certain_vote(part, footprint, position, is_new)? {
+                Ok(vote) => vote,
+                Err(wait) => return Ok(Err(wait)),
+            };
         let mut position = position.clone();
         // The only vote is the decision, so the record needs no further entry.
         if txn.participants().len() == 1 && txn.protocol() == CommitProtocol::Parallel {
@@ -215,6 +232,9 @@ impl Participant<'_> {
             }
         }
         let vote = Some(Vote { revision: position.revision, evaluation: evaluation.encode(), kind });
+        if kind == VoteKind::Complete && evaluation.reads.is_none() {
+            self.report_reads(txn, position.revision, evaluation, &unread, cascade)?;
+        }
         let position = Some(position);
         let progress = match &narrowed {
             _ if kind == VoteKind::Abort => Progress::Closed(Outcome::Aborted),
@@ -225,22 +245,31 @@ impl Participant<'_> {
         Ok(Ok(Some(Queued { record, part: narrowed.map_or_else(|| Arc::clone(part), Arc::new) })))
     }
 
+    /// A refusal depends on no earlier record, so nothing wakes a record for it. It takes effect on a new record, and
+    /// on one that would vote otherwise.
     fn certain_vote(
         &self,
         part: &Part,
         footprint: &Footprint,
         at: &Position,
+        is_new: bool,
     ) -> Result<Result<EarlyVote, Wait>, Fault> {
-        if self.has_moved(part) {
-            return Ok(Ok(EarlyVote::refusing(part, Reject::Moved)));
-        }
         // An earlier attempt or copy of the same request must finish first.
-        if part.record().is_some_and(|record| self.queue.may_write(at.revision, record)) {
-            return Ok(Err(Wait::Compares(None)));
+        let repeated = part.record().filter(|record| self.queue.may_write(at.revision, record));
+        let refusal = match repeated {
+            _ if self.has_moved(part) => Some(Reject::Moved),
+            Some(_) => None,
+            None => commits::refusal(self.store, self.settings, part.record(), Revision(at.revision.0 - 1))?,
+        };
+        let refusing = refusal.map(|reject| EarlyVote::refusing(part, reject));
+        if (is_new || rules::refuses_waiting_records(self.store.version))
+            && let Some(refusing) = refusing
+        {
+            return Ok(Ok(refusing));
         }
-        let state = self.state_before(at.revision);
-        if let Some(reject) = commits::refusal(self.store, self.settings, part.record(), state.revision)? {
-            return Ok(Ok(EarlyVote::refusing(part, reject)));
+        if let Some(record) = repeated {
+            let changed = vec![txn::Span::Key(record.key.clone())];
+            return Ok(Err(Wait::Triggers(Triggers { changed, ..Triggers::default() })));
         }
         // Until it votes, an end can be vetoed, so that one stalled transaction does not keep all its leases alive.
         if !part.ends().is_empty()
@@ -250,7 +279,28 @@ impl Participant<'_> {
         }
         let earlier =
             self.queue.earlier_writes(if planted(Defect::VoteIgnoresQueue) { Revision(0) } else { at.revision });
-        early_vote(&self.store.rows, &state, self.store.version, part, &earlier, at.fails_early)
+        let state = self.state_before(at.revision);
+        let vote = early_vote(&self.store.rows, &state, self.store.version, part, &earlier, at.fails_early)?;
+        Ok(vote.map(|vote| refusing.unwrap_or(vote)))
+    }
+
+    /// Reports a vote with the reads that it lacks, unless they are large. No earlier record may change them.
+    fn report_reads(
+        &mut self,
+        txn: &Txn,
+        revision: Revision,
+        evaluation: Evaluation,
+        unread: &[RangeRequest],
+        cascade: &mut Cascade,
+    ) -> Result<(), Fault> {
+        let granted = (Threshold::VoteBytes.get() / txn.participants().len()).min(*self.read_bytes_left);
+        let mut budget = Budget::new(granted);
+        let reads = Reads::of_partition(&self.store.rows, &self.state_before(revision), unread, &mut budget)?;
+        if !Threshold::VoteBytes.record(reads.is_none()) {
+            *self.read_bytes_left -= granted - budget.left();
+            cascade.with_reads.insert(txn.id, Evaluation { reads, ..evaluation }.encode());
+        }
+        Ok(())
     }
 
     fn maybe_write(
@@ -271,8 +321,13 @@ impl Participant<'_> {
         let mut closed = record.closed(Outcome::Committed { revision, branch });
         if let Some(vote) = closed.vote.as_mut().filter(|vote| vote.kind == VoteKind::Incomplete) {
             let early = decoded(QUEUED, vote.evaluation.clone(), Evaluation::decode)?;
-            let state = self.state_before(revision);
-            vote.evaluation = complete(&self.store.rows, &state, self.store.version, part, &chosen, early)?.encode();
+            if early.reads.is_none() {
+                self.report_reads(&record.txn, revision, early, &needed_reads(part.chosen(&chosen)), cascade)?;
+            } else {
+                let (view, state) = (&self.store.rows, self.state_before(revision));
+                let complete = stored_pairs::complete(view, &state, self.store.version, part, &chosen, early)?;
+                vote.evaluation = complete.encode();
+            }
             vote.kind = VoteKind::Complete;
         }
         // The count only decides whether later records advance.
