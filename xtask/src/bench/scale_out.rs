@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use super::cpu_quota::CpuQuota;
 use super::figures::{median, number};
-use super::scenario::{FACTOR_3, Run, SPREAD, metrics, report};
+use super::scenario::{FACTOR_3, Run, SPREAD, metric, metrics, report};
 use crate::deployment::{Deployment, SIX_NODES, Setup};
+use crate::http::get;
 use crate::output_of;
 
 const SIZES: [usize; 3] = [3, 6, 9];
@@ -25,6 +26,18 @@ const PUTS_PER_NODE: usize = 300;
 const QUOTA_US: u32 = 12_000;
 /// The number of rounds with a quota. Single rounds of one cluster differ by up to a half.
 const THROTTLED_ROUNDS: u32 = 11;
+
+/// The metrics that are counted for each request, with their labels and factors.
+const COUNTS: [(&str, &str, f64); 6] = [
+    ("sinew_allocations_total", "allocations", 1.0),
+    ("sinew_rows_written_total", "rows", 1.0),
+    ("sinew_commands_applied_total", "entries", 1.0),
+    ("sinew_peer_sent_messages_total", "messages", 1.0),
+    ("sinew_peer_sent_bytes_total", "bytes", 1.0),
+    ("process_cpu_seconds_total", "us", 1e6),
+];
+/// By then the records of finished transactions have been deleted, which is part of their cost.
+const RECORD_RETENTION: Duration = Duration::from_secs(34);
 
 /// A kind of cluster and its load, which are measured at each of [`SIZES`].
 struct Row {
@@ -80,8 +93,53 @@ pub(super) fn work_per_node(run: &Run) -> Result<(), String> {
     report_busiest(run, &run.start_settled(3, "")?, "one partition", SPREAD, PUTS_PER_NODE * 3)
 }
 
-/// The messages and flushes of all nodes with 256 partitions, without requests and for each one at a low rate.
+/// What each request causes on all nodes: at saturation (`counts`), and at a low rate in large clusters (`messages`).
 pub(super) fn many_nodes(run: &Run) -> Result<(), String> {
+    let only = &run.options.only;
+    if let Some(name) = only.iter().find(|name| !["counts", "messages"].contains(&name.as_str())) {
+        return Err(format!("unknown part `{name}`: choose counts or messages"));
+    }
+    let is_chosen = |part: &str| only.is_empty() || only.iter().any(|name| name == part);
+    if is_chosen("counts") {
+        for server in std::iter::once(&run.options.binary).chain(&run.options.against) {
+            report_counts(run, server, 3)?;
+            report_counts(run, server, 6)?;
+        }
+    }
+    if is_chosen("messages") { report_messages(run) } else { Ok(()) }
+}
+
+/// The counts of all nodes together, for each request of 2,048 clients. A metric that `server` lacks is left out.
+fn report_counts(run: &Run, server: &Path, size: usize) -> Result<(), String> {
+    let deployment =
+        Deployment::start(server, &run.options.binary, Setup { size, ..SIX_NODES }, &run.data.join("counts"))?;
+    let keys = format!("--keys={}", SIX_NODES.automatic_keys);
+    run.warm_up(&deployment, &keys)?;
+    let (ports, endpoints) = (deployment.cluster.http_ports(), deployment.cluster.endpoints());
+    let totals = || -> Result<[Option<f64>; COUNTS.len()], String> {
+        let scrapes = ports.iter().map(|port| get(*port, "/metrics")).collect::<Result<Vec<_>, _>>()?;
+        Ok(COUNTS.map(|(name, ..)| scrapes.iter().map(|text| metric(text, name)).sum()))
+    };
+    for workload in ["put", "get", "txn"] {
+        let before = totals()?;
+        let flags = format!("{keys} --workload={workload} --clients=2048 --timeout=1m {}", run.duration(10.0));
+        let requests = number(&run.load(&endpoints, &flags)?, "/operations")?;
+        if workload == "txn" && size > 3 {
+            sleep(RECORD_RETENTION);
+        }
+        let mut figures = Vec::new();
+        for ((_, label, scale), (before, after)) in COUNTS.into_iter().zip(before.into_iter().zip(totals()?)) {
+            figures.extend(
+                before.zip(after).map(|(before, after)| format!("{:.1} {label}", (after - before) * scale / requests)),
+            );
+        }
+        report(&format!("{}, {size} nodes, {workload}: {}", server.display(), figures.join(", ")))?;
+    }
+    Ok(())
+}
+
+/// The messages and flushes of all nodes with 256 partitions, without requests and for each one at a low rate.
+fn report_messages(run: &Run) -> Result<(), String> {
     const RATE: f64 = 200.0;
     for size in [10, 20, 30] {
         let deployment = run.start_settled(size, "--partitions=256 --replication-factor=3")?;

@@ -41,7 +41,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     Scenario::new("failover", "the pause of writes after the leader is killed", failover::pauses).with_etcd(),
     Scenario::new("distance", "requests and operations with 50 ms between nodes", distance::measure).with_etcd(),
     Scenario::new("expiry", "leases in two partitions that expire together", leases::expiry),
-    Scenario::new("many-nodes", "messages and flushes of up to 30 nodes", scale_out::many_nodes),
+    Scenario::new("many-nodes", "the counts for each request, on up to 30 nodes", scale_out::many_nodes),
     Scenario::new("floods", "a small client's latency beside a greedy one", floods::latencies).with_etcd(),
     Scenario::new("recovery", "the rate ten seconds after a disturbance", recovery::rates),
     Scenario::new("limits", "the cost and the accuracy of rates and quotas", limits::measure),

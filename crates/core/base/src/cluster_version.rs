@@ -22,6 +22,8 @@ impl ClusterVersion {
     pub const REPORTED_DAMAGE: Self = Self(7);
     /// Votes are stored without the pairs that they have read, and a waiting record is refused only when it would vote.
     pub const BOUNDED_QUEUES: Self = Self(7);
+    /// Small records of transactions share rows.
+    pub const RECORD_PAGES: Self = Self(7);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

@@ -72,6 +72,16 @@ impl Footprint {
         self.any_pair(other, Span::overlaps)
     }
 
+    /// The size of its keys, and `span_bytes` for each span.
+    #[must_use]
+    pub fn bytes(&self, span_bytes: usize) -> usize {
+        let key_bytes = |span: &Span| match span {
+            Span::Key(start) | Span::Range(start, None) => start.len(),
+            Span::Range(start, Some(end)) => start.len() + end.len(),
+        };
+        self.spans().map(|(span, _)| span_bytes + key_bytes(span)).sum()
+    }
+
     /// A key over which the two conflict. Of two ranges, it is the first that both cover.
     pub(crate) fn conflicting_key(&self, other: &Self) -> Option<Bytes> {
         let mut key = None;

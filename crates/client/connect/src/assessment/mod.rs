@@ -17,9 +17,9 @@ mod zones;
 use std::collections::BTreeSet;
 
 use api::etcdserverpb::StatusResponse;
-use api::sinew::v1::ListNodesResponse;
 use api::sinew::v1::node::{Role, State};
 use api::sinew::v1::partition_placement::Health;
+use api::sinew::v1::{ListNodesResponse, Node, PartitionPlacement};
 
 use crate::server_error::ServerError;
 use alarms::Alarm;
@@ -88,7 +88,9 @@ pub fn lost_partition_remedy(placement: &ListNodesResponse) -> &'static str {
     }
     let mut lost = placement.partitions.iter().filter(|partition| partition.health() == Health::Unavailable);
     match lost.any(|partition| has_only_damaged_survivors(placement, partition)) {
-        true => "start the missing nodes; the replica that remains is damaged, so if they are lost, see `sinew recover`",
+        true => {
+            "start the missing nodes; the replica that remains is damaged, so if they are lost, see `sinew recover`"
+        }
         false => "start the missing nodes, or see `sinew partition recover`",
     }
 }

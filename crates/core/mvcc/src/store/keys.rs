@@ -457,9 +457,36 @@ pub(crate) fn txn_decision(id: TxnId) -> Vec<u8> {
     txn(b'd', id)
 }
 
-/// Whether a row about a transaction is its decision record.
-pub(crate) fn is_decision(row_key: &[u8]) -> bool {
-    row_key.get(1) == Some(&b'd')
+/// The row of a page of small records.
+pub(crate) fn txn_page(number: u64) -> [u8; 10] {
+    let mut key = [TRANSACTION, b'p', 0, 0, 0, 0, 0, 0, 0, 0];
+    key[2..].copy_from_slice(&number.to_be_bytes());
+    key
+}
+
+/// The bounds of the pages up to this one.
+pub(crate) fn txn_page_bounds(last: u64) -> (Bound<Bytes>, Bound<Bytes>) {
+    let bound = |number| Bound::Included(Bytes::copy_from_slice(&txn_page(number)));
+    (bound(0), bound(last))
+}
+
+/// What a row about transactions contains.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum TxnRow {
+    Record,
+    Decision,
+    Page(u64),
+}
+
+pub(crate) fn read_txn_row(row_key: &[u8]) -> Result<TxnRow, Fault> {
+    match row_key {
+        [TRANSACTION, b'r', ..] => Ok(TxnRow::Record),
+        [TRANSACTION, b'd', ..] => Ok(TxnRow::Decision),
+        [TRANSACTION, b'p', number @ ..] if let Ok(number) = number.try_into() => {
+            Ok(TxnRow::Page(u64::from_be_bytes(number)))
+        }
+        _ => Err(Fault::corrupt(format!("row {}", row_key.escape_ascii()), "its key is malformed")),
+    }
 }
 
 /// The bounds of all transaction records and decision records.
@@ -517,7 +544,11 @@ mod tests {
         assert_eq!(read_alarm(&alarm(&full).into()).unwrap(), full);
         let id = TxnId { node: NodeId(1), number: 258 };
         assert_eq!(txn_record(id), b"tr\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\x01\x02");
-        assert!(is_decision(&txn_decision(id)) && !is_decision(&txn_record(id)));
+        assert_eq!(txn_page(258), *b"tp\0\0\0\0\0\0\x01\x02");
+        assert_eq!(read_txn_row(&txn_record(id)), Ok(TxnRow::Record));
+        assert_eq!(read_txn_row(&txn_decision(id)), Ok(TxnRow::Decision));
+        assert_eq!(read_txn_row(&txn_page(258)), Ok(TxnRow::Page(258)));
+        assert!(read_txn_row(b"tp\0").is_err());
         assert_eq!(member(NodeId(258)), b"n\0\0\0\0\0\0\x01\x02");
         assert_eq!(read_member(&member(NodeId(258)).into()).unwrap(), NodeId(258));
         assert!(read_member(&Bytes::from_static(b"n\0")).is_err());

@@ -181,10 +181,11 @@ fn parts_and_evaluations_have_these_bytes() {
     assert_eq!(chosen.encode().as_ref(), b"\0\x02");
     let mut latest = Group::latest(&std::sync::Arc::default(), 1);
     latest.apply_at(2, put("b", "1"));
-    latest.apply(&command);
+    let count = Op::Range(RangeRequest { count_only: true, ..get("b") });
+    latest.apply(&prepare(3, &part_of(&Command::Txn(success(vec![count])))).1);
     let [stored, sent] = [evaluation_of, sent_evaluation_of].map(|of| of(&latest, &txn).encode());
-    assert_eq!(stored.as_ref(), b"\x02\x01\0\x01\0\0\x02\0\0");
-    assert_eq!(sent.as_ref(), b"\x02\x01\0\x01\0\0\x02\0\x01\0\0\0\x01\0\x01b\0\x01");
+    assert_eq!(stored.as_ref(), b"\x03\0\0\0\0");
+    assert_eq!(sent.as_ref(), b"\x03\0\0\0\x01\0\0\0\x01\0\x01b\0\x01");
     for bytes in [&golden[..], &found.encode()[..], &stored, &sent] {
         for cut in 0..bytes.len() {
             let cut = bytes::Bytes::copy_from_slice(&bytes[..cut]);

@@ -109,7 +109,7 @@ impl WriteHost for Member<'_, Scripted> {
             }
             // An encoded `Evaluation` without reads.
             OutcomeResult::ResponseTooLarge => {
-                Decision { committed_at: Some(Revision(10)), evaluations: vec![vec![2, 0, 0, 0, 0].into()] }
+                Decision { committed_at: Some(Revision(10)), evaluations: vec![vec![3, 0, 0, 0, 0].into()] }
             }
             _ => Decision { committed_at: Some(Revision(10)), evaluations: vec![Evaluation::default().encode()] },
         })

@@ -9,7 +9,6 @@ use base::limits::ENTRY_BYTES_MAX;
 use base::{DecodeError, Fault, GroupId};
 use mvcc::cross_partition::{Evaluation, Part, build_response, split};
 use mvcc::{Command, Need, Outcome, OutcomeResult, Reject, Right};
-use txn::Span;
 
 use super::host::{ResponseReader, WriteHost};
 use super::lease_copies::LeaseCopies;
@@ -47,15 +46,9 @@ impl<'a, R: ResponseReader> Transaction<'a, R> {
 
     /// Whether each prepare fits in a log entry. It lists the keys again, so it is larger than the command.
     pub(super) fn fits_in_entries(&self) -> bool {
-        let key_bytes = |span: &Span| match span {
-            Span::Key(start) | Span::Range(start, None) => start.len(),
-            Span::Range(start, Some(end)) => start.len() + end.len(),
-        };
         self.parts.values().all(|part| {
-            let footprint = part.footprint();
-            let spans = footprint.shared.iter().chain(&footprint.exclusive);
-            let footprint_bytes: usize = spans.map(|span| SPAN_OVERHEAD_BYTES + key_bytes(span)).sum();
-            PREPARE_OVERHEAD_BYTES + footprint_bytes + part.encode().len() <= ENTRY_BYTES_MAX
+            PREPARE_OVERHEAD_BYTES + part.footprint().bytes(SPAN_OVERHEAD_BYTES) + part.encode().len()
+                <= ENTRY_BYTES_MAX
         })
     }
 

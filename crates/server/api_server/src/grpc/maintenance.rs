@@ -67,7 +67,9 @@ fn partition_problems(status: &NodeStatus, partitions: &[GroupId], holds_all: bo
 fn progress_problem(status: &NodeStatus, lacking: BTreeSet<GroupId>) -> Option<String> {
     let stalled = status.stalled();
     let (groups, cause): (Vec<GroupId>, _) = match stalled.is_empty() {
-        false => (stalled, "it does not apply its log; its disk may hang, be full or be damaged, or its CPU overloaded"),
+        false => {
+            (stalled, "it does not apply its log; its disk may hang, be full or be damaged, or its CPU overloaded")
+        }
         true if !lacking.is_empty() => (lacking.into_iter().collect(), "it waits for snapshots"),
         true => (vec![status.lagging().take(&GroupId::META)?], "it stays behind the leader"),
     };

@@ -499,6 +499,7 @@ impl Applier {
         let usage_changes = apply.take_usage_changes();
         let copies = apply.take_history_copies();
         let (batch, changes) = apply.finish(encoded.into());
+        self.dependencies.metrics.rows_written.add(batch.rows.len() as u64);
         // Nothing is published before the copies are complete, because the batch may be abandoned until then.
         let commit = || -> Result<ControlFlow<()>, Fault> {
             if version > version_before && group == GroupId::META {

@@ -124,6 +124,7 @@ pub struct Metrics {
     pub(crate) refusals: Refusals,
     pub(crate) disks: Disks,
     pub(crate) commands_applied: Counter,
+    pub(crate) rows_written: Counter,
     pub(crate) member_comparisons: Counter,
     /// Corruption checks that failed, or left out a member.
     pub(crate) incomplete_comparisons: Counter,
@@ -316,6 +317,12 @@ impl Metrics {
             &self.incomplete_comparisons,
         );
         counter(o, "sinew_commands_applied_total", "Writes applied from the logs.", &self.commands_applied);
+        counter(
+            o,
+            "sinew_rows_written_total",
+            "Rows of the engine that applied entries wrote or deleted.",
+            &self.rows_written,
+        );
         counter(o, "sinew_client_connections_total", "Client connections accepted.", &self.client_connections);
         counter(
             o,

@@ -17,6 +17,12 @@ pub fn resident_bytes() -> Option<u64> {
     system().own_memory().ok()?.resident_bytes
 }
 
+/// The allocations of this process so far. Each thread reports its own with a delay.
+fn allocations() -> Option<u64> {
+    let statistics: serde_json::Value = serde_json::from_str(mimalloc::stats_json()?.as_str()).ok()?;
+    statistics["malloc_count"].as_u64()
+}
+
 /// Writes the process metrics.
 pub(crate) fn write(out: &mut String) {
     let limit = getrlimit(Resource::Nofile).current;
@@ -39,6 +45,10 @@ pub(crate) fn write(out: &mut String) {
     let time = cpu_time();
     header(out, "process_cpu_seconds_total", "counter", "Total user and system CPU time in seconds.");
     line(out, format_args!("process_cpu_seconds_total {}.{:02}", time.as_secs(), time.subsec_millis() / 10));
+    if let Some(count) = allocations() {
+        header(out, "sinew_allocations_total", "counter", "Allocations of memory.");
+        line(out, format_args!("sinew_allocations_total {count}"));
+    }
     if let Ok(seconds) = system().start_unix_seconds() {
         gauge(out, "process_start_time_seconds", "Start time of the process, as Unix time.", seconds);
     }

@@ -258,6 +258,21 @@ fn a_cause_is_as_severe_as_its_consequence_and_precedes_it() {
 }
 
 #[test]
+fn a_partition_whose_only_survivor_is_damaged_needs_an_offline_recovery() {
+    let mut report = healthy();
+    report.members[2] = member(3, None, false);
+    let placement = placement(&mut report);
+    placement.partitions[0].set_health(Health::Unavailable);
+    placement.partitions[0].voters = vec![1, 3];
+    for node in &mut placement.nodes {
+        node.reachable = node.id != 3;
+        node.unusable.extend((node.id == 1).then_some(1));
+    }
+    let (_, sentence) = report.diagnosis().sentences().find(|(_, it)| it.starts_with("Partition 1")).unwrap();
+    assert!(sentence.ends_with("is damaged, so if they are lost, see `sinew recover`."), "{sentence}");
+}
+
+#[test]
 fn a_small_disk_is_reported_earlier_and_an_unknown_one_never() {
     for (free_mb, size_mb, count) in [(0, 0, 0), (24, 100, 1), (25, 100, 0), (1_000, 8_000, 1), (2_000, 20_000, 0)] {
         let mut report = healthy();

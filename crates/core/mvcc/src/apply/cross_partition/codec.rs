@@ -10,8 +10,8 @@ use super::reads::{Counted, Reads};
 use crate::model::command::Op;
 
 const VERSION: u8 = 1;
-/// The version of an evaluation that omits keys, or has no reads at all.
-const PARTIAL_READS_VERSION: u8 = 2;
+/// The version of an evaluation that omits keys, or has no reads at all. Version 2 is that of a batch.
+const PARTIAL_READS_VERSION: u8 = 3;
 
 impl Part {
     /// Encodes it.

@@ -54,3 +54,8 @@ pub(crate) fn stores_pairs_in_votes(version: ClusterVersion) -> bool {
 pub(crate) fn refuses_waiting_records(version: ClusterVersion) -> bool {
     version < ClusterVersion::BOUNDED_QUEUES
 }
+
+/// Every record of a transaction has its own row.
+pub(crate) fn stores_records_singly(version: ClusterVersion) -> bool {
+    version < ClusterVersion::RECORD_PAGES
+}

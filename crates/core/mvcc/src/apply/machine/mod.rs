@@ -16,7 +16,7 @@
 //! | `leases` | the lease changes to report |
 //! | `members` | whether the members or the topology have changed |
 //! | `import` | the progress of an import |
-//! | `txn_table` | the records of cross-partition transactions |
+//! | `txn_table`, `txn_rows` | the records of cross-partition transactions, and their pages |
 //! | `txn_queue` | the order and the keys of the open ones |
 //!
 //! The other modules have no state. Their functions take the parts that they use.
@@ -40,6 +40,7 @@ mod split;
 mod staged_store;
 mod txn_participant;
 mod txn_queue;
+mod txn_rows;
 mod txn_table;
 
 use std::sync::Arc;
@@ -204,7 +205,7 @@ impl Machine {
             leases: Leases::default(),
             members: Members::default(),
             importer: self.importer,
-            txns: TxnChanges::default(),
+            txns: TxnChanges::new(&self.txns),
             queue: if self.queue.is_empty() { Queue::load(&self.txns)? } else { std::mem::take(&mut self.queue) },
             txn_steps: Vec::new(),
             txn_read_bytes_left: txn_participant::READ_BYTES_MAX,
@@ -428,8 +429,9 @@ impl Apply<'_> {
     /// engine until the batch is written; if that fails the node must stop.
     #[must_use = "the batch has to be written"]
     pub fn finish(self, mark: Bytes) -> (Batch, Vec<Change>) {
-        let Self { machine, mut store, settings, importer, txns, queue, broken, .. } = self;
+        let Self { machine, mut store, settings, importer, mut txns, queue, broken, .. } = self;
         assert!(!broken, "a batch was finished after a fault");
+        txns.rows.write_pages(&mut store.rows);
         settings.write_reserve(&mut store.rows, &machine.settings);
         if planted(Defect::MarkApart) {
             planted::write_previous_mark(&mut store.rows, machine.mark());

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::planted::{Defect, planted};
-use base::{DecodeError, Fault, LeaseId, Revision, limits};
+use base::{Fault, LeaseId, Revision, limits};
 use bytes::Bytes;
 use txn::{Decision, Entry, Outcome, Progress, Record, Store, TxnId, VoteKind};
 
@@ -18,7 +18,8 @@ use super::cluster::Settings;
 use super::leases::Leases;
 use super::staged_store::StagedStore;
 use super::txn_queue::{QUEUED, Queue};
-use super::txn_table::{Location, TxnChanges, TxnTable, decoded, txn_records};
+use super::txn_rows::{decoded, read_record, read_row};
+use super::txn_table::{Location, TxnChanges, TxnTable, txn_records};
 use super::{commits, lease_copies, split};
 use crate::apply::cross_partition::{Chosen, Part};
 use crate::apply::legacy::{locking, rules};
@@ -28,7 +29,6 @@ use crate::model::auth::Need;
 use crate::model::command::{LeaseInstance, Op};
 use crate::model::reject::ReadError;
 use crate::model::response_budget::Budget;
-use crate::store::engine::View;
 use crate::store::keys;
 use ordered::Cascade;
 
@@ -86,6 +86,7 @@ impl Participant<'_> {
         if let Some(own) = advanced.first().filter(|first| Some(&first.txn) == entry.txn()) {
             record = Some(Arc::clone(own));
         }
+        self.changes.rows.end_entry(&mut self.store.rows)?;
         let floor = self.floor();
         self.steps.push(TxnStep {
             entry: entry.clone(),
@@ -104,6 +105,7 @@ impl Participant<'_> {
 
     /// Aborts the undecided records that match. Their votes stay, so the other participants decide as they would have.
     pub(super) fn abort_open(&mut self, matches: fn(&Record) -> bool) -> Result<(), Fault> {
+        self.changes.rows.write_pages(&mut self.store.rows);
         for record in txn_records(&self.store.rows)?.open_newest_first().filter(|record| matches(record)) {
             self.apply(&Entry::Finish(record.txn.clone(), Outcome::Aborted))?;
         }
@@ -210,15 +212,15 @@ impl Participant<'_> {
     }
 
     fn store_record(&mut self, record: Arc<Record>) {
-        self.store.follow(&record, self.open_at(record.txn.id));
-        self.changes.set_record(&mut self.store.rows, record);
+        let before = self.locate(record.txn.id);
+        let place = before.as_ref().map(|before| before.place);
+        let open_at = before.and_then(|before| before.record?.open_at());
+        self.store.follow(&record, open_at);
+        self.changes.set_record(self.store.version, record, place);
     }
 
     fn open_at(&self, id: TxnId) -> Option<Revision> {
-        match self.locate(id)? {
-            Location::Memory(record) => record.open_at(),
-            Location::Row { .. } => None,
-        }
+        self.locate(id)?.record?.open_at()
     }
 
     fn locate(&self, id: TxnId) -> Option<Location<'_>> {
@@ -228,20 +230,14 @@ impl Participant<'_> {
     fn decision_begin(&self, id: TxnId) -> Option<Revision> {
         self.table.decision_begin(self.changes, id)
     }
-
-    /// Reads a row that the table lists.
-    fn read<T>(&self, row_key: &[u8], decode: fn(Bytes) -> Result<T, DecodeError>) -> Result<T, Fault> {
-        let missing = || Fault::corrupt(format!("row {}", row_key.escape_ascii()), "missing");
-        decoded(row_key, self.store.rows.get(row_key)?.ok_or_else(missing)?, decode)
-    }
 }
 
 impl Store for Participant<'_> {
     fn record(&self, id: TxnId) -> Result<Option<Arc<Record>>, Fault> {
         Ok(match self.locate(id) {
             None => None,
-            Some(Location::Memory(record)) => Some(Arc::clone(record)),
-            Some(Location::Row { .. }) => Some(Arc::new(self.read(&keys::txn_record(id), Record::decode)?)),
+            Some(Location { record: Some(record), .. }) => Some(Arc::clone(record)),
+            Some(Location { place, .. }) => Some(Arc::new(read_record(&self.store.rows, id, place)?)),
         })
     }
 
@@ -250,7 +246,9 @@ impl Store for Participant<'_> {
     }
 
     fn decision(&self, id: TxnId) -> Result<Option<Decision>, Fault> {
-        self.decision_begin(id).map(|_| self.read(&keys::txn_decision(id), Decision::decode)).transpose()
+        self.decision_begin(id)
+            .map(|_| read_row(&self.store.rows, &keys::txn_decision(id), Decision::decode))
+            .transpose()
     }
 
     fn set_decision(&mut self, decision: Decision) {
@@ -258,22 +256,19 @@ impl Store for Participant<'_> {
     }
 
     fn is_open(&self, id: TxnId) -> bool {
-        matches!(self.locate(id), Some(Location::Memory(record)) if record.outcome().is_none())
+        self.locate(id).and_then(|location| location.record).is_some_and(|record| record.outcome().is_none())
     }
 
     fn remove(&mut self, id: TxnId) -> Option<Revision> {
-        let recorded = self.locate(id).map(|location| match location {
-            Location::Memory(record) => record.txn.begin,
-            Location::Row { begin } => begin,
-        });
-        if recorded.is_some() {
-            self.changes.remove_record(&mut self.store.rows, id);
+        let recorded = self.locate(id).map(|location| (location.begin, location.place));
+        if let Some((_, place)) = recorded {
+            self.changes.remove_record(id, place);
         }
         let decided = self.decision_begin(id);
         if decided.is_some() {
             self.changes.remove_decision(&mut self.store.rows, id);
         }
-        recorded.max(decided)
+        recorded.map(|(begin, _)| begin).max(decided)
     }
 
     fn floor(&self) -> Revision {

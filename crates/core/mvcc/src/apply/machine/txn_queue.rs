@@ -11,7 +11,8 @@ use base::planted::{Defect, planted};
 use base::{ClusterVersion, Fault, Revision};
 use txn::{Footprint, Locks, Outcome, Progress, Record};
 
-use super::txn_table::{TxnTable, decoded};
+use super::txn_rows::decoded;
+use super::txn_table::TxnTable;
 use crate::apply::cross_partition::{Chosen, EarlierWrites, Part, RecordWrites, Records, Triggers, Wait};
 use crate::model::commit_record::CommitRecord;
 

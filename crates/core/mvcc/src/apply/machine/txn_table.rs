@@ -1,17 +1,18 @@
-//! The rows of a group's cross-partition transactions, and the state machine's table of them in memory.
+//! The state machine's table of a group's cross-partition transactions. `txn_rows` stores their records.
 //!
-//! The table has the open records decoded, and knows which other rows exist. So preparing, finishing and forgetting a
-//! transaction read none of these rows; only repeated requests and recovery do.
+//! The table has the open records decoded, and knows where the others are. So preparing, finishing and forgetting a
+//! transaction decode no record; only repeated requests and recovery do.
 //!
 //! Invariant: the table is a function of the rows. A batch collects its changes separately until it is finished.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use base::{Fault, Revision};
+use base::{ClusterVersion, Fault, Revision};
 use bytes::Bytes;
 use txn::{Decision, IdMap, Record, TxnId};
 
+use super::txn_rows::{Place, RecordRows, Slot, visit};
 use crate::metadata::lease;
 use crate::store::engine::View;
 use crate::store::keys;
@@ -43,7 +44,8 @@ impl TxnRecords {
 /// The store is corrupt.
 pub fn txn_records(view: &dyn View) -> Result<TxnRecords, Fault> {
     let mut kept = TxnRecords { floor: floor(view)?, ..TxnRecords::default() };
-    visit(view, |record| kept.records.push(record), |decision| kept.decisions.push(decision))?;
+    visit(view, |record, _| kept.records.push(record), |decision| kept.decisions.push(decision))?;
+    kept.records.sort_unstable_by_key(|record| record.txn.id);
     Ok(kept)
 }
 
@@ -59,39 +61,51 @@ pub fn has_txn_records(view: &dyn View) -> Result<bool, Fault> {
 /// The transactions of a group after its last finished batch.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct TxnTable {
-    open: BTreeMap<TxnId, Arc<Record>>,
+    open: BTreeMap<TxnId, (Arc<Record>, Place)>,
     /// The [`txn::Txn::begin`] of each closed record.
-    closed: IdMap<Revision>,
+    closed: IdMap<(Revision, Place)>,
     /// That of each decision record.
     decisions: IdMap<Revision>,
     floor: Revision,
+    last_slot: Option<Slot>,
 }
 
 /// What a batch changes in the table. `None` is a removal.
-#[derive(Default)]
 pub(super) struct TxnChanges {
-    records: BTreeMap<TxnId, Option<Arc<Record>>>,
+    records: BTreeMap<TxnId, Option<(Arc<Record>, Place)>>,
     decisions: BTreeMap<TxnId, Option<Revision>>,
     floor: Revision,
+    pub(super) rows: RecordRows,
 }
 
-/// Where a record is.
-pub(super) enum Location<'a> {
-    Memory(&'a Arc<Record>),
-    /// It is closed, and only in its row.
-    Row {
-        begin: Revision,
-    },
+/// A record of the table.
+pub(super) struct Location<'a> {
+    /// `None` if it is closed, and only in its row.
+    pub(super) record: Option<&'a Arc<Record>>,
+    pub(super) begin: Revision,
+    pub(super) place: Place,
+}
+
+impl<'a> Location<'a> {
+    fn in_memory((record, place): &'a (Arc<Record>, Place)) -> Self {
+        Self { record: Some(record), begin: record.txn.begin, place: *place }
+    }
 }
 
 impl TxnChanges {
-    pub(super) fn set_record(&mut self, rows: &mut Staged, record: Arc<Record>) {
-        rows.put(keys::txn_record(record.txn.id).into(), record.encode().into());
-        self.records.insert(record.txn.id, Some(record));
+    pub(super) const fn new(table: &TxnTable) -> Self {
+        let rows = RecordRows::new(table.last_slot);
+        Self { records: BTreeMap::new(), decisions: BTreeMap::new(), floor: Revision(0), rows }
     }
 
-    pub(super) fn remove_record(&mut self, rows: &mut Staged, id: TxnId) {
-        rows.delete(keys::txn_record(id).into());
+    /// Stores a record that is new, or was at `before`.
+    pub(super) fn set_record(&mut self, version: ClusterVersion, record: Arc<Record>, before: Option<Place>) {
+        let place = self.rows.set(version, &record, before);
+        self.records.insert(record.txn.id, Some((record, place)));
+    }
+
+    pub(super) fn remove_record(&mut self, id: TxnId, place: Place) {
+        self.rows.remove(id, place);
         self.records.insert(id, None);
     }
 
@@ -121,22 +135,27 @@ impl TxnTable {
         let (mut table, mut decisions) = (Self::default(), IdMap::default());
         visit(
             view,
-            |record| table.set_record(Arc::new(record)),
+            |record, place| {
+                if let Place::Slot(slot) = place {
+                    table.last_slot = table.last_slot.max(Some(slot));
+                }
+                table.set_record(Arc::new(record), place);
+            },
             |decision| decisions.insert(decision.txn.id, decision.txn.begin),
         )?;
         Ok(Self { decisions, floor: floor(view)?, ..table })
     }
 
     pub(super) fn open(&self) -> impl Iterator<Item = &Arc<Record>> {
-        self.open.values()
+        self.open.values().map(|(record, _)| record)
     }
 
     pub(super) fn locate<'a>(&'a self, changes: &'a TxnChanges, id: TxnId) -> Option<Location<'a>> {
         if let Some(changed) = changes.records.get(&id) {
-            return changed.as_ref().map(Location::Memory);
+            return changed.as_ref().map(Location::in_memory);
         }
-        let closed = || self.closed.get(id).map(|begin| Location::Row { begin: *begin });
-        self.open.get(&id).map(Location::Memory).or_else(closed)
+        let closed = || self.closed.get(id).map(|&(begin, place)| Location { record: None, begin, place });
+        self.open.get(&id).map(Location::in_memory).or_else(closed)
     }
 
     /// When a transaction began, if it has a decision record.
@@ -151,12 +170,13 @@ impl TxnTable {
     /// Adopts the changes of a finished batch.
     pub(super) fn write(&mut self, changes: TxnChanges) {
         self.floor = self.floor(&changes);
+        self.last_slot = changes.rows.last_slot();
         for (id, record) in changes.records {
             if self.open.remove(&id).is_none() {
                 self.closed.remove(id);
             }
-            if let Some(record) = record {
-                self.set_record(record);
+            if let Some((record, place)) = record {
+                self.set_record(record, place);
             }
         }
         for (id, begin) in changes.decisions {
@@ -167,37 +187,12 @@ impl TxnTable {
         }
     }
 
-    fn set_record(&mut self, record: Arc<Record>) {
+    fn set_record(&mut self, record: Arc<Record>, place: Place) {
         match record.outcome() {
-            None => drop(self.open.insert(record.txn.id, record)),
-            Some(_) => self.closed.insert(record.txn.id, record.txn.begin),
+            None => drop(self.open.insert(record.txn.id, (record, place))),
+            Some(_) => self.closed.insert(record.txn.id, (record.txn.begin, place)),
         }
     }
-}
-
-pub(super) fn decoded<T>(
-    row_key: &[u8],
-    row: Bytes,
-    decode: fn(Bytes) -> Result<T, base::DecodeError>,
-) -> Result<T, Fault> {
-    let place = || format!("row {}", row_key.escape_ascii());
-    decode(row).map_err(|error| Fault::corrupt(place(), error.to_string()))
-}
-
-fn visit(
-    view: &dyn View,
-    mut on_record: impl FnMut(Record),
-    mut on_decision: impl FnMut(Decision),
-) -> Result<(), Fault> {
-    let (from, to) = keys::transaction_bounds();
-    for row in view.scan(from, to) {
-        let (row_key, row) = row?;
-        match keys::is_decision(&row_key) {
-            false => on_record(decoded(&row_key, row, Record::decode)?),
-            true => on_decision(decoded(&row_key, row, Decision::decode)?),
-        }
-    }
-    Ok(())
 }
 
 fn floor(view: &dyn View) -> Result<Revision, Fault> {

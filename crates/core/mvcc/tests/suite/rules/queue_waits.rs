@@ -125,7 +125,7 @@ fn random_end(group: &Group, prng: &mut Prng) -> Option<Command> {
 #[test]
 fn a_replica_that_restarts_before_every_entry_advances_the_same_records() {
     let mut spared = 0;
-    for seed in 0..std::env::var("SEEDS").map_or(300, |s| s.parse().unwrap()) {
+    for seed in 0..300 {
         let prng = &mut Prng::new(seed);
         let [mut running, mut restarting] =
             [(); 2].map(|()| Group::at_version(&Arc::default(), 1, ClusterVersion::BASELINE));

@@ -19,7 +19,7 @@ use crate::turn::Turn;
 
 /// How long an outcome is kept: longer than any message about the transaction can be in flight.
 const OUTCOME_RETENTION: Duration = Duration::from_secs(30);
-/// The finished records that a node retains in all its partitions, at about 64 bytes of memory each. Beyond that, the
+/// The finished records that a node retains in all its partitions, at about 72 bytes of memory each. Beyond that, the
 /// oldest ones expire early. That is safe, but a transaction that began before them may get an unknown outcome.
 const RETAINED_MAX: usize = 2_000_000;
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);

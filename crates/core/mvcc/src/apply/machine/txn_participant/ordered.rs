@@ -22,7 +22,7 @@ use txn::{
 };
 
 use super::super::txn_queue::{QUEUED, Queued};
-use super::super::txn_table::decoded;
+use super::super::txn_rows::decoded;
 use super::super::{commits, lease_copies, split};
 use super::Participant;
 use crate::apply::cross_partition::{
