@@ -151,6 +151,28 @@ fn deletes_of_large_values_are_applied_in_small_batches() {
 
 /// A change waits for the prepared transactions before it. Large ones are dropped meanwhile, and read from history.
 #[test]
+fn what_transactions_over_partitions_read_waits_for_memory_and_is_not_stored() {
+    run(async {
+        let cluster = Cluster::start_with(1, &LIMITED_PARTITIONS).await;
+        let client = cluster.client(0);
+        fill(&client, 12).await;
+        let list = RequestOp { request: Some(Request::RequestRange(prefix_request("big/"))) };
+        let send = |number: usize| {
+            client.txn(TxnRequest {
+                success: vec![put_op(&format!("k{number}"), "v"), list.clone()],
+                ..Default::default()
+            })
+        };
+        for response in join_all((0..16).map(send)).await {
+            assert!(prost::Message::encoded_len(&response.expect("a response")) > 12 * MB);
+        }
+        assert!(cluster.peak_resident_bytes(0) < 256 << 20, "{} bytes", cluster.peak_resident_bytes(0));
+        let stored = client.status().await.expect("a status").db_size;
+        assert!(stored < 20 * MB as i64, "{stored} bytes are stored");
+    });
+}
+
+#[test]
 fn a_watch_gets_the_large_values_that_are_written_while_transactions_are_prepared() {
     run(async {
         let flags = ["--partitions=2", "--partition-rule==keys", "--max-request-bytes=4MiB"];

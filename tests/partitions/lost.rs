@@ -18,7 +18,7 @@ use crate::support::http;
 use crate::support::metrics::committed;
 use crate::support::scenario::{eventually, run};
 use crate::support::versions::wait_for_format;
-use crate::support::watch::{Stream, prefix};
+use crate::support::watch::{Stream, events_through, from, prefix};
 
 const PARTITIONS: usize = 8;
 const THREE_REPLICAS: [&str; 4] = ["--partitions", "8", "--replication-factor", "3"];
@@ -160,6 +160,44 @@ async fn kill_during_commits(cluster: &mut Cluster, pairs: &[[String; 2]], kille
         acknowledged.push(writer.await.expect("a writer does not panic"));
     }
     acknowledged
+}
+
+/// Pauses two nodes amid transactions with the partition `lost`. Returns the directory of a partition that still has a
+/// majority, and in which the keys under `txn` are blocked.
+async fn block_transactions(
+    cluster: &Cluster,
+    client: &Client,
+    directories: &BTreeMap<u32, String>,
+    lost: u32,
+    paused: [usize; 2],
+) -> String {
+    let listed = cluster.settled().await;
+    let is_paused = |id: &&u64| paused.contains(&position(cluster, &listed, **id));
+    let healthy = listed.partitions.iter().find(|partition| partition.voters.iter().filter(is_paused).count() < 2);
+    let directory = &directories[&healthy.expect("a partition that keeps its majority").number];
+    for _ in 0..5 {
+        let write = |number: usize| {
+            let (client, pair) =
+                (client.clone(), [&directories[&lost], directory].map(|it| format!("{it}txn{number}")));
+            tokio::spawn(async move { while client.txn(put_both(&pair, 1)).await.is_ok() {} })
+        };
+        let before = committed(cluster);
+        let writers: Vec<_> = (0..64).map(write).collect();
+        eventually("commits", || async { (committed(cluster) > before + 200).ok_or("too few".to_owned()) }).await;
+        paused.iter().for_each(|at| cluster.pause(*at));
+        put(client, &format!("{directory}elected")).await;
+        writers.iter().for_each(tokio::task::JoinHandle::abort);
+        let brief = client.with_timeout(Duration::from_secs(3));
+        if brief.range(prefix_request(&format!("{directory}txn"))).await.is_err() {
+            return directory.clone();
+        }
+        paused.iter().for_each(|at| cluster.resume(*at));
+    }
+    panic!("no transaction was in flight");
+}
+
+fn mod_revision(event: &api::mvccpb::Event) -> i64 {
+    event.kv.as_ref().expect("a pair").mod_revision
 }
 
 fn put_both(pair: &[String; 2], number: u64) -> TxnRequest {
@@ -334,6 +372,44 @@ mod slow {
             assert_eq!(keys(&client, "d").await.len(), 2 * PARTITIONS - lost.len());
             revoke(&client, lease).await;
             assert_eq!(keys(&client, "d").await.len(), PARTITIONS - lost.len());
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_blocked_transaction_stops_only_the_watches_of_its_keys() {
+        run(async {
+            let cluster = Cluster::start_with(5, &THREE_REPLICAS).await;
+            let (lost, survivor, paused) = choose_loss(&cluster).await;
+            let client = cluster.client(survivor);
+            let directories = directories(&client).await;
+            let directory = block_transactions(&cluster, &client, &directories, lost, paused).await;
+            let [free, blocked] = ["free", "txn"].map(|name| format!("{directory}{name}"));
+
+            let mut stream = Stream::open(&client).await;
+            stream.created(prefix(&free)).await;
+            for is_beside_blocked in [false, true] {
+                if is_beside_blocked {
+                    stream.create(from(1, prefix(&blocked)));
+                }
+                for _ in 0..3 {
+                    let revision = put(&client, &free).await;
+                    while stream.next().await.events.last().is_none_or(|event| mod_revision(event) < revision) {}
+                }
+            }
+
+            let mut stream = Stream::open(&client).await;
+            stream.created(from(1, prefix(&blocked))).await;
+            let free_at = put(&client, &free).await;
+            // Long enough for a watch to pass the blocked transactions, if it could.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            paused.iter().for_each(|at| cluster.resume(*at));
+            let last = put(&client, &format!("{blocked}-last")).await;
+            assert!(last > free_at);
+            let events = events_through(&mut stream, last).await;
+            assert!(events.is_sorted_by_key(mod_revision));
+            let pairs = client.range(prefix_request(&blocked)).await.expect("the keys").kvs;
+            assert_eq!(events.len() as i64, pairs.iter().map(|kv| kv.version).sum::<i64>(), "an event is missing");
         });
     }
 

@@ -39,7 +39,7 @@ macro_rules! error_codes {
 }
 
 error_codes! {
-    /// The write **was applied**, but its response is too large to be sent.
+    /// The write **was applied**, but its response is too large to be sent, or could not be read.
     ResponseDropped = "response-dropped",
     /// The write **was applied**, but not every member has confirmed it, as `sinew-ack: all` requires.
     Unconfirmed = "unconfirmed",
@@ -51,7 +51,7 @@ error_codes! {
     KeyTooLong = "key-too-long",
     /// The range is too large to delete in one request.
     DeleteTooLarge = "delete-too-large",
-    /// A cross-partition transaction reads too much in one partition.
+    /// A cross-partition transaction reads too much in one partition of cluster version 6.
     ReadTooLarge = "read-too-large",
     /// The response to a read is too large: paginate, or use `RangeStream`.
     ResponseTooLarge = "response-too-large",

@@ -39,7 +39,7 @@ pub use apply::cross_partition;
 pub use apply::import_plan::check_import;
 pub use apply::legacy;
 pub use apply::legacy::hash::hash;
-pub use apply::machine::{Apply, Machine, TxnRecords, TxnStep, has_txn_records, txn_records};
+pub use apply::machine::{Advanced, Apply, Machine, TxnRecords, TxnStep, has_txn_records, txn_records};
 pub use apply::offline_import::OfflineImport;
 pub use apply::txn::{check_range, read_txn};
 pub use metadata::alarm::alarms;

@@ -8,7 +8,7 @@ use base::{Code, DecodeError, GroupId, Reader, Revision, codec, put};
 use bytes::Bytes;
 
 use crate::entry::{Entry, Isolation, Message, Prepare, Response};
-use crate::footprint::{Footprint, Span};
+use crate::footprint::{Footprint, Span, Spans};
 use crate::record::{Attempt, Decision, Outcome, Position, Progress, Record, Vote, VoteKind};
 use crate::transaction::{Age, CommitProtocol, Groups, Txn, TxnId};
 
@@ -25,9 +25,14 @@ macro_rules! whole {
             #[must_use]
             pub fn encode(&self) -> Vec<u8> {
                 let mut out = Vec::with_capacity(USUAL_BYTES);
-                out.push(VERSION);
-                self.put(&mut out);
+                self.encode_into(&mut out);
                 out
+            }
+
+            /// Appends the encoded value.
+            pub fn encode_into(&self, out: &mut Vec<u8>) {
+                out.push(VERSION);
+                self.put(out);
             }
 
             /// Decodes a value that fills `bytes`.
@@ -51,7 +56,6 @@ whole! {
 codec!(struct TxnId { node, number });
 codec!(struct Age { begin: read_revision, id });
 codec!(struct Attempt { round, by });
-codec!(struct Footprint { shared, exclusive });
 codec!(struct Position { revision: read_revision, fails_early, branch });
 codec!(struct Record { txn, vote, progress });
 codec!(struct Decision { txn, promised, accepted, is_late });
@@ -142,6 +146,19 @@ fn read_open(position: Option<Position>, reader: &mut Reader) -> Result<Progress
     Ok(Progress::Open { footprint, operations, position })
 }
 
+impl Code for Footprint {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_slice(out, &self.shared);
+        put_slice(out, &self.exclusive);
+    }
+
+    fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
+        let mut spans =
+            |what| (0..reader.varint(what)?).map(|_| Span::read(reader, what)).collect::<Result<Spans, _>>();
+        Ok(Self::new(spans("Footprint.shared")?, spans("Footprint.exclusive")?))
+    }
+}
+
 impl Code for Txn {
     fn put(&self, out: &mut Vec<u8>) {
         put!(out, self.id, self.begin, self.age);
@@ -182,7 +199,7 @@ mod tests {
 
     fn prepare() -> Prepare {
         let shared = vec![Span::Range("a".into(), Some("c".into())), Span::Range("x".into(), None)];
-        let footprint = Footprint { shared, exclusive: vec![Span::Key("b".into())] };
+        let footprint = Footprint::new(shared, [Span::Key("b".into())]);
         Prepare {
             txn: txn(CommitProtocol::TwoPhase),
             footprint,

@@ -3,8 +3,10 @@
 //! Invariant: a range covers every key between its ends, including keys that do not exist. This prevents phantoms.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// Up to this many spans are compared with each of another list, which is faster than sorting both.
 const UNSORTED_MAX: usize = 8;
@@ -56,16 +58,38 @@ impl Span {
     }
 }
 
-/// What a request may read and write in one partition, whichever way its compares go.
+/// What a request may read and write in one partition, whichever way its compares go. Every version of a record has
+/// it, and so does every index, so its clones share their spans.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Footprint {
     /// What is compared or read: others may read it too.
-    pub shared: Vec<Span>,
+    pub shared: Arc<[Span]>,
     /// What may be written or deleted.
-    pub exclusive: Vec<Span>,
+    pub exclusive: Arc<[Span]>,
 }
 
+/// The spans of a footprint while they are collected.
+pub(crate) type Spans = SmallVec<Span, 4>;
+
 impl Footprint {
+    /// The footprint with these spans.
+    pub fn new(shared: impl IntoIterator<Item = Span>, exclusive: impl IntoIterator<Item = Span>) -> Self {
+        Self {
+            shared: share(&shared.into_iter().collect::<Spans>()),
+            exclusive: share(&exclusive.into_iter().collect::<Spans>()),
+        }
+    }
+
+    /// That of a request that only reads.
+    pub fn reading(spans: impl IntoIterator<Item = Span>) -> Self {
+        Self::new(spans, [])
+    }
+
+    /// That of a request that only writes.
+    pub fn writing(spans: impl IntoIterator<Item = Span>) -> Self {
+        Self::new([], spans)
+    }
+
     /// Whether one of the two may write what the other one uses.
     #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
@@ -100,9 +124,11 @@ impl Footprint {
 
     /// Its ranges without the single keys, if it has any.
     pub(crate) fn ranges(&self) -> Option<Self> {
-        let ranges = |spans: &[Span]| spans.iter().filter(|span| matches!(span, Span::Range(..))).cloned().collect();
-        Some(Self { shared: ranges(&self.shared), exclusive: ranges(&self.exclusive) })
-            .filter(|it| *it != Self::default())
+        let is_range = |span: &&Span| matches!(span, Span::Range(..));
+        let has_ranges = self.spans().any(|(span, _)| is_range(&span));
+        has_ranges.then(|| {
+            Self::new(self.shared.iter().filter(is_range).cloned(), self.exclusive.iter().filter(is_range).cloned())
+        })
     }
 
     /// All spans, and whether they are exclusive.
@@ -110,6 +136,11 @@ impl Footprint {
         let shared = self.shared.iter().map(|span| (span, false));
         shared.chain(self.exclusive.iter().map(|span| (span, true)))
     }
+}
+
+/// An empty list needs no allocation.
+fn share(spans: &[Span]) -> Arc<[Span]> {
+    if spans.is_empty() { Arc::default() } else { spans.into() }
 }
 
 /// Applies `overlaps` to a linear number of pairs, until it holds. They include an overlapping pair if there is one.
@@ -191,9 +222,9 @@ mod tests {
 
     #[test]
     fn readers_are_compatible_and_writers_conflict() {
-        let reader = Footprint { shared: vec![range("a", "c")], exclusive: vec![] };
-        let writer = Footprint { shared: vec![], exclusive: vec![key("b")] };
-        let other = Footprint { shared: vec![key("c")], exclusive: vec![key("d")] };
+        let reader = Footprint::reading([range("a", "c")]);
+        let writer = Footprint::writing([key("b")]);
+        let other = Footprint::new([key("c")], [key("d")]);
         assert!(!reader.conflicts(&reader));
         assert!(reader.conflicts(&writer) && writer.conflicts(&reader) && writer.conflicts(&writer));
         assert!(!other.conflicts(&writer) && !reader.conflicts(&other));

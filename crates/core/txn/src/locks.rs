@@ -4,7 +4,7 @@
 //! waiters for one key, only those at the head of the queue are examined.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds as _};
 
 use base::planted::{Defect, planted};
 use bytes::Bytes;
@@ -14,8 +14,42 @@ use crate::footprint::{Footprint, Span};
 /// The holders of a single key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct KeyHolders<K> {
-    shared: BTreeSet<K>,
-    exclusive: BTreeSet<K>,
+    shared: Holders<K>,
+    exclusive: Holders<K>,
+}
+
+/// An ordered set. Most keys have one holder, which needs no allocation.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Holders<K> {
+    /// `None` only if there are no others.
+    first: Option<K>,
+    others: BTreeSet<K>,
+}
+
+impl<K: Copy + Ord> Holders<K> {
+    const NONE: Self = Self { first: None, others: BTreeSet::new() };
+
+    fn insert(&mut self, holder: K) {
+        let first = self.first.get_or_insert(holder);
+        if *first != holder {
+            self.others.insert(holder.max(*first));
+            *first = holder.min(*first);
+        }
+    }
+
+    fn remove(&mut self, holder: K) {
+        if self.first == Some(holder) {
+            self.first = self.others.pop_first();
+        } else {
+            self.others.remove(&holder);
+        }
+    }
+
+    /// The holders up to a bound, in ascending order.
+    fn up_to(&self, bound: Bound<K>) -> impl DoubleEndedIterator<Item = &K> {
+        let range = (Bound::Unbounded, bound);
+        self.first.iter().filter(move |first| range.contains(*first)).chain(self.others.range::<K, _>(range))
+    }
 }
 
 /// The keys of each `K`.
@@ -47,7 +81,7 @@ impl<K: Copy + Ord> Locks<K> {
         self.ranges.extend(footprint.ranges().map(|ranges| (holder, ranges)));
         for (span, is_exclusive) in footprint.spans() {
             let Span::Key(key) = span else { continue };
-            let nobody = || KeyHolders { shared: BTreeSet::new(), exclusive: BTreeSet::new() };
+            let nobody = || KeyHolders { shared: Holders::NONE, exclusive: Holders::NONE };
             let line = self.keys.entry(key.clone()).or_insert_with(nobody);
             let holders = if is_exclusive { &mut line.exclusive } else { &mut line.shared };
             holders.insert(holder);
@@ -63,9 +97,9 @@ impl<K: Copy + Ord> Locks<K> {
             if let Span::Key(key) = span
                 && let Some(line) = self.keys.get_mut(key)
             {
-                line.shared.remove(&holder);
-                line.exclusive.remove(&holder);
-                if line.shared.is_empty() && line.exclusive.is_empty() {
+                line.shared.remove(holder);
+                line.exclusive.remove(holder);
+                if line.shared.first.is_none() && line.exclusive.first.is_none() {
                     self.keys.remove(key);
                 }
             }
@@ -87,9 +121,9 @@ impl<K: Copy + Ord> Locks<K> {
     pub fn conflicts<'a>(&'a self, footprint: &'a Footprint, up_to: Bound<K>) -> impl Iterator<Item = K> + 'a {
         let range: (Bound<K>, Bound<K>) = (Bound::Unbounded, up_to);
         let writers = footprint.spans().flat_map(|(span, _)| self.lines(span));
-        let writers = writers.flat_map(move |line| line.exclusive.range::<K, _>(range));
+        let writers = writers.flat_map(move |line| line.exclusive.up_to(up_to));
         let readers = footprint.exclusive.iter().flat_map(|span| self.lines(span));
-        let readers = readers.flat_map(move |line| line.shared.range::<K, _>(range));
+        let readers = readers.flat_map(move |line| line.shared.up_to(up_to));
         let ranges = self.ranges.range::<K, _>(range).filter(|(_, ranges)| ranges.conflicts(footprint));
         writers.chain(readers).chain(ranges.map(|(holder, _)| holder)).copied()
     }
@@ -98,7 +132,8 @@ impl<K: Copy + Ord> Locks<K> {
     pub fn last_conflict(&self, footprint: &Footprint, below: K) -> Option<K> {
         let writers = footprint.spans().flat_map(|(span, _)| self.lines(span)).map(|line| &line.exclusive);
         let readers = footprint.exclusive.iter().flat_map(|span| self.lines(span)).map(|line| &line.shared);
-        let of_keys = writers.chain(readers).filter_map(|holders| holders.range(..below).next_back()).max();
+        let of_keys =
+            writers.chain(readers).filter_map(|holders| holders.up_to(Bound::Excluded(below)).next_back()).max();
         let mut later = self.ranges.range(..below).rev().take_while(|(holder, _)| Some(*holder) > of_keys);
         later.find(|(_, ranges)| ranges.conflicts(footprint)).map(|(holder, _)| holder).or(of_keys).copied()
     }
@@ -109,10 +144,8 @@ impl<K: Copy + Ord> Locks<K> {
         let mut next = Vec::new();
         for (span, was_exclusive) in gone.spans() {
             for line in self.lines(span) {
-                let writer = line.exclusive.first();
-                let before: (Bound<&K>, Bound<&K>) =
-                    (Bound::Unbounded, writer.map_or(Bound::Unbounded, Bound::Excluded));
-                let mut readers = line.shared.range::<K, _>(before);
+                let writer = line.exclusive.first.as_ref();
+                let mut readers = line.shared.up_to(writer.copied().map_or(Bound::Unbounded, Bound::Excluded));
                 if was_exclusive {
                     next.extend(readers.chain(writer));
                 } else if readers.next().is_none() {
@@ -137,11 +170,11 @@ mod tests {
     use super::*;
 
     fn reads(spans: &[Span]) -> Footprint {
-        Footprint { shared: spans.to_vec(), exclusive: vec![] }
+        Footprint::reading(spans.to_vec())
     }
 
     fn writes(spans: &[Span]) -> Footprint {
-        Footprint { shared: vec![], exclusive: spans.to_vec() }
+        Footprint::writing(spans.to_vec())
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub(crate) fn reuse_first_reads(store: &dyn Store, txn: &Txn, vote: &mut Vote) -
 
 /// `RangeLocksFirstKey`: reduces each range that is read to its first key.
 pub(crate) fn shrink_read_ranges(footprint: &mut Footprint) {
-    footprint.shared.iter_mut().for_each(|span| *span = Span::Key(span.start().clone()));
+    footprint.shared = footprint.shared.iter().map(|span| Span::Key(span.start().clone())).collect();
 }
 
 /// Whether `ReadPassesUnvoted` or `ReadPassesDecided` hides this record from reads.

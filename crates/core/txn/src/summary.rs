@@ -26,20 +26,20 @@ enum Packed {
 }
 
 impl Summary {
-    /// Packs a transaction. `has_voted` is whether it has prepared in this group.
+    /// Packs a transaction. `has_voted` is whether it has prepared in this group. `out` is a reusable buffer.
     #[must_use]
-    pub fn new(txn: &Txn, outcome: Option<&Outcome>, has_voted: bool) -> Self {
-        let mut out = Vec::with_capacity(2 * INLINE_BYTES);
-        has_voted.put(&mut out);
-        outcome.is_some().put(&mut out);
-        outcome.iter().for_each(|outcome| outcome.put(&mut out));
-        txn.begin.put(&mut out);
-        (txn.age != Age { begin: txn.begin, id: txn.id }).then_some(txn.age).put(&mut out);
-        put_slice(&mut out, txn.participants());
-        put_slice(&mut out, txn.acceptors());
+    pub fn new(txn: &Txn, outcome: Option<&Outcome>, has_voted: bool, out: &mut Vec<u8>) -> Self {
+        out.clear();
+        has_voted.put(out);
+        outcome.is_some().put(out);
+        outcome.iter().for_each(|outcome| outcome.put(out));
+        txn.begin.put(out);
+        (txn.age != Age { begin: txn.begin, id: txn.id }).then_some(txn.age).put(out);
+        put_slice(out, txn.participants());
+        put_slice(out, txn.acceptors());
         let mut inline = [0; INLINE_BYTES];
-        let Some(used) = inline.get_mut(..out.len()) else { return Self(Packed::Allocated(out.into())) };
-        used.copy_from_slice(&out);
+        let Some(used) = inline.get_mut(..out.len()) else { return Self(Packed::Allocated(out[..].into())) };
+        used.copy_from_slice(out);
         Self(Packed::Inline(inline))
     }
 
@@ -100,7 +100,7 @@ mod tests {
             for txn in [first.again(TxnId { number: 7, ..id }, Revision(9)), first] {
                 for (outcome, has_voted) in [(Some(&committed), true), (Some(&Outcome::Aborted), false), (None, false)]
                 {
-                    let summary = Summary::new(&txn, outcome, has_voted);
+                    let summary = Summary::new(&txn, outcome, has_voted, &mut Vec::new());
                     assert_eq!(Summary::committed_at(Revision(1 << 33))(&summary), outcome == Some(&committed));
                     assert!(!Summary::committed_at(Revision(1 << 32))(&summary));
                     assert_eq!(summary.unpack(txn.id), (txn.clone(), outcome.cloned()));

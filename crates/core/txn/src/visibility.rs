@@ -25,7 +25,7 @@ impl OpenWrites {
         let mut writes = Self::default();
         for (prepared, footprint) in open.into_iter().filter(|(prepared, _)| !is_readable(Some(*prepared), revision)) {
             writes.last_prepared = writes.last_prepared.max(prepared);
-            for span in &footprint.exclusive {
+            for span in &*footprint.exclusive {
                 match span {
                     Span::Key(key) => writes.keys.push(key.clone()),
                     Span::Range(..) => writes.ranges.push(span.clone()),
@@ -89,7 +89,7 @@ mod tests {
         let ranges = keys.iter().flat_map(|start| ends().map(|end| Span::Range(start.clone(), end)));
         let spans: Vec<Span> = keys.iter().cloned().map(Span::Key).chain(ranges).collect();
         for (written, read) in spans.iter().flat_map(|written| spans.chunks(1).map(move |read| (written, read))) {
-            let footprint = Footprint { shared: spans.clone(), exclusive: vec![written.clone(), Span::Key("".into())] };
+            let footprint = Footprint::new(spans.clone(), [written.clone(), Span::Key("".into())]);
             let waits = [4, 5].map(|at| OpenWrites::at(Revision(at), [(Revision(5), &footprint)]).overlaps(read));
             assert_eq!(waits, [false, written.overlaps(&read[0])], "{written:?} {read:?}");
         }

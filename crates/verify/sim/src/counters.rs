@@ -159,6 +159,8 @@ counters! {
     ResponsesRead = "responses read after the commit",
     /// A measure of the state machine's work, which takes no simulated time.
     FruitlessExaminations = "examinations that left a queued record waiting",
+    /// Read barriers for watches that did not wait for a blocked transaction.
+    FeedsPassedTransactions = "barriers of watches that passed open transactions",
     /// Votes whose false compare ended a transaction at once.
     EarlyFailures = "transactions that failed early",
     /// Revisions from the revision oracle that were checked when a partition's leader used them.

@@ -104,11 +104,10 @@ impl SealedCopies {
     /// The keys that their end may delete.
     #[must_use]
     pub fn footprint(&self) -> txn::Footprint {
-        let exclusive = match &self.keys {
-            Some(keys) => keys.iter().cloned().map(txn::Span::Key).collect(),
-            None => vec![txn::Span::Range(Bytes::new(), None)],
-        };
-        txn::Footprint { shared: Vec::new(), exclusive }
+        match &self.keys {
+            Some(keys) => txn::Footprint::writing(keys.iter().cloned().map(txn::Span::Key)),
+            None => txn::Footprint::writing([txn::Span::Range(Bytes::new(), None)]),
+        }
     }
 }
 

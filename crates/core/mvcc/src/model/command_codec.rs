@@ -3,7 +3,7 @@
 //! Invariant: `decode(encode(c)) == c`; decoding any other input gives an error, never a panic, and allocates in
 //! proportion to the input. Byte strings are slices of the input. The layout is in `docs/formats/mvcc.md`.
 
-use base::codec::{put_bytes, put_varint_signed};
+use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::limits::TXN_DEPTH_MAX;
 use base::planted::{Defect, planted};
 use base::{ClusterVersion, Code, DecodeError, Reader, Revision, codec, put};
@@ -75,7 +75,13 @@ codec!(enum Command {
 } put(out) {
     Self::Transaction(entry) => {
         out.push(TRANSACTION);
-        put_bytes(out, &entry.encode());
+        // The entry is encoded in place. Its length is appended to it, and then moved to the front.
+        let start = out.len();
+        entry.encode_into(out);
+        let end = out.len();
+        put_varint(out, (end - start) as u64);
+        let length_bytes = out.len() - end;
+        out[start..].rotate_right(length_bytes);
     },
 } read(reader) {
     TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("transaction entry")?)?)),
@@ -180,6 +186,28 @@ pub fn stamp(entry: &[u8], revision: Revision) -> Bytes {
     out.into()
 }
 
+impl Txn {
+    /// About the size of its encoding. A buffer that grows instead would copy large values, and be twice their size.
+    fn size_hint(&self) -> usize {
+        let compares = self.compares.iter().map(|compare| compare.key.len() + compare.range_end.len() + 24);
+        8 + compares.chain(self.success.iter().chain(&self.failure).map(Op::size_hint)).sum::<usize>()
+    }
+}
+
+impl Op {
+    /// See [`Txn::size_hint`].
+    pub(crate) fn size_hint(&self) -> usize {
+        24 + match self {
+            Self::Put(put) => put.key.len() + put.value.len(),
+            Self::Range(range) => range.key.len() + range.range_end.len(),
+            Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len(),
+            Self::Txn(nested) => nested.size_hint(),
+            Self::Record(record) => record.key.len() + 32,
+            Self::Empty => 0,
+        }
+    }
+}
+
 impl Command {
     /// The bytes of a log entry.
     #[must_use]
@@ -218,7 +246,11 @@ impl Command {
         match self {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
-            Self::Txn(_) | Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
+            Self::Txn(txn) => txn.size_hint(),
+            Self::Transaction(entry) if let txn::Entry::Prepare(part) = &**entry => {
+                part.operations.len() + part.footprint.bytes(4) + 128
+            }
+            Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
             Self::Import(_) | Self::Split(_) | Self::Limit(_) | Self::Replication(_) | Self::Journal(_) => 64,
             Self::Topology(change) | Self::Recovery(change, _) => change.topology.len() + 256,
             Self::ByUser(request) => request.identity.user.len() + 12 + request.command.size_hint(),

@@ -78,6 +78,12 @@ impl EventCache {
         Self { blocks: Mutex::default(), response_bytes_max }
     }
 
+    /// An empty cache with the same limit, for a view in which only the keys of one query are complete.
+    #[must_use]
+    pub fn unshared(&self) -> Self {
+        Self::new(self.response_bytes_max)
+    }
+
     /// No watch can receive more deleted values of one revision than this.
     pub fn response_bytes_max(&self) -> usize {
         (self.response_bytes_max)()

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use base::{Fault, GroupId};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::store::engine::{Batch, Engine, Scan, View, bounds_cross};
 use crate::store::keys;
@@ -95,26 +96,26 @@ impl Space {
         [kind.to_ascii_uppercase(), high, low]
     }
 
-    fn write_placed(self, out: &mut Vec<u8>, row_key: &[u8]) {
+    fn write_placed(self, mut append: impl FnMut(&[u8]), row_key: &[u8]) {
         match row_key.split_first() {
             Some((kind, name)) if !self.is_first() => {
-                out.extend_from_slice(&self.prefix(*kind));
-                out.extend_from_slice(name);
+                append(&self.prefix(*kind));
+                append(name);
             }
-            _ => out.extend_from_slice(row_key),
+            _ => append(row_key),
         }
     }
 
     /// The key under which the shared engine has the row `row_key` of this group.
     #[must_use]
     pub fn placed(self, row_key: &[u8]) -> Bytes {
-        self.placed_vec(row_key).into()
+        Bytes::copy_from_slice(&self.placed_inline(row_key))
     }
 
-    /// Above group 0 the vector has no spare capacity, for which `Bytes` would need a second allocation.
-    fn placed_vec(self, row_key: &[u8]) -> Vec<u8> {
-        let mut out = Vec::with_capacity(row_key.len() + PREFIX_BYTES - 1);
-        self.write_placed(&mut out, row_key);
+    /// The same for a lookup, which allocates only for a long key.
+    fn placed_inline(self, row_key: &[u8]) -> SmallVec<u8, 128> {
+        let mut out = SmallVec::new();
+        self.write_placed(|bytes| out.extend(bytes), row_key);
         out
     }
 
@@ -150,7 +151,7 @@ impl Space {
         // One allocation for the keys of all rows.
         let bytes = batch.rows.iter().map(|(row_key, _)| row_key.len() + PREFIX_BYTES - 1).sum();
         let mut placed = Vec::with_capacity(bytes);
-        batch.rows.iter().for_each(|(row_key, _)| self.write_placed(&mut placed, row_key));
+        batch.rows.iter().for_each(|(row_key, _)| self.write_placed(|bytes| placed.extend_from_slice(bytes), row_key));
         let mut rest = Bytes::from(placed);
         let rows = batch.rows.into_iter().map(|(row_key, row)| (rest.split_to(row_key.len() + PREFIX_BYTES - 1), row));
         Ok(Batch { rows: rows.collect() })
@@ -214,7 +215,7 @@ impl<V: Deref<Target = dyn View> + Send + Sync> View for GroupView<V> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         match self.space.may_have(key) {
             true if self.space.is_first() => self.shared.get(key),
-            true => self.shared.get(&self.space.placed_vec(key)),
+            true => self.shared.get(&self.space.placed_inline(key)),
             false => Ok(None),
         }
     }
@@ -226,7 +227,7 @@ impl<V: Deref<Target = dyn View> + Send + Sync> View for GroupView<V> {
     fn may_have_rows(&self, first: &[u8], last: &[u8]) -> bool {
         // The rows of other groups are stored between those of two kinds.
         first.first() != last.first()
-            || self.shared.may_have_rows(&self.space.placed_vec(first), &self.space.placed_vec(last))
+            || self.shared.may_have_rows(&self.space.placed_inline(first), &self.space.placed_inline(last))
     }
 
     fn scan<'a>(&'a self, from: Bound<Bytes>, to: Bound<Bytes>) -> Scan<'a> {

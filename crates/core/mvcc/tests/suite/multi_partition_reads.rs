@@ -273,10 +273,10 @@ fn compare(view: &dyn View, expected: &dyn View, reads: &Reads) -> Result<(), Te
     Ok(())
 }
 
-fn run(parts: u64, steps: &[Step], reads: &Reads, defect: Defect) -> Result<(), TestCaseError> {
-    // In an upgrade, the partitions reach the latest version one by one.
+/// All but `old_parts` stores are at the latest version: in an upgrade, the partitions reach it one by one.
+fn run(parts: u64, old_parts: usize, steps: &[Step], reads: &Reads, defect: Defect) -> Result<(), TestCaseError> {
     let mut world = World::at_version(parts, ClusterVersion::BASELINE);
-    for part in world.parts.iter_mut().skip([0, 0, 1, usize::MAX][steps.len() % 4]) {
+    for part in world.parts.iter_mut().skip(old_parts) {
         part.apply(&Command::ClusterVersion(ClusterVersion::LATEST));
     }
     if defect == Defect::ForgetsFloor {
@@ -305,11 +305,12 @@ proptest! {
     #[test]
     fn joined_stores_respond_like_one(
         parts in 1u64..5,
+        old_parts in prop::sample::select(vec![0, 0, 1, usize::MAX]),
         steps in prop::collection::vec(step(), 1..40),
         reads in reads(),
         thresholds in generate::thresholds(),
     ) {
-        thresholds.apply(|| run(parts, &steps, &reads, Defect::None)).0?;
+        thresholds.apply(|| run(parts, old_parts, &steps, &reads, Defect::None)).0?;
     }
 }
 
@@ -320,9 +321,12 @@ fn coverage_of_fixed_cases() -> Result<Coverage, String> {
     let input = (2u64..5, prop::collection::vec(step(), 10..40), reads(), generate::thresholds());
     let total = RefCell::new(Coverage::default());
     let result = runner.run(&input, |(parts, steps, reads, thresholds)| {
-        let (result, coverage) = thresholds.apply(|| run(parts, &steps, &reads, Defect::None));
-        total.borrow_mut().merge(&coverage);
-        result
+        for old_parts in [0, usize::MAX] {
+            let (result, coverage) = thresholds.apply(|| run(parts, old_parts, &steps, &reads, Defect::None));
+            total.borrow_mut().merge(&coverage);
+            result?;
+        }
+        Ok(())
     });
     result.map(|()| total.into_inner()).map_err(|error| error.to_string())
 }
@@ -351,7 +355,7 @@ fn planted_defects_of_joined_stores_are_found() {
         let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
         let input = (2u64..5, prop::collection::vec(step(), 10..40), reads());
         let found = TestRunner::new_with_rng(config, rng)
-            .run(&input, |(parts, steps, reads)| run(parts, &steps, &reads, defect));
+            .run(&input, |(parts, steps, reads)| run(parts, 0, &steps, &reads, defect));
         assert!(found.is_err(), "{defect:?} is not noticed");
     }
 }

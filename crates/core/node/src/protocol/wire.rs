@@ -275,7 +275,7 @@ codec!(enum PeerMessage {
     },
     Self::Transaction(message) => {
         out.push(TRANSACTION);
-        out.extend_from_slice(&message.encode());
+        message.encode_into(out);
     },
     Self::SnapshotChunk { group, to, ballot, id, sequence, mark, chunk, last } => {
         match to {

@@ -132,8 +132,7 @@ fn an_open_batch_ends_as_group_0_has_decided() {
         for group in PARTICIPANTS {
             let requests = (0..).zip(parts.iter().map(Part::encode)).collect();
             let operations = BatchPart { size: 2, is_padded: group == partition(2), requests }.encode();
-            let exclusive = parts.iter().flat_map(|part| part.footprint().exclusive).collect();
-            let footprint = Footprint { shared: Vec::new(), exclusive };
+            let footprint = Footprint::writing(parts.iter().flat_map(|part| part.footprint().exclusive.to_vec()));
             let prepare = Prepare { txn: txn.clone(), footprint, operations, isolation: Isolation::Locking };
             append(cluster, group, Entry::Prepare(prepare));
         }

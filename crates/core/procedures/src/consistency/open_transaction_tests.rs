@@ -24,7 +24,7 @@ fn stuck() -> Freshness {
 
 /// A read barrier passes the transaction at revision 9.
 fn pass(mut freshness: Freshness) -> Freshness {
-    let footprint = Footprint { shared: Vec::new(), exclusive: vec![Span::Key("locked".into())] };
+    let footprint = Footprint::writing([Span::Key("locked".into())]);
     let open = Arc::new(OpenWrites::at(Revision(9), [(Revision(6), &footprint)]));
     freshness.passed_keys(&[GROUP], Revision(9), &[(GROUP, open)]);
     freshness.confirmed(&[GROUP], Instant(0));

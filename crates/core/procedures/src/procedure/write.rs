@@ -113,6 +113,8 @@ async fn attempt<H: WriteHost>(
             Box::pin(join_queue(host, Transaction::new(command, routing, authorized, reader), write)).await
         }
         Route::CrossPartition => {
+            // Only its size was needed.
+            drop(payload);
             Box::pin(Transaction::new(command, routing, authorized, reader).admit_and_run(host)).await
         }
         Route::EveryPartition { floor } => Box::pin(compact(host, floor, payload)).await,

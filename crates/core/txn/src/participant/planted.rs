@@ -9,7 +9,7 @@ impl<W> Participant<W> {
     pub(super) fn release_read_keys(&mut self, id: TxnId) {
         let mut footprint = self.keys.release(id);
         self.due.extend(self.queue.next(&footprint));
-        footprint.shared.clear();
+        footprint.shared = std::sync::Arc::default();
         self.keys.hold(id, footprint);
     }
 

@@ -50,7 +50,7 @@ fn only_conflicting_writes_wait_and_until_the_end_is_applied() {
 fn a_write_waits_for_every_key_that_the_record_has_read() {
     for defect in [Defect::LocksNotRebuilt, Defect::ReadLocksUntilVote, Defect::RangeLocksFirstKey] {
         must_show(defect, || {
-            let footprint = Footprint { shared: vec![Span::Range("a".into(), None)], exclusive: Vec::new() };
+            let footprint = Footprint::reading([Span::Range("a".into(), None)]);
             let mut leader = with_record(Prepare { footprint, ..locking(&old(), "a") });
             leader.write(9, "b");
             leader.admitted().is_empty()

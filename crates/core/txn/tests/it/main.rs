@@ -18,7 +18,7 @@ fn txn(number: u64, protocol: CommitProtocol) -> Txn {
 }
 
 fn writes(key: &'static str) -> Footprint {
-    Footprint { shared: vec![], exclusive: vec![Span::Key(key.into())] }
+    Footprint::writing([Span::Key(key.into())])
 }
 
 /// Its part in one group: writes one key.

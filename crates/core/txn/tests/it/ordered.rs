@@ -147,7 +147,7 @@ fn a_transaction_that_waits_for_a_stalled_record_does_not_block_its_other_keys()
     leader.apply(&prepare(5, "a"), 5);
     leader.participant.mark_stalled(txn(5, CommitProtocol::Parallel).id);
     let mut both = part(&txn(6, CommitProtocol::Parallel), "a");
-    both.footprint.exclusive.push(txn::Span::Key("b".into()));
+    both.footprint.exclusive = [&both.footprint.exclusive[..], &[txn::Span::Key("b".into())]].concat().into();
     let message = Message::Propose(GroupId(1), Entry::Prepare(both));
     leader.participant.receive(NodeId(1), message, &leader.store, &mut Vec::new());
     leader.propose(7, "b");

@@ -214,7 +214,7 @@ fn in_a_full_partition_transactions_wait_for_a_slot_and_writes_do_not() {
     let mut leader = Leader::new();
     let numbered = |number: usize| txn(number as u64, CommitProtocol::Parallel);
     let prepare = |number: usize| {
-        let footprint = Footprint { shared: vec![], exclusive: vec![Span::Key(number.to_string().into())] };
+        let footprint = Footprint::writing([Span::Key(number.to_string().into())]);
         Entry::Prepare(Prepare { footprint, ..part(&numbered(number), "") })
     };
     let youngest = OPEN_MAX + 1;

@@ -162,12 +162,15 @@ impl LocalMember {
         }
     }
 
-    async fn pass_barrier(self: Arc<Self>, Barrier { partition, grants }: Barrier) {
+    async fn pass_barrier(self: Arc<Self>, barrier: Barrier) {
+        let partition = barrier.partition;
         // After a failure the call times out, and its caller tries another holder.
-        if let Err(error) = self.node.barrier(vec![partition], None, grants, OnLearner::Serve).await {
+        if let Err(error) =
+            self.node.barrier(vec![partition], barrier.keys(), barrier.grants.clone(), OnLearner::Serve).await
+        {
             debug!(%partition, %error, "cannot settle a partition for watches");
         }
-        self.holder(|holder| holder.barrier_ended(partition));
+        self.holder(|holder| holder.barrier_ended(&barrier));
         self.state.publisher.polls_changed.notify_waiters();
     }
 }
@@ -185,8 +188,12 @@ impl Replicas for LocalMember {
         &self.state.stores.event_cache
     }
 
-    fn complete_to(&self, partition: GroupId) -> Revision {
-        self.state.stores.freshness.with(|freshness| freshness.complete_to(&[partition]))
+    fn complete_to(&self, partition: GroupId, keys: Option<&[txn::Span]>) -> Revision {
+        self.state.stores.freshness.with(|freshness| freshness.readable_to(&[partition], keys))
+    }
+
+    fn now(&self) -> Instant {
+        clock::now()
     }
 
     fn leaderless(&self) -> BTreeSet<GroupId> {

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use watch_hub::{Counts, HeldSteps, Hub, Step, sealed_step_end};
 
 use super::local_hub::LocalHub;
+use crate::clock;
 use crate::shared::clients::ConnectionId;
 use crate::shared::feed::SharedFeed;
 
@@ -101,7 +102,7 @@ impl Publisher {
 
     /// Records a batch of a partition in which every command was stamped. Call this before [`Self::applied`].
     pub(crate) fn stamped(&self, partition: GroupId, state: &State, first_stamp: Revision) {
-        self.holder.lock().applied(partition, state, Some(first_stamp));
+        self.holder.lock().applied(clock::now(), partition, state, Some(first_stamp));
     }
 
     /// Publishes the state of any group after it was opened, or after a batch or a snapshot that took it from revision
@@ -109,7 +110,7 @@ impl Publisher {
     pub(crate) fn applied(&self, group: GroupId, before: Revision, machine: &Machine, changes: Option<Vec<Change>>) {
         let (state, is_partition) = (machine.state(), group != GroupId::META);
         if is_partition {
-            self.holder.lock().applied(group, &state, None);
+            self.holder.lock().applied(clock::now(), group, &state, None);
         }
         if !self.is_direct(group) {
             return;

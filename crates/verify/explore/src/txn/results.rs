@@ -49,8 +49,8 @@ impl State {
         let replica = &self.leaders[index_of(group)].replica;
         let lease = copy_in(group).id;
         let pairs = pairs_at(&replica.store, replica.store.state().newest())?;
-        let exclusive = pairs.into_iter().filter(|kv| kv.lease == lease).map(|kv| Span::Key(kv.key)).collect();
-        let leased = Footprint { shared: Vec::new(), exclusive };
+        let exclusive = pairs.into_iter().filter(|kv| kv.lease == lease).map(|kv| Span::Key(kv.key));
+        let leased = Footprint::writing(exclusive);
         for record in replica.open() {
             let needs = config.requests[request_of(record.txn.id)].parts[&group].needs();
             let attaches = needs.iter().any(|need| matches!(need, Need::Attached(_, id) if *id == lease));

@@ -75,7 +75,7 @@ impl Searches {
         self.add(SMALL, search("swap", &[blind(), swap()], none, swapped));
         self.add(SMALL, search("abort", &[failing, swap()], none, &[S::DelayedVote, S::EarlyFailure]));
         self.add(SMALL, search("branches", &[branching, swap()], none, &[S::Narrowed]));
-        self.add(SMALL, search("phantom", &[creating(), scanning], none, &[S::DelayedVote]));
+        self.add(SMALL, search("phantom", &[creating(), scanning], none, &[S::IncompleteVote]));
         self.add(SMALL, search("write", &[swap(), write()], none, &[S::Conflict]));
         self.add(SMALL, search("reject", &[attaching(), keeping("b")], none, &[S::Rejected, S::DelayedVote]));
         let pairs = search("pairs", &[blind(), reader(), write()], none, &[S::IncompleteVote, S::Conflict]);

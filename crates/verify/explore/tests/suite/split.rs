@@ -4,7 +4,7 @@ use base::planted::{Defect, plant};
 use explore::split::{Config, Situation, Source, for_defect, run, small, two_commit_requests, walk, walk_with_commits};
 
 /// The walks of each source, unless `SINEW_SPLIT_WALKS` sets another number.
-const WALKS: u64 = 1000;
+const WALKS: u64 = 1500;
 /// A defect must be found within this many walks.
 const DEFECT_WALKS_MAX: u64 = 20_000;
 const OF_TRANSACTIONS: [Situation; 5] = [

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::{GroupId, NodeId, Revision};
+use base::{GroupId, Instant, NodeId, Revision};
 use mvcc::{Change, EventCache, Span, View};
 use procedures::remote::feed::{
-    self, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
+    self, Barrier, Feed, Fetched, Holder, Next, POLL_TIMEOUT, Page, Poll, Replicas, Settlement, SubscriptionId,
 };
 use procedures::remote::{Call, CallError, HolderError};
 use watch_hub::{PageRead, Query, StreamId, WatcherId};
@@ -58,12 +58,13 @@ struct LocalReplicas<'a> {
     machine: &'a Machine,
     process: &'a Process,
     local: &'a LocalFeed,
+    now: Instant,
 }
 
 impl<'a> LocalReplicas<'a> {
-    fn of(machine: &'a Machine) -> Self {
+    fn of(machine: &'a Machine, world_time: u64) -> Self {
         let process = machine.process.as_deref().expect("a machine that serves a call is running");
-        Self { machine, process, local: &process.watches.feed }
+        Self { machine, process, local: &process.watches.feed, now: machine.clock.read(world_time) }
     }
 }
 
@@ -80,8 +81,12 @@ impl Replicas for LocalReplicas<'_> {
         &self.local.event_cache
     }
 
-    fn complete_to(&self, partition: GroupId) -> Revision {
-        self.process.freshness.complete_to(&[partition])
+    fn complete_to(&self, partition: GroupId, keys: Option<&[txn::Span]>) -> Revision {
+        self.process.freshness.readable_to(&[partition], keys)
+    }
+
+    fn now(&self) -> Instant {
+        self.now
     }
 
     fn leaderless(&self) -> BTreeSet<GroupId> {
@@ -191,7 +196,12 @@ impl World<'_> {
 
     /// Starts to serve the feed call `ticket` of node `from`.
     pub(super) fn serve_feed(&mut self, machine: usize, ticket: u64, from: NodeId, call: Call) {
-        let poll = match Poll::start(&LocalReplicas::of(&self.machines[machine]), from, &call.partitions, call.body) {
+        let poll = match Poll::start(
+            &LocalReplicas::of(&self.machines[machine], self.now()),
+            from,
+            &call.partitions,
+            call.body,
+        ) {
             Ok(poll) => poll,
             Err(error) => return self.finish_call(ticket, Err(error)),
         };
@@ -206,7 +216,8 @@ impl World<'_> {
     pub(super) fn feed_applied(&mut self, machine: usize, group: GroupId) {
         let Some(process) = &self.machines[machine].process else { return };
         if group != GroupId::META {
-            process.watches.feed.holder.borrow_mut().applied(group, &process.groups[group].state.state(), None);
+            let now = self.machines[machine].clock.read(self.now());
+            process.watches.feed.holder.borrow_mut().applied(now, group, &process.groups[group].state.state(), None);
         }
         self.poll_soon(machine);
     }
@@ -220,9 +231,9 @@ impl World<'_> {
     }
 
     /// Wakes the calls that a machine serves, after one of their read barriers has passed or failed.
-    pub(super) fn feed_barrier_ended(&mut self, machine: usize, partition: GroupId) {
+    pub(super) fn feed_barrier_ended(&mut self, machine: usize, barrier: &Barrier) {
         if let Some(local) = self.local_feed(machine) {
-            local.holder.borrow_mut().barrier_ended(partition);
+            local.holder.borrow_mut().barrier_ended(barrier);
             self.poll_soon(machine);
         }
     }
@@ -290,7 +301,7 @@ impl World<'_> {
     /// Runs a call until it responds or has to wait.
     fn continue_poll(&mut self, machine: usize, ticket: u64, is_timed_out: bool) {
         let Some(mut poll) = self.local_feed(machine).and_then(|local| local.polls.remove(&ticket)) else { return };
-        let replicas = LocalReplicas::of(&self.machines[machine]);
+        let replicas = LocalReplicas::of(&self.machines[machine], self.now());
         let barriers = poll.take_barriers(&replicas);
         match read_all(&mut poll, &replicas) {
             Ok(Next::Wait) if !is_timed_out => {

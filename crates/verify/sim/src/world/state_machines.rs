@@ -84,6 +84,7 @@ impl World<'_> {
     ) -> Result<(), Fault> {
         self.check_not_installing(machine, group);
         let state = &mut self.machines[machine];
+        let local_now = state.clock.read(self.schedule.now());
         let (store, settled) = (state.store(group), &mut self.settled[group]);
         let Some(process) = &mut state.process else { return Ok(()) };
         let (mut mark, now) = (last_mark.clone(), self.schedule.now());
@@ -157,7 +158,7 @@ impl World<'_> {
         process.freshness.applied(group, &revisions, &running.state.state());
         if group != GroupId::META {
             let first_stamp = revisions.first().copied().filter(|_| is_stamped);
-            process.watches.feed.holder.borrow_mut().applied(group, &state_after, first_stamp);
+            process.watches.feed.holder.borrow_mut().applied(local_now, group, &state_after, first_stamp);
             self.leases.saw(group, &changes, now);
         }
         if let Some(users) = &mut self.users {

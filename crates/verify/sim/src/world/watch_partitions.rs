@@ -13,6 +13,7 @@ use watch_hub::{Create, Query, Source, StreamId};
 
 use super::World;
 use super::clients::{Call, Caller};
+use crate::counters::Counter;
 use crate::report::FailureKind;
 use crate::watches::WatchRequest;
 
@@ -125,7 +126,9 @@ impl World<'_> {
 
     pub(super) fn send_for_hub(&mut self, machine: usize, request: HubRequest, groups: Vec<GroupId>) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
-        let grants = if let HubRequest::Barrier(barrier) = &request { barrier.grants.clone() } else { None };
+        let barrier = if let HubRequest::Barrier(barrier) = &request { Some(barrier) } else { None };
+        let keys = barrier.and_then(Barrier::keys);
+        let grants = barrier.and_then(|barrier| barrier.grants.clone());
         match &grants {
             Some(grants) => self.revisions.on_read_at(ticket, grants.revision()),
             None => self.revisions.on_read(ticket),
@@ -135,7 +138,7 @@ impl World<'_> {
             .insert(ticket, Call { caller: Caller::Hub, machine, life, group: GroupId::META, read: None });
         self.hub_requests.insert(ticket, (request, groups.clone()));
         let wants_grants = groups.is_empty() && self.has_feed(machine);
-        let request = if wants_grants { Request::ReadGrants } else { Request::barrier(groups, None, grants) };
+        let request = if wants_grants { Request::ReadGrants } else { Request::barrier(groups, keys, grants) };
         self.notify(machine, Event::Request(Ticket(ticket), request));
     }
 
@@ -157,12 +160,18 @@ impl World<'_> {
             self.check(FailureKind::Agreement, result);
             self.check_read(machine, &groups, revision);
         }
+        if let Response::KeysReadyAt(revision, open) = response {
+            let result = self.revisions.read(ticket.0, *revision);
+            self.check(FailureKind::Agreement, result);
+            self.check_keys_read(machine, &groups, *revision, open);
+            self.counters.count(Counter::FeedsPassedTransactions);
+        }
         match (request, revision) {
             (HubRequest::Query(query), Some(revision)) if self.has_feed(machine) => {
                 self.settle_by_feed(machine, query, revision);
             }
             (HubRequest::Query(query), revision) => self.complete_query(machine, &query, revision),
-            (HubRequest::Barrier(barrier), _) => self.feed_barrier_ended(machine, barrier.partition),
+            (HubRequest::Barrier(barrier), _) => self.feed_barrier_ended(machine, &barrier),
             (HubRequest::Present(stream, create), Some(revision)) => {
                 self.create_watch(machine, stream, &create, Some(revision));
                 self.resume_stream(machine, stream);

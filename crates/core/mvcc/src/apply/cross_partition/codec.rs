@@ -12,12 +12,15 @@ use crate::model::command::Op;
 const VERSION: u8 = 1;
 /// The version of an evaluation that omits keys, or has no reads at all. Version 2 is that of a batch.
 const PARTIAL_READS_VERSION: u8 = 3;
+/// The initial capacity for a few compares or their results.
+const USUAL_BYTES: usize = 128;
 
 impl Part {
     /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![VERSION];
+        let mut out = Vec::with_capacity(USUAL_BYTES + self.ops.iter().map(|(_, op)| op.size_hint()).sum::<usize>());
+        out.push(VERSION);
         self.put(&mut out);
         out.into()
     }
@@ -35,8 +38,12 @@ impl Evaluation {
     /// Encodes it, in the first version that can express it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        // Every replica encodes this one for each part that only writes.
+        if *self == Self::default() {
+            return Bytes::from_static(&[VERSION, 0, 0, 0, 0, 0, 0]);
+        }
         let whole = self.reads.as_ref().filter(|reads| reads.omitted.is_empty());
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(USUAL_BYTES);
         out.push(if whole.is_some() { VERSION } else { PARTIAL_READS_VERSION });
         put!(&mut out, self.nested_in, self.compared, self.refused);
         match whole {

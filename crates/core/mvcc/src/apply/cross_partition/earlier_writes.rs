@@ -211,7 +211,7 @@ fn is_open_in_any_state(compare: &Compare, span: &Span, writes: &[Write<'_>]) ->
 /// The footprint that conflicts with the writers of a span.
 fn reading(span: &Span) -> Footprint {
     let span = if planted(Defect::RangeLocksFirstKey) { Span::Key(span.start().clone()) } else { span.clone() };
-    Footprint { shared: vec![locked(span)], exclusive: Vec::new() }
+    Footprint::reading([locked(span)])
 }
 
 /// The states that a key may have, as far as one compare distinguishes them.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::codec::put_varint;
 use base::{DecodeError, Reader};
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::part::{Part, failure_of, success_of};
 use super::reads::Reads;
@@ -50,20 +51,22 @@ pub(crate) struct Compared {
     pub(crate) holds: bool,
 }
 
-/// The lists of operations that run.
+/// The lists of operations that run, in ascending order: one for each nesting level that is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Chosen(pub(super) BTreeSet<u32>);
+pub struct Chosen(SmallVec<u32, 4>);
 
 impl Chosen {
     pub(crate) fn contains(&self, list: u32) -> bool {
-        self.0.contains(&list)
+        self.0.binary_search(&list).is_ok()
     }
 
     /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.0.len());
-        self.0.iter().for_each(|list| put_varint(&mut out, u64::from(*list)));
+        for list in &self.0 {
+            put_varint(&mut out, u64::from(*list));
+        }
         out.into()
     }
 
@@ -73,12 +76,12 @@ impl Chosen {
     /// The input is malformed.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let mut chosen = BTreeSet::new();
+        let mut lists = SmallVec::new();
         while reader.remaining() > 0 {
-            let list = reader.varint("list of operations")?;
-            chosen.insert(u32::try_from(list).map_err(|_| reader.error("list of operations"))?);
+            lists.push(reader.read("list of operations")?);
         }
-        Ok(Self(chosen))
+        lists.sort_unstable();
+        Ok(Self(lists))
     }
 }
 
@@ -87,7 +90,7 @@ impl Chosen {
 /// # Errors
 /// A chosen list cannot run, so nothing must be written.
 pub fn choose_branches<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>) -> Result<Chosen, Reject> {
-    let evaluations: Vec<&Evaluation> = evaluations.into_iter().collect();
+    let evaluations: SmallVec<&Evaluation, 4> = evaluations.into_iter().collect();
     // A range over several partitions passes if all its keys pass, whichever partition holds them.
     let mut compares: BTreeMap<u32, Compared> = BTreeMap::new();
     for next in evaluations.iter().flat_map(|evaluation| &evaluation.compared) {
@@ -101,24 +104,24 @@ pub fn choose_branches<'a>(evaluations: impl IntoIterator<Item = &'a Evaluation>
     let failed: BTreeSet<u32> =
         compares.values().filter(|compare| !compare.holds).map(|compare| compare.level).collect();
     let list_of = |level: u32| if failed.contains(&level) { failure_of(level) } else { success_of(level) };
-    let mut chosen = BTreeSet::from([list_of(0)]);
+    let mut chosen = Chosen::default();
+    chosen.0.push(list_of(0));
     let nested_in = evaluations.first().map_or(&[][..], |evaluation| &evaluation.nested_in);
     for (level, within) in (1..).zip(nested_in) {
-        if chosen.contains(within) {
-            chosen.insert(list_of(level));
+        if chosen.contains(*within) {
+            chosen.0.push(list_of(level));
         }
     }
     let refused = evaluations.iter().flat_map(|evaluation| &evaluation.refused);
-    let applies = |refused: &&Refused| {
-        chosen.contains(&refused.list) && refused.after.is_none_or(|after| chosen.contains(&after))
-    };
+    let applies =
+        |refused: &&Refused| chosen.contains(refused.list) && refused.after.is_none_or(|after| chosen.contains(after));
     // A part that was not evaluated has compared nothing, so the other rejects may concern the wrong lists.
     let was_evaluated = |refused: &&Refused| {
         !matches!(refused.reject, Reject::OldAuthRevision | Reject::Moved | Reject::RecordExpired | Reject::RecordUsed)
     };
     match refused.filter(applies).min_by_key(was_evaluated) {
         Some(refused) => Err(refused.reject),
-        None => Ok(Chosen(chosen)),
+        None => Ok(chosen),
     }
 }
 

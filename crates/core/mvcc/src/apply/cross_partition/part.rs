@@ -12,7 +12,7 @@ use txn::{Footprint, SpanIndex};
 
 use super::evaluation::Chosen;
 use super::reads::LATEST;
-use crate::model::auth::{Need, Right};
+use crate::model::auth::{Need, Right, needs};
 use crate::model::command::{Command, Compare, LeaseInstance, Op, Put, Txn};
 use crate::model::commit_record::CommitRecord;
 use crate::model::span::Span;
@@ -105,7 +105,7 @@ impl Part {
     /// The keys that it uses.
     #[must_use]
     pub fn footprint(&self) -> Footprint {
-        footprint_of(self.needs())
+        footprint_of(&self.needs())
     }
 
     /// The positions of its deletes among its operations.
@@ -124,9 +124,10 @@ impl Part {
             // The keys of these leases are not known yet.
             return vec![Need::Root];
         }
-        let compares = self.compares.iter().map(|(_, _, compare)| compare.clone()).collect();
-        let success = self.ops.iter().map(|(_, op)| op.clone()).collect();
-        Txn { compares, success, failure: Vec::new() }.needs()
+        let mut needs = Vec::new();
+        let compares = self.compares.iter().map(|(_, _, compare)| compare);
+        needs::of_operations(compares, self.ops.iter().map(|(_, op)| op), &mut needs);
+        needs
     }
 }
 
@@ -141,20 +142,18 @@ pub fn fails_early(command: &Command) -> bool {
 /// What a command may read and write in its store. Where that is not known before, it is everything.
 #[must_use]
 pub fn footprint(command: &Command) -> Footprint {
-    if matches!(command, Command::Split(_)) { Footprint::default() } else { footprint_of(command.needs()) }
+    if matches!(command, Command::Split(_)) { Footprint::default() } else { footprint_of(&command.needs()) }
 }
 
-fn footprint_of(needs: Vec<Need>) -> Footprint {
-    let mut footprint = Footprint::default();
-    for need in needs {
-        match need {
-            Need::Keys(Right::Read, span) => footprint.shared.push(locked(span)),
-            Need::Keys(Right::Write, span) => footprint.exclusive.push(locked(span)),
-            Need::Root => footprint.exclusive.push(locked(Span::all())),
-            Need::User | Need::Attached(..) | Need::AllAttached(_) => {}
-        }
-    }
-    footprint
+fn footprint_of(needs: &[Need]) -> Footprint {
+    let spans = |wanted: Right| {
+        needs.iter().filter_map(move |need| match need {
+            Need::Keys(right, span) if *right == wanted => Some(locked(span.clone())),
+            Need::Root if wanted == Right::Write => Some(locked(Span::all())),
+            Need::Keys(..) | Need::Root | Need::User | Need::Attached(..) | Need::AllAttached(_) => None,
+        })
+    };
+    Footprint::new(spans(Right::Read), spans(Right::Write))
 }
 
 /// The same keys, as a footprint names them.

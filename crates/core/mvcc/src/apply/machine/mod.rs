@@ -84,7 +84,7 @@ use members::Members;
 use prepared::{HeldBack, Prepared};
 use staged_store::{Finished, StagedStore};
 use txn_participant::Participant;
-pub use txn_participant::TxnStep;
+pub use txn_participant::{Advanced, TxnStep};
 use txn_queue::Queue;
 use txn_table::{TxnChanges, TxnTable};
 pub use txn_table::{TxnRecords, has_txn_records, txn_records};

@@ -14,5 +14,5 @@ pub(super) fn write_previous_mark(rows: &mut Staged, previous: Option<Bytes>) {
 
 /// `WritePassesReader`: the same keys, as if they were only read.
 pub(super) fn as_reader(footprint: &txn::Footprint) -> txn::Footprint {
-    txn::Footprint { shared: [&footprint.shared[..], &footprint.exclusive].concat(), exclusive: Vec::new() }
+    txn::Footprint::reading([&footprint.shared[..], &footprint.exclusive].concat())
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use base::planted::{Defect, planted};
 use base::{Fault, LeaseId, Revision, limits};
 use bytes::Bytes;
+use smallvec::SmallVec;
 use txn::{Decision, Entry, Outcome, Progress, Record, Store, TxnId, VoteKind};
 
 use super::cluster::Settings;
@@ -35,6 +36,9 @@ use ordered::Cascade;
 /// The bytes of pairs that the votes of one batch report.
 pub(super) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The records that one entry has advanced. Usually that is its own.
+pub type Advanced = SmallVec<Arc<Record>, 1>;
+
 /// What one entry did about a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TxnStep {
@@ -45,7 +49,7 @@ pub struct TxnStep {
     /// The record of the transaction after it.
     pub record: Option<Arc<Record>>,
     /// The queued records that have voted or written as a result, by revision. They may include its own.
-    pub advanced: Vec<Arc<Record>>,
+    pub advanced: Advanced,
     /// The evaluations of those whose votes have become complete, with the reads that their responses need. They are
     /// not stored, and large ones are left out, so they differ between replicas.
     pub with_reads: BTreeMap<TxnId, Bytes>,

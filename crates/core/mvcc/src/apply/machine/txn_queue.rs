@@ -151,8 +151,8 @@ impl Queue {
             Wait::Record(earlier) => slot.awaited.push(earlier),
             Wait::Triggers(Triggers { records, changed, committed }) => {
                 slot.awaited.extend(records);
-                self.watched.hold(revision, Footprint { shared: changed, exclusive: Vec::new() });
-                self.watched_for_commits.hold(revision, Footprint { shared: committed, exclusive: Vec::new() });
+                self.watched.hold(revision, Footprint::reading(changed));
+                self.watched_for_commits.hold(revision, Footprint::reading(committed));
             }
         }
         self.waiters.extend(slot.awaited.iter().map(|earlier| (*earlier, revision)));
@@ -191,7 +191,7 @@ impl Queue {
 
     /// Whether a transaction below `revision` may still write this commit record.
     pub(super) fn may_write(&self, revision: Revision, commit: &CommitRecord) -> bool {
-        let footprint = Footprint { shared: vec![txn::Span::Key(commit.key.clone())], exclusive: Vec::new() };
+        let footprint = Footprint::reading([txn::Span::Key(commit.key.clone())]);
         let is_same = |other: &CommitRecord| other.id == commit.id && other.sequence == commit.sequence;
         let mut writers = self.keys.conflicts(&footprint, Bound::Excluded(revision));
         writers.any(|earlier| self.records[&earlier].queued.part.record().is_some_and(is_same))

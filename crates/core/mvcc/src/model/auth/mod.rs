@@ -3,7 +3,7 @@
 //! Invariant: passwords appear only as hashes, wrapped in [`Secret`]. `metadata::auth` holds the users and roles.
 
 mod codec;
-mod needs;
+pub(crate) mod needs;
 
 use std::fmt;
 

@@ -5,7 +5,7 @@
 
 use base::LeaseId;
 
-use crate::model::command::{Command, DeleteRange, LeaseStep, Op, Put, RangeRequest, Txn};
+use crate::model::command::{Command, Compare, DeleteRange, LeaseStep, Op, Put, RangeRequest, Txn};
 use crate::model::commit_record::CommitRecord;
 use crate::model::span::Span;
 
@@ -134,13 +134,22 @@ fn of_delete(delete: &DeleteRange, needs: &mut Vec<Need>) {
 }
 
 fn of_txn(txn: &Txn, needs: &mut Vec<Need>) {
+    of_operations(&txn.compares, txn.success.iter().chain(&txn.failure), needs);
+}
+
+/// Appends the needs of a transaction with these compares and operations.
+pub(crate) fn of_operations<'a>(
+    compares: impl IntoIterator<Item = &'a Compare>,
+    ops: impl Iterator<Item = &'a Op>,
+    needs: &mut Vec<Need>,
+) {
     // Even a transaction without operations reveals information to its sender.
     needs.push(Need::User);
-    needs.extend(txn.compares.iter().map(|compare| {
+    needs.extend(compares.into_iter().map(|compare| {
         let span = Span::new(&compare.key, &compare.range_end);
         Need::Keys(Right::Read, span)
     }));
-    for op in txn.success.iter().chain(&txn.failure) {
+    for op in ops {
         match op {
             Op::Range(range) => needs.append(&mut range.needs()),
             Op::Put(put) => of_put(put, needs),

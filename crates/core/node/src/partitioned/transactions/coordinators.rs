@@ -19,6 +19,11 @@ use crate::protocol::{Response, Ticket, Transact, TxnCourse, Uncertainty};
 /// How long a message waits for its response before it is resent. It doubles each time.
 const RESEND_TIMEOUT: Duration = Duration::from_millis(250);
 const RESEND_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+/// With more transactions than this, a late response is more likely to be queued than lost. The first timeout is then
+/// twice the usual duration of a round, or each resend would add to the overload.
+const BUSY_TRANSACTIONS: usize = 256;
+/// The number of rounds over which that duration is averaged.
+const AVERAGED_ROUNDS: u32 = 64;
 /// The resend timeout after a leader change. A new leader ignores messages until its epoch start is applied.
 const TAKEOVER_RESEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a client waits past its deadline for the outcome of the abort.
@@ -78,6 +83,8 @@ struct Running {
     /// Its deadline has passed.
     is_ending: bool,
     since: Instant,
+    /// When it first sent the messages whose responses it waits for.
+    round_began: Instant,
     resend_timeout: Duration,
     resend_at: Instant,
 }
@@ -101,6 +108,8 @@ pub(super) struct Coordinators {
     running: BTreeMap<TxnId, Box<Running>>,
     /// The most recent client transactions, with their timings and commit revisions.
     courses: BTreeMap<TxnId, (Txn, TxnCourse, Option<Revision>)>,
+    /// A moving average of the time that a round of messages has taken.
+    round_time: Duration,
     pub(super) counts: TxnCounts,
 }
 
@@ -189,11 +198,22 @@ impl Coordinators {
         effects: Vec<Effect>,
         actions: &mut Vec<Action>,
     ) {
-        let (id, resend_at) = (coordinator.txn().id, now + RESEND_TIMEOUT);
+        let id = coordinator.txn().id;
+        let resend_timeout = self.first_timeout();
+        let resend_at = now + resend_timeout;
         let running =
-            Running { coordinator, client, is_ending: false, since: now, resend_timeout: RESEND_TIMEOUT, resend_at };
+            Running { coordinator, client, is_ending: false, since: now, round_began: now, resend_timeout, resend_at };
         self.running.insert(id, Box::new(running));
         self.collect(now, id, effects, actions);
+    }
+
+    /// How long the messages of a new round wait for their responses.
+    fn first_timeout(&self) -> Duration {
+        if self.running.len() > BUSY_TRANSACTIONS {
+            (self.round_time * 2).clamp(RESEND_TIMEOUT, RESEND_TIMEOUT_MAX)
+        } else {
+            RESEND_TIMEOUT
+        }
     }
 
     /// Handles a group's response.
@@ -205,9 +225,17 @@ impl Coordinators {
         response: txn::Response,
         actions: &mut Vec<Action>,
     ) {
+        let timeout = self.first_timeout();
         let Some(running) = self.running.get_mut(&id) else { return };
         let mut effects = Vec::new();
         running.coordinator.receive(group, response, choose_branches, &mut effects);
+        if effects.iter().any(|effect| matches!(effect, Effect::Send(..))) {
+            let took = now.since(running.round_began).min(RESEND_TIMEOUT_MAX);
+            self.round_time = (self.round_time * (AVERAGED_ROUNDS - 1) + took) / AVERAGED_ROUNDS;
+            running.round_began = now;
+            running.resend_timeout = timeout;
+            running.resend_at = now + timeout;
+        }
         self.collect(now, id, effects, actions);
     }
 

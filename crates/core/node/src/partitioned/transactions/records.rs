@@ -21,6 +21,8 @@ pub(super) struct Records {
     pub(super) floor: Revision,
     /// The highest revision at which any of them began, including those that have been forgotten since.
     pub(super) last_begin: Revision,
+    /// A reused buffer.
+    buffer: Vec<u8>,
 }
 
 impl Records {
@@ -57,14 +59,15 @@ impl Records {
             let since = self.open.get(&txn.id).map_or(now, |(since, _)| *since);
             self.open.insert(txn.id, (since, Arc::clone(record)));
         } else if self.open.remove(&txn.id).is_some() || matches!(self.status(txn.id), Status::Absent) {
-            self.retained.insert(txn.id, (now, Summary::new(txn, record.outcome(), record.vote.is_some())));
+            self.retained
+                .insert(txn.id, (now, Summary::new(txn, record.outcome(), record.vote.is_some(), &mut self.buffer)));
         }
     }
 
     fn on_decision(&mut self, now: Instant, txn: &Txn) {
         self.last_begin = self.last_begin.max(txn.begin);
         if !self.open.contains_key(&txn.id) && self.retained.get(txn.id).is_none() {
-            self.retained.insert(txn.id, (now, Summary::new(txn, None, false)));
+            self.retained.insert(txn.id, (now, Summary::new(txn, None, false, &mut self.buffer)));
         }
     }
 
@@ -146,7 +149,7 @@ mod tests {
             entry,
             response: None,
             record: None,
-            advanced: Vec::new(),
+            advanced: mvcc::Advanced::new(),
             with_reads: BTreeMap::new(),
             is_paused: false,
             examined: 0,

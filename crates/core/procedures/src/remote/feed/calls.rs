@@ -78,8 +78,8 @@ pub async fn fetch(host: &impl FeedHost, fetch: Fetch) -> Fetched {
 }
 
 /// Reads a page of history for the hub with this number, and keeps what was fetched beyond it for the next one. It is
-/// [postponed](PageRead::postponed) if one of its partitions has been split, or if it has reserved memory and a
-/// holder does not serve it in time.
+/// [postponed](PageRead::postponed) if one of its partitions has been split, if an open transaction blocks its keys,
+/// or if it has reserved memory and a holder does not serve it in time.
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
@@ -112,7 +112,7 @@ pub async fn page(host: &impl FeedHost, hub: usize, read: &PageRead) -> Result<P
 }
 
 /// Reads a page of history from these partitions. It ends at `until` at the latest, which the revision oracle must have
-/// reached. This waits for as long as one of the partitions is unavailable or sealed.
+/// reached. This waits for as long as one of the partitions is unavailable or sealed, or blocks its keys.
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response. [`Reject::Moved`] if a partition has
@@ -124,7 +124,13 @@ pub async fn history(
     until: Revision,
     budget: EventBudget,
 ) -> Result<Page, CallError> {
-    next_page(host, &mut Backlog::new(partitions, query), until, budget, budget, DeletedLimit::None).await
+    let mut backlog = Backlog::new(partitions, query);
+    loop {
+        match next_page(host, &mut backlog, until, budget, budget, DeletedLimit::None).await? {
+            Ok(page) if page.next <= query.from && page.next <= until => {}
+            page => return Ok(page),
+        }
+    }
 }
 
 /// Takes a page from a backlog, after refilling that up to `window` if necessary.
@@ -149,10 +155,11 @@ async fn next_page(
             calls.push(scatter(host, partitions, request, limit));
         }
         let mut responses = Vec::new();
+        let mut has_failed = false;
         for result in join_all(calls).await {
             match result {
                 Ok(received) => responses.extend(received),
-                Err(error) if is_transient(&error) => {}
+                Err(error) if is_transient(&error) => has_failed = true,
                 Err(error) => return Err(error),
             }
         }
@@ -173,6 +180,10 @@ async fn next_page(
         }
         if backlog.needs_calls(until) {
             host.pause(HISTORY_BACKOFF).await;
+            // Its keys are blocked. A stream reads one page at a time, and its other watches need their turns.
+            if !has_failed && withheld_bytes.is_none() {
+                break;
+            }
         }
     }
     Ok(Ok(backlog.take_page(until, budget)))

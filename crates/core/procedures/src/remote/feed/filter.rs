@@ -81,6 +81,15 @@ impl Filter {
         self.last_from(key).is_some_and(|range| range.end.is_after(key))
     }
 
+    /// Its keys, as a footprint names them.
+    pub(super) fn spans(&self) -> Vec<txn::Span> {
+        let span = |Range { start, end }: &Range| match end {
+            End::Before(end) => txn::Span::Range(start.clone(), Some(end.clone())),
+            End::Unbounded => txn::Span::Range(start.clone(), None),
+        };
+        self.ranges.iter().map(span).collect()
+    }
+
     /// Whether this filter contains every key of another.
     pub(super) fn covers(&self, other: &Self) -> bool {
         other.ranges.iter().all(|range| self.covers_range(range))

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision, limits};
 use bytes::Bytes;
-use mvcc::{Change, EventBudget, EventQuery, Joined, ReadError, Reject};
+use mvcc::{Change, EventBudget, EventCache, EventQuery, Joined, ReadError, Reject};
 
 use super::holder::{BUDGET, Replicas, open, read_error, unavailable};
 use super::message::{History, Part, Request, deleted_sizes, size_of_change};
@@ -28,14 +28,14 @@ pub(crate) fn large_page(body: &Bytes) -> Option<LargePage> {
     Some(LargePage { bytes, usual_body: [grants, &usual.encode()].concat().into() })
 }
 
-/// Returns a part for each partition. All of them must be complete up to `complete_to`, from before this call.
+/// Returns a part for each partition. Its keys must be complete up to `complete_to`, from before this call.
 pub(super) fn read(
     replicas: &impl Replicas,
+    cache: &EventCache,
     partitions: &[GroupId],
     history: &History,
     complete_to: Revision,
 ) -> Result<Vec<Part>, HolderError> {
-    let cache = replicas.event_cache();
     let deleted_bytes_max = history.deleted_bytes_max.unwrap_or(usize::MAX).min(cache.response_bytes_max());
     let bytes_max = history.budget.bytes_max.clamp(1, BUDGET.bytes_max);
     let share = EventBudget {
@@ -61,7 +61,7 @@ pub(super) fn read(
         let read = cache.events(&[partitions[at]], &view, &query, share, deleted_bytes_max);
         if matches!(read, Err(ReadError::Reject(Reject::TooMuchToRead))) {
             if from == history.query.from {
-                return withhold(replicas, partitions, history);
+                return withhold(replicas, cache, partitions, history);
             }
             unread.insert((from, at));
             break;
@@ -70,7 +70,7 @@ pub(super) fn read(
         unread.insert((read.next, at));
         page.add(at, read.changes, bytes_max, deleted_bytes_max);
         if page.until < history.query.from {
-            return withhold(replicas, partitions, history);
+            return withhold(replicas, cache, partitions, history);
         }
         if page.bytes > limits::RESPONSE_BYTES_MAX {
             return Err(HolderError::Exhausted("sinew: the events of a revision exceed the response limit".to_owned()));
@@ -91,8 +91,12 @@ pub(super) fn read(
 
 /// The parts of a page whose first revision deletes too many values. They have its size, so that the caller can reserve
 /// memory. If no reservation would help, they are a gap, which cancels the watch.
-fn withhold(replicas: &impl Replicas, partitions: &[GroupId], history: &History) -> Result<Vec<Part>, HolderError> {
-    let cache = replicas.event_cache();
+fn withhold(
+    replicas: &impl Replicas,
+    cache: &EventCache,
+    partitions: &[GroupId],
+    history: &History,
+) -> Result<Vec<Part>, HolderError> {
     let revision = history.query.from;
     let empty = Part::empty(Revision(revision.0 - 1));
     let mut parts = Vec::new();

@@ -3,15 +3,21 @@
 //! Invariant: losing this state costs only time, or makes a lagging watch read history. Cursors are never stored here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use base::{Fault, GroupId, NodeId, Revision};
+use base::{Fault, GroupId, Instant, NodeId, Revision};
 use mvcc::{EventBudget, EventCache, ReadError, State, View};
 
+use super::poll::Barrier;
 use crate::remote::HolderError;
 
 /// The events to examine in one read of a partition, and the bytes to return in one response. Writes of 5 MB/s
 /// yield twice that with their previous values, and under authentication a fetch may take three round trips of 50 ms.
 pub(super) const BUDGET: EventBudget = EventBudget { events_max: 4096, bytes_max: 2 * 1024 * 1024 };
+
+/// A transaction that has held back a replica's revision for this long is passed. That costs read barriers, and reads
+/// of history, which a transaction that finishes normally must not cause.
+const BLOCKED_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The member that serves a feed call.
 pub trait Replicas {
@@ -24,8 +30,12 @@ pub trait Replicas {
     /// The events that have recently been read from the local replicas.
     fn event_cache(&self) -> &EventCache;
 
-    /// The revision up to which a local replica is complete. Views that are opened later contain all of it.
-    fn complete_to(&self, partition: GroupId) -> Revision;
+    /// The revision up to which a local replica is complete, for these keys or for all. Views that are opened later
+    /// contain all of it.
+    fn complete_to(&self, partition: GroupId, keys: Option<&[txn::Span]>) -> Revision;
+
+    /// The member's monotonic clock.
+    fn now(&self) -> Instant;
 
     /// The groups whose local replicas know no leader, which may include group 0.
     fn leaderless(&self) -> BTreeSet<GroupId>;
@@ -51,18 +61,25 @@ pub struct Holder {
     /// The number of the latest fetch of each member that has one in progress.
     pub(super) latest: BTreeMap<NodeId, u64>,
     pub(super) fetches: u64,
-    /// The partitions with a read barrier in progress.
-    pub(super) settling: BTreeSet<GroupId>,
+    /// The read barriers in progress: their partitions, and whether they pass open transactions.
+    pub(super) settling: BTreeSet<(GroupId, bool)>,
     compactions: BTreeMap<GroupId, Compaction>,
     /// The last state of each replica.
     states: BTreeMap<GroupId, State>,
+    /// Since when an open transaction has kept each replica at its revision.
+    held_back: BTreeMap<GroupId, Instant>,
 }
 
 impl Holder {
     /// Records the state of a replica after each batch or snapshot, before the next. If every command of the batch was
     /// stamped, `first_stamp` is the revision of the first.
-    pub fn applied(&mut self, partition: GroupId, state: &State, first_stamp: Option<Revision>) {
+    pub fn applied(&mut self, now: Instant, partition: GroupId, state: &State, first_stamp: Option<Revision>) {
         let before = self.states.insert(partition, *state);
+        if state.ahead == 0 {
+            self.held_back.remove(&partition);
+        } else if before.is_none_or(|before| before.ahead == 0 || before.revision != state.revision) {
+            self.held_back.insert(partition, now);
+        }
         // A target has the floor of its source before it has the revision of the source's newest write.
         if state.compacted <= self.compaction(partition).floor || state.is_unopened() {
             return;
@@ -77,11 +94,18 @@ impl Holder {
     pub fn forget(&mut self, partition: GroupId) {
         self.compactions.remove(&partition);
         self.states.remove(&partition);
+        self.held_back.remove(&partition);
     }
 
     /// Records that a read barrier from [`Poll::take_barriers`](super::Poll::take_barriers) has passed or failed.
-    pub fn barrier_ended(&mut self, partition: GroupId) {
-        self.settling.remove(&partition);
+    pub fn barrier_ended(&mut self, barrier: &Barrier) {
+        self.settling.remove(&(barrier.partition, barrier.passes_transactions));
+    }
+
+    /// The newest revision of a replica, if an open transaction has held it back for too long.
+    pub(super) fn blocked(&self, now: Instant, partition: GroupId) -> Option<Revision> {
+        let since = *self.held_back.get(&partition)?;
+        (now >= since + BLOCKED_TIMEOUT).then(|| self.states[&partition].newest())
     }
 
     pub(super) fn compaction(&self, partition: GroupId) -> Compaction {

@@ -4,6 +4,10 @@
 //! passes a read barrier, at the revision of the call's grants if it has any. The barrier continues after the call has
 //! ended, so that frequent changes of one partition cannot keep another from being settled.
 //!
+//! A transaction that stays open is passed, as it is by a read: the replica is complete for the keys that it cannot
+//! write. If the filter of a fetch has another key, the response is a gap. Each watch then reads its own keys from
+//! history, and only those that the transaction may write get no further.
+//!
 //! A sealed replica is never complete, because its targets may have accepted writes. It is reported as stalled, and the
 //! other partitions of the fetch continue. Completeness is read before the view that shows whether it is sealed.
 
@@ -14,6 +18,7 @@ use std::time::Duration;
 use base::planted::{Defect, planted};
 use base::{GroupId, NodeId, Revision, limits};
 use bytes::Bytes;
+use mvcc::cross_partition::locked;
 use mvcc::read::history::events_where;
 use mvcc::{AddedRules, EventBudget, EventQuery, Joined, ReadError, Reject, Span, State};
 
@@ -38,13 +43,30 @@ pub enum Next {
     Wait,
 }
 
-/// A read barrier that the host must pass for all keys of a partition; see [`node::Request::barrier`].
+/// A read barrier that the host must pass for a partition; see [`node::Request::barrier`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Barrier {
     /// The partition.
     pub partition: GroupId,
     /// With these, it needs no request to the revision oracle.
     pub grants: Option<Arc<CallGrants>>,
+    pub(super) passes_transactions: bool,
+}
+
+impl Barrier {
+    /// The keys for which it waits; `None` is all of them.
+    #[must_use]
+    pub fn keys(&self) -> Option<Vec<txn::Span>> {
+        self.passes_transactions.then(Vec::new)
+    }
+}
+
+/// How far a replica has to get.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Goal {
+    revision: Revision,
+    /// The replica is blocked, and need only have the prepares of its open transactions.
+    passes_transactions: bool,
 }
 
 /// A call in progress. The host must finish it after [`POLL_TIMEOUT`] at the latest.
@@ -68,9 +90,10 @@ struct Partition {
     group: GroupId,
     /// The call needs the replica to be complete up to this revision.
     settle_at: Revision,
-    has_barrier: bool,
+    /// The goal of the last read barrier that the call has started.
+    barrier: Option<Goal>,
     is_sealed: bool,
-    /// The newest revision of the replica when it was last read.
+    /// The newest revision of the replica when it was last read, unless it was blocked.
     newest: Option<Revision>,
     /// The number of rules in that state. After a snapshot it is visible before [`Replicas::newest_rule`] has them.
     rules: u32,
@@ -108,7 +131,7 @@ impl Poll {
         let partition = |(&group, Cursor { after, settle_at })| Partition {
             group,
             settle_at,
-            has_barrier: false,
+            barrier: None,
             is_sealed: false,
             newest: None,
             rules: 0,
@@ -125,8 +148,8 @@ impl Poll {
                 let has_unread = self.partitions.iter().any(|partition| partition.has_unread(replicas));
                 (is_replaced || self.has_response(replicas), has_unread)
             }
-            Kind::History(_, page) => {
-                (page.is_some(), self.partitions.iter().all(|partition| !partition.needs_barrier(replicas)))
+            Kind::History(history, page) => {
+                (page.is_some(), self.partitions.iter().all(|partition| partition.has_page(replicas, history)))
             }
         };
         if is_done {
@@ -144,12 +167,21 @@ impl Poll {
     /// [`Holder::barrier_ended`](super::Holder::barrier_ended), even if this call has finished by then.
     pub fn take_barriers(&mut self, replicas: &impl Replicas) -> Vec<Barrier> {
         let mut barriers = Vec::new();
-        for partition in self.partitions.iter_mut().filter(|partition| !partition.has_barrier) {
+        for partition in &mut self.partitions {
+            let goal = partition.goal(replicas);
+            let is_needed = match &self.kind {
+                Kind::Fetch { .. } => goal.revision > partition.part.through.max(partition.reached(replicas, goal)),
+                Kind::History(history, _) => partition.settle_at > partition.history_to(replicas, history),
+            };
+            let Goal { revision, passes_transactions } = goal;
             // A barrier in progress may be for an earlier revision. In that case this call starts the next one.
-            if partition.needs_barrier(replicas) && replicas.holder(|holder| holder.settling.insert(partition.group)) {
-                partition.has_barrier = true;
-                let grants = self.grants.clone().filter(|grants| grants.revision() >= partition.settle_at);
-                barriers.push(Barrier { partition: partition.group, grants });
+            if is_needed
+                && partition.barrier != Some(goal)
+                && replicas.holder(|holder| holder.settling.insert((partition.group, passes_transactions)))
+            {
+                partition.barrier = Some(goal);
+                let grants = self.grants.clone().filter(|grants| grants.revision() >= revision);
+                barriers.push(Barrier { partition: partition.group, grants, passes_transactions });
             }
         }
         barriers
@@ -172,8 +204,12 @@ impl Poll {
             }
             Kind::History(history, page) => {
                 let groups: Vec<GroupId> = self.partitions.iter().map(|partition| partition.group).collect();
-                let complete_to = self.partitions.iter().map(|partition| partition.complete_to(replicas)).min();
-                *page = Some(history_page::read(replicas, &groups, history, complete_to.unwrap_or_default())?);
+                let until = self.partitions.iter().map(|it| it.history_to(replicas, history)).min().unwrap_or_default();
+                // The shared cache takes the events of all keys to be complete.
+                let is_complete = self.partitions.iter().all(|it| it.complete_to(replicas, None) >= until);
+                let unshared = (!is_complete).then(|| replicas.event_cache().unshared());
+                let cache = unshared.as_ref().unwrap_or_else(|| replicas.event_cache());
+                *page = Some(history_page::read(replicas, cache, &groups, history, until)?);
             }
         }
         Ok(())
@@ -225,18 +261,46 @@ impl Poll {
 impl Partition {
     /// The revision up to which the replica is complete. A compaction is proposed only after all partitions have
     /// settled at its floor, so it follows every write up to there.
-    fn complete_to(&self, replicas: &impl Replicas) -> Revision {
+    fn complete_to(&self, replicas: &impl Replicas, keys: Option<&[txn::Span]>) -> Revision {
         let floor = replicas.holder(|holder| holder.compaction(self.group).floor);
-        let complete = replicas.complete_to(self.group).max(floor).max(State::FRESH.revision);
+        let complete = replicas.complete_to(self.group, keys).max(floor).max(State::FRESH.revision);
         if planted(Defect::FeedWithoutSettling) { complete.max(self.settle_at) } else { complete }
     }
 
-    fn needs_barrier(&self, replicas: &impl Replicas) -> bool {
-        self.settle_at > self.part.through && self.settle_at > self.complete_to(replicas)
+    /// A blocked replica does not become complete by applying a write, so each one needs a barrier.
+    fn goal(&self, replicas: &impl Replicas) -> Goal {
+        let now = replicas.now();
+        let newest = replicas.holder(|holder| holder.blocked(now, self.group));
+        Goal { revision: self.settle_at.max(newest.unwrap_or_default()), passes_transactions: newest.is_some() }
+    }
+
+    /// The revision up to which the replica has what a goal requires.
+    fn reached(&self, replicas: &impl Replicas, goal: Goal) -> Revision {
+        self.complete_to(replicas, goal.passes_transactions.then_some(&[]))
+    }
+
+    /// The revision up to which the replica has the events of a page.
+    fn history_to(&self, replicas: &impl Replicas, history: &History) -> Revision {
+        let keys = self.goal(replicas).passes_transactions.then(|| [locked(history.query.span.clone())]);
+        self.complete_to(replicas, keys.as_ref().map(|keys| &keys[..]))
+    }
+
+    /// Whether a page can be read. It is empty if a barrier of this call has shown that its keys are blocked.
+    fn has_page(&self, replicas: &impl Replicas, history: &History) -> bool {
+        let has_passed = |goal: Goal| {
+            let has_ended = replicas.holder(|holder| !holder.settling.contains(&(self.group, true)));
+            goal.passes_transactions && has_ended && self.reached(replicas, goal) >= self.settle_at
+        };
+        self.history_to(replicas, history) >= self.settle_at || self.barrier.is_some_and(has_passed)
     }
 
     fn has_unread(&self, replicas: &impl Replicas) -> bool {
-        !self.is_sealed && !self.part.has_news() && self.complete_to(replicas) > self.part.through
+        let through = self.part.through;
+        let can_pass = || {
+            let goal = self.goal(replicas);
+            goal.passes_transactions && goal.revision > through && self.reached(replicas, goal) > through
+        };
+        !self.is_sealed && !self.part.has_news() && (self.complete_to(replicas, None) > through || can_pass())
     }
 
     /// Whether the part reaches the last write and the last prepare. That it reaches the revision of the last command
@@ -247,7 +311,9 @@ impl Partition {
 
     /// Extends the part, which has no changes yet. Returns the size of those that it has afterwards.
     fn read(&mut self, replicas: &impl Replicas, filter: &Filter, bytes_max: usize) -> Result<usize, HolderError> {
-        let complete = self.complete_to(replicas);
+        let goal = self.goal(replicas);
+        let reached = self.reached(replicas, goal);
+        let complete = self.complete_to(replicas, goal.passes_transactions.then(|| filter.spans()).as_deref());
         let (view, state) = open(replicas, self.group)?;
         let mut complete = complete.max(state.revision).max(state.compacted);
         if state.is_sealed() {
@@ -257,7 +323,7 @@ impl Partition {
             self.is_sealed = true;
             return Ok(0);
         }
-        self.newest = Some(state.newest());
+        self.newest = (!goal.passes_transactions).then(|| state.newest());
         self.rules = AddedRules::load(&*view).map_err(|fault| damaged(&fault))?.count();
         if planted(Defect::FeedNewestWrite) {
             complete = complete.max(state.newest());
@@ -267,6 +333,13 @@ impl Partition {
         }
         if self.part.after == NO_CURSOR {
             (self.part.through, self.part.changes) = (complete, None);
+            return Ok(0);
+        }
+        if complete <= self.part.through {
+            if reached > self.part.through {
+                self.part.through = reached;
+                self.part.changes = None;
+            }
             return Ok(0);
         }
         let before_floor = Revision(state.compacted.0 - 1);

@@ -330,10 +330,10 @@ impl Cluster {
         let mut replicas = member.replicas.borrow_mut();
         let replica = replicas.get_mut(&partition).unwrap();
         // A host records the state in which it has opened a replica.
-        member.holder.borrow_mut().applied(partition, &replica.machine.state(), None);
+        member.holder.borrow_mut().applied(member.now(), partition, &replica.machine.state(), None);
         for command in self.logs.borrow()[&partition].iter().skip(replica.applied).take(count) {
             let stamp = replica.apply(command);
-            member.holder.borrow_mut().applied(partition, &replica.machine.state(), stamp);
+            member.holder.borrow_mut().applied(member.now(), partition, &replica.machine.state(), stamp);
         }
     }
 
@@ -373,7 +373,8 @@ impl Cluster {
     }
 
     /// Like a node, applies nothing for a barrier whose grants the replica has.
-    fn pass(&self, holder: NodeId, Barrier { partition, grants }: Barrier) {
+    fn pass(&self, holder: NodeId, barrier: Barrier) {
+        let Barrier { partition, grants, .. } = barrier.clone();
         let member = &self.members[&holder];
         let replica = || RefMut::map(member.replicas.borrow_mut(), |replicas| replicas.get_mut(&partition).unwrap());
         let mut has_grants = false;
@@ -389,7 +390,7 @@ impl Cluster {
         let revision = grants.map_or(self.oracle.get(), |grants| grants.revision());
         let mut replica = replica();
         replica.complete_to = replica.complete_to.max(revision);
-        member.holder.borrow_mut().barrier_ended(partition);
+        member.holder.borrow_mut().barrier_ended(&barrier);
     }
 
     pub(super) fn finish(&self, fetch: Fetch, poll: Poll) -> Fetched {
@@ -411,8 +412,13 @@ impl Replicas for Member {
         &self.event_cache
     }
 
-    fn complete_to(&self, partition: GroupId) -> Revision {
+    fn complete_to(&self, partition: GroupId, _: Option<&[txn::Span]>) -> Revision {
         self.replicas.borrow()[&partition].complete_to
+    }
+
+    /// No transaction is open for long.
+    fn now(&self) -> base::Instant {
+        base::Instant::default()
     }
 
     fn leaderless(&self) -> BTreeSet<GroupId> {

@@ -24,7 +24,7 @@ use txn::{
 use super::super::txn_queue::{QUEUED, Queued};
 use super::super::txn_rows::decoded;
 use super::super::{commits, lease_copies, split};
-use super::Participant;
+use super::{Advanced, Participant};
 use crate::apply::cross_partition::{
     Chosen, EarlyVote, Evaluation, Part, Reads, Triggers, Wait, choose_branches, early_vote, needed_reads,
 };
@@ -34,6 +34,7 @@ use crate::model::command::RangeRequest;
 use crate::model::reject::Reject;
 use crate::model::response_budget::Budget;
 use crate::model::span::Span;
+use crate::model::split::SplitState;
 use crate::read::scan;
 use crate::store::rows::deleted_bytes;
 use crate::store::state::State;
@@ -42,7 +43,7 @@ use crate::store::state::State;
 #[derive(Default)]
 pub(super) struct Cascade {
     /// See [`TxnStep`](super::TxnStep) for these four.
-    pub(super) advanced: Vec<Arc<Record>>,
+    pub(super) advanced: Advanced,
     pub(super) with_reads: BTreeMap<TxnId, Bytes>,
     pub(super) is_paused: bool,
     pub(super) examined: usize,
@@ -192,7 +193,7 @@ impl Participant<'_> {
 
     /// Counts the pairs that a write of these keys may move to history.
     fn count_replaced(&self, footprint: &Footprint, cascade: &mut Cascade) -> Result<(), Fault> {
-        for span in &footprint.exclusive {
+        for span in &*footprint.exclusive {
             let span = match span.clone() {
                 txn::Span::Key(key) => Span::Key(key),
                 txn::Span::Range(from, Some(end)) => Span::Range(from, end),
@@ -293,9 +294,14 @@ impl Participant<'_> {
         unread: &[RangeRequest],
         cascade: &mut Cascade,
     ) -> Result<(), Fault> {
+        if self.store.state().is_retired() {
+            return Ok(());
+        }
         let granted = (Threshold::VoteBytes.get() / txn.participants().len()).min(*self.read_bytes_left);
         let mut budget = Budget::new(granted);
-        let reads = Reads::of_partition(&self.store.rows, &self.state_before(revision), unread, &mut budget)?;
+        // A sealed store refuses reads, but it is complete for the records that voted before the seal.
+        let state = State { split: SplitState::Unused, ..self.state_before(revision) };
+        let reads = Reads::of_partition(&self.store.rows, &state, unread, &mut budget)?;
         if !Threshold::VoteBytes.record(reads.is_none()) {
             *self.read_bytes_left -= granted - budget.left();
             cascade.with_reads.insert(txn.id, Evaluation { reads, ..evaluation }.encode());
