@@ -14,6 +14,12 @@ const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The allocations of this process so far. Each thread reports its own with a delay.
+pub(crate) fn allocations() -> Option<u64> {
+    let statistics: serde_json::Value = serde_json::from_str(mimalloc::stats_json()?.as_str()).ok()?;
+    statistics["malloc_count"].as_u64()
+}
+
 /// Starts a thread that returns freed memory to the system.
 ///
 /// The allocator itself does that only after thousands of allocations, which under a light load takes many seconds.

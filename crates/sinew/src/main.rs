@@ -34,6 +34,7 @@ fn main() -> ExitCode {
     if let Err(error) = allocator::start_purging() {
         return exit(Err(Failure::Request(format!("cannot start a thread: {error}"))));
     }
+    member::metrics::process::report_allocations(allocator::allocations);
     let args = std::env::args_os().collect();
     let invocation = cli::parse(args, &|name| std::env::var_os(name));
     if matches!(invocation, Ok(Invocation::Client(..) | Invocation::Check(..))) {

@@ -26,6 +26,7 @@ fn check(path: &Path, expected: &str) -> Result<(), String> {
 
 #[test]
 fn pages_are_current() {
+    member::metrics::process::report_allocations(crate::allocator::allocations);
     let root = xtask::root();
     let (command, literals) = (crate::cli::command(), literals::of_binary(&root));
     let pages = [

@@ -1,11 +1,14 @@
 //! The standard Prometheus process metrics. Values that cannot be read are omitted.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use platform::system;
 use rustix::process::{Resource, getrlimit};
 
 use crate::metrics::{gauge, header, line};
+
+static ALLOCATIONS: OnceLock<fn() -> Option<u64>> = OnceLock::new();
 
 /// The user and system CPU time of this process.
 pub fn cpu_time() -> Duration {
@@ -17,10 +20,9 @@ pub fn resident_bytes() -> Option<u64> {
     system().own_memory().ok()?.resident_bytes
 }
 
-/// The allocations of this process so far. Each thread reports its own with a delay.
-fn allocations() -> Option<u64> {
-    let statistics: serde_json::Value = serde_json::from_str(mimalloc::stats_json()?.as_str()).ok()?;
-    statistics["malloc_count"].as_u64()
+/// Adds the number of allocations to the metrics. Only the program that has chosen the allocator can count them.
+pub fn report_allocations(count: fn() -> Option<u64>) {
+    ALLOCATIONS.get_or_init(|| count);
 }
 
 /// Writes the process metrics.
@@ -45,7 +47,7 @@ pub(crate) fn write(out: &mut String) {
     let time = cpu_time();
     header(out, "process_cpu_seconds_total", "counter", "Total user and system CPU time in seconds.");
     line(out, format_args!("process_cpu_seconds_total {}.{:02}", time.as_secs(), time.subsec_millis() / 10));
-    if let Some(count) = allocations() {
+    if let Some(count) = ALLOCATIONS.get().and_then(|count| count()) {
         header(out, "sinew_allocations_total", "counter", "Allocations of memory.");
         line(out, format_args!("sinew_allocations_total {count}"));
     }
