@@ -261,7 +261,7 @@ impl Replica {
             return;
         }
         if learnt {
-            return self.on_higher_promise();
+            return self.on_higher_promise(reply.promised);
         }
         let Some(peer) = leadership.peers.get_mut(reply.from) else { return };
         if reply.ok && reply.matched > last {
@@ -299,9 +299,12 @@ impl Replica {
     }
 
     /// A replica promised a higher ballot and will never follow this one, so the leader must campaign again above it.
-    fn on_higher_promise(&mut self) {
+    /// It does not compete with its chosen successor: if it is nearer to the voters, it would win each time.
+    fn on_higher_promise(&mut self, promised: Ballot) {
+        let RoleState::Leader(leadership) = &self.role else { return };
+        let successor = leadership.transfer.as_ref().and_then(|transfer| self.node_of(transfer.to));
         self.step_down();
-        if self.may_campaign() {
+        if successor != Some(promised.node) && self.may_campaign() {
             self.pre_campaign();
         }
     }

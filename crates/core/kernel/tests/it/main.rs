@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod disk;
+mod handover;
 mod invariants;
 mod lost_entries;
 mod promotion;
