@@ -24,6 +24,8 @@ impl ClusterVersion {
     pub const BOUNDED_QUEUES: Self = Self(7);
     /// Small records of transactions share rows.
     pub const RECORD_PAGES: Self = Self(7);
+    /// A follower that is a quorum with its leader commits entries itself, and confirms its own lease requests.
+    pub const CONDITIONAL_COMMITS: Self = Self(7);
     /// The highest version that this binary supports. All lower ones are frozen, so a new command, log record, row,
     /// message or apply-time rule needs this one.
     pub const LATEST: Self = Self(7);

@@ -124,6 +124,18 @@ defects! {
     SuccessorWithoutMajority = "C40",
     /// A follower concludes from the reminder of an earlier leader that it has lost entries.
     ReminderOfEarlierLeader = "C44",
+    /// A leader sends a conditional commit for entries that are not on its own disk yet.
+    ConditionalBeforeFlush = "C45",
+    /// A leader sends conditional commits before its epoch start is committed, for entries of earlier ballots.
+    ConditionalOfOldStamp = "C46",
+    /// During a membership change, a leader sends conditional commits to a quorum of the new voters alone.
+    ConditionalDuringChange = "C47",
+    /// A follower commits entries that are not on its own disk yet.
+    ConditionIgnored = "C48",
+    /// A follower applies a conditional commit to the entries of a later leader.
+    ConditionalOfEarlierBallot = "C49",
+    /// The read index is the leader's commit index, although a follower may have committed more.
+    ReadAtLeaderCommit = "C50",
     /// A new leader takes some other value than the one with the highest stamp of a slot.
     IgnoreHighestStamp = "P1",
     /// A restarted candidate uses a ballot again.
@@ -300,6 +312,8 @@ defects! {
     DeletedTooSoon = "K19",
     /// A replica that has yet to receive the copy of a lease counts as having applied its end.
     MissingCopyEnded = "K20",
+    /// A renewal does not wait for a grant or a revocation that only a follower has committed.
+    RenewalAtLeaderCommit = "K21",
     /// A worker pool adopts the runs that it remembers, although their workers have moved to another pool.
     StaleAdoption = "K30",
     /// A task of a queue that is to be retried does not get the key by which workers find it.
@@ -564,6 +578,8 @@ defects! {
     OracleForgetsAuthIndex = "A1",
     /// The fence of a switch does not raise the auth index.
     FenceKeepsAuthIndex = "A3",
+    /// A follower may commit a change of permissions before the revision oracle does.
+    PermissionsCommittedEarly = "A4",
 }
 
 // Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.

@@ -149,7 +149,15 @@ fn message(ballot: Ballot, body: Body) -> Message {
 }
 
 fn append(prev: Position, entries: Vec<Entry>) -> Body {
-    Body::Append { prev, entries: entries.into(), commit: Index(0), sync_index: Index(0), confirm_seq: 1, preferred: 0 }
+    Body::Append {
+        prev,
+        entries: entries.into(),
+        commit: Index(0),
+        conditional: 0,
+        sync_index: Index(0),
+        confirm_seq: 1,
+        preferred: 0,
+    }
 }
 
 #[test]
@@ -159,7 +167,7 @@ fn a_probe_below_the_commit_index_does_not_block_later_appends() {
     let entries = (2..=5).map(|index| entry(index, new, new, "x")).collect();
     for (prev, entries) in [(Position::default(), Vec::new()), (Position { index: Index(1), stamp: old }, entries)] {
         let (commit, sync_index, entries) = (Index(1), Index(5), entries.into());
-        let body = Body::Append { prev, entries, commit, sync_index, confirm_seq: 1, preferred: 0 };
+        let body = Body::Append { prev, entries, commit, conditional: 0, sync_index, confirm_seq: 1, preferred: 0 };
         replica.step(NOW, Message { protocol: Protocol::PaxosRaft, ..message(new, body) });
     }
     assert_eq!((replica.last_index(), replica.accepted), (Index(5), new));

@@ -23,6 +23,8 @@ pub(crate) struct Append {
     pub(crate) prev: Position,
     pub(crate) entries: Entries,
     pub(crate) commit: Index,
+    /// The last entry that is committed once it is durable here.
+    pub(crate) conditional: Index,
     pub(crate) sync_index: Index,
     pub(crate) confirm_seq: u64,
 }
@@ -56,6 +58,9 @@ impl Replica {
     /// Handles an append, empty or not.
     pub(crate) fn on_append(&mut self, mut append: Append) {
         self.contacts.remember(append.from, append.ballot.node);
+        if planted(Defect::ConditionalOfEarlierBallot) && append.ballot < self.promised {
+            self.conditional = append.conditional;
+        }
         if append.ballot < self.promised {
             return self.reject_append(&append, Position::default());
         }
@@ -121,6 +126,7 @@ impl Replica {
                 let verified = if planted(Defect::CommitUnverified) { self.log.last() } else { matched };
                 self.follow_commit(append.commit.min(verified));
                 let matched = matched.min(self.log.last());
+                self.on_conditional_commit(append.conditional.min(matched));
                 self.acknowledge(&header, matched, Position::default());
             }
         }

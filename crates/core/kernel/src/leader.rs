@@ -50,6 +50,13 @@ pub(crate) struct Leadership {
     pub(crate) prefer_at: Instant,
     /// The last entry that learners get at once. Those after it wait for the next heartbeat.
     pub(crate) urgent: Index,
+    /// See [`Replica::commit_at_leader_first`].
+    pub(crate) unconditional: Index,
+    /// The highest conditional commit that any follower was sent.
+    pub(crate) conditional_sent: Index,
+    /// The commit index at the last heartbeat. A follower that has not acknowledged it may have a slow disk, so it does
+    /// not depend on conditional commits.
+    pub(crate) commit_at_heartbeat: Index,
 }
 
 /// A transfer of leadership in progress. Meanwhile proposals are refused, not queued.
@@ -154,6 +161,9 @@ impl Replica {
             preferred: self.config.leader_priority,
             prefer_at: self.now + self.config.election_timeout,
             urgent: epoch_start,
+            unconditional: Index(0),
+            conditional_sent: Index(0),
+            commit_at_heartbeat: Index(0),
         }));
         let payload = epoch_start_payload(epoch_start, self.timeline.effective());
         self.append_own(EntryKind::EpochStart, payload);
@@ -208,6 +218,7 @@ impl Replica {
             return self.step_down();
         }
         let RoleState::Leader(leadership) = &mut self.role else { return };
+        leadership.commit_at_heartbeat = self.commit;
         for (_, peer) in leadership.peers.iter_mut() {
             peer.heartbeat_due = true;
         }

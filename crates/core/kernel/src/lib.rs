@@ -4,7 +4,7 @@
 //!
 //! - `replica`: state, and dispatch of inputs. `output`: the end of a turn.
 //! - `follower`: accepts entries. `candidate`: elections. `leader`: commits. `replicate`:
-//!   what a leader sends. `progress`: flow control.
+//!   what a leader sends. `progress`: flow control. `conditional_commit`: a follower commits before its leader.
 //! - `policy`: the points at which the protocols differ, in one table.
 //! - `log`, `snapshot`: the log in memory, and its compaction. `durable`: messages that wait for the disk.
 //! - `membership`, `membership_change`, `quorum`: members, how they change, and quorums.
@@ -27,6 +27,7 @@ pub mod wire;
 mod cache;
 mod candidate;
 mod check;
+mod conditional_commit;
 mod contacts;
 mod durable;
 mod follower;

@@ -27,8 +27,8 @@ pub struct Message {
 /// Every message is moved about a dozen times. Up to this size, a move is a few instructions and no call.
 const _: () = assert!(size_of::<Message>() <= 128, "a message should stay small");
 
-/// The sequence number of an append that only announces a new commit index. It needs no response: the entries were
-/// already acknowledged, and heartbeats check liveness. A rejection is still sent.
+/// The sequence number of an append that only announces a commit. It needs no response: the entries have their own
+/// acknowledgements, and heartbeats check liveness. A rejection is still sent.
 pub const NO_REPLY: u64 = 0;
 
 /// The entries that come with a vote.
@@ -111,6 +111,8 @@ pub enum Body {
         entries: Entries,
         /// Leader's commit index.
         commit: Index,
+        /// This many further entries are committed as soon as the receiver has them on disk.
+        conditional: u32,
         /// Last index of the log the leader was elected with, epoch start included.
         sync_index: Index,
         /// Increases with every append of this leader that expects a response, and identifies read confirmations.

@@ -163,7 +163,7 @@ impl Replica {
         self.advance(now);
         self.durable.complete(lsn.into_inner(), &mut self.log, &mut self.out.messages);
         match &self.role {
-            RoleState::Follower | RoleState::PreCandidate(_) => {}
+            RoleState::Follower | RoleState::PreCandidate(_) => self.maybe_commit_conditionally(),
             RoleState::Candidate(_) => self.maybe_win(),
             RoleState::Leader(_) => {
                 self.advance_commit();

@@ -60,6 +60,8 @@ pub(crate) struct Progress {
     pub(crate) confirmed: u64,
     /// The highest commit index sent to it.
     pub(crate) commit_sent: Index,
+    /// The last entry that it was sent together with a conditional commit.
+    pub(crate) conditional_sent: Index,
     /// A learner waits for the entries up to here, even if they are deferred.
     pub(crate) awaited: Index,
     /// A heartbeat is due: an append must be sent this turn, even an empty one.
@@ -89,6 +91,7 @@ impl Progress {
             priority: 0,
             confirmed: 0,
             commit_sent: Index(0),
+            conditional_sent: Index(0),
             awaited: Index(0),
             heartbeat_due: false,
             confirm_due: false,

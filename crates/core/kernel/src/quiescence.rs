@@ -140,7 +140,7 @@ impl Replica {
 fn has_everything(peer: &Progress, commit: Index) -> bool {
     peer.mode == Mode::Replicate
         && peer.matched == commit
-        && peer.commit_sent == commit
+        && peer.commit_sent.max(peer.conditional_sent) == commit
         && !peer.confirm_due
         && !peer.needs_repair
 }

@@ -1,6 +1,6 @@
 //! Linearizable reads without a log entry (ReadIndex; Raft thesis 6.4).
 //!
-//! The leader takes its commit index as the read index, and then has a quorum confirm its leadership. A confirmation
+//! The leader takes its [read index](Replica::read_index), and then has a quorum confirm its leadership. A confirmation
 //! counts only if it responds to an append sent *after* the index was taken, which the append's sequence number proves.
 //! The request id proves nothing, since requests may be repeated. One round serves all reads that are waiting when it
 //! starts; later reads wait for the next. At most one round is in progress.
@@ -109,7 +109,7 @@ impl Forwards {
 
 impl Replica {
     /// Requests an index at which a read is linearizable. The result always arrives in `Ready::reads`, within about an
-    /// election timeout.
+    /// election timeout. If the leader changes, the log may never reach that index, and the read needs a new one.
     pub fn read(&mut self, now: Instant, id: ReadId) -> Result<(), Refusal> {
         self.advance(now);
         if self.is_leader() {
@@ -173,18 +173,18 @@ impl Replica {
     /// At the end of a turn: starts a round for the queued reads, or sends the collected ones to the leader.
     pub(crate) fn start_reads(&mut self) {
         self.send_forwards();
-        let commit = self.commit;
+        let at = self.read_index();
         let RoleState::Leader(leadership) = &mut self.role else { return };
         if !leadership.reads.is_startable() {
             return;
         }
         let readers = std::mem::take(&mut leadership.reads.queued);
         if self.is_sole_voter() {
-            return self.respond_to_readers(&readers, Ok(commit));
+            return self.respond_to_readers(&readers, Ok(at));
         }
         let RoleState::Leader(leadership) = &mut self.role else { return };
         let confirm_from = if planted(Defect::LateConfirmation) { 1 } else { leadership.confirm_seq + 1 };
-        leadership.reads.round = Some(Round { at: commit, confirm_from, readers, is_wide: false });
+        leadership.reads.round = Some(Round { at, confirm_from, readers, is_wide: false });
         self.request_confirmations();
     }
 
@@ -265,7 +265,7 @@ impl Replica {
                 if ballot == self.promised
                     && has_quorum(self.timeline.effective(), |replica| replica == own || replica == from) =>
             {
-                self.respond_to_readers(&[reader], Ok(self.commit));
+                self.respond_to_readers(&[reader], Ok(self.read_index()));
                 if planted(Defect::RequestConfirmsAll) {
                     self.end_round();
                 }

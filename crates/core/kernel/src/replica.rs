@@ -16,7 +16,7 @@ use crate::candidate::{Candidacy, Poll};
 use crate::config::Config;
 use crate::contacts::Contacts;
 use crate::durable::Durability;
-use crate::follower::Staged;
+use crate::follower::{Append, Staged};
 use crate::leader::Leadership;
 use crate::log::Log;
 use crate::membership::{Membership, Timeline};
@@ -40,6 +40,12 @@ pub struct Replica {
     pub(crate) log: Log,
     /// Decided up to here.
     pub(crate) commit: Index,
+    /// Decided up to here once that is durable, see `conditional_commit`. Zero if there is no such entry.
+    pub(crate) conditional: Index,
+    /// See [`Replica::enable_conditional_commits`].
+    pub(crate) sends_conditional_commits: bool,
+    /// See [`Replica::set_expects_proposals`].
+    pub(crate) expects_proposals: bool,
     /// The commit index as last recorded.
     pub(crate) commit_on_record: Index,
     /// Memberships along the log, and the mark after the last entry handed out.
@@ -151,6 +157,9 @@ impl Replica {
             accepted: recovered.accepted,
             log,
             commit,
+            conditional: Index(0),
+            sends_conditional_commits: false,
+            expects_proposals: false,
             commit_on_record: recovered.commit,
             timeline,
             applying: VecDeque::new(),
@@ -220,10 +229,10 @@ impl Replica {
             }
             Body::FetchLog { from: first } => self.on_fetch_log(from, ballot, first),
             Body::FetchLogReply { from: first, entries } => self.on_fetch_log_reply(from, ballot, first, &entries),
-            Body::Append { prev, entries, commit, sync_index, confirm_seq, preferred } => {
+            Body::Append { prev, entries, commit, conditional, sync_index, confirm_seq, preferred } => {
                 self.preferred = preferred;
-                let append = crate::follower::Append { from, ballot, prev, entries, commit, sync_index, confirm_seq };
-                self.on_append(append);
+                let conditional = Index(commit.0 + u64::from(conditional));
+                self.on_append(Append { from, ballot, prev, entries, commit, conditional, sync_index, confirm_seq });
             }
             Body::AppendReply { ok, matched, hint, promised, confirm_seq, priority } => {
                 let reply = crate::leader::Reply { from, ballot, ok, matched, hint, promised, confirm_seq, priority };
@@ -401,7 +410,8 @@ impl Replica {
         self.config.replica
     }
 
-    /// How far the log is known to be decided.
+    /// How far this replica knows the log to be decided. A follower may be ahead of its leader: see
+    /// [`Replica::read_index`].
     #[must_use]
     pub const fn commit_index(&self) -> Index {
         self.commit
@@ -452,6 +462,9 @@ impl Replica {
         self.promised = ballot;
         self.learnt = self.learnt.max(ballot);
         self.voted_for = None;
+        if !planted(Defect::ConditionalOfEarlierBallot) {
+            self.conditional = Index(0);
+        }
         self.record_hard();
     }
 

@@ -6,6 +6,7 @@ use base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use base::planted::{Defect, planted};
 use base::{Ballot, Index, ReplicaId};
 
+use crate::conditional_commit::completes_quorum;
 use crate::config::Config;
 use crate::entries::Entries;
 use crate::entry::{Entry, Position};
@@ -23,11 +24,22 @@ const LOAD_BYTES_MAX: usize = 4 * APPEND_BYTES_MAX;
 impl Replica {
     /// Sends what is due to every follower.
     pub(crate) fn flush_appends(&mut self) {
+        let conditional = self.conditional_commit();
         let RoleState::Leader(leadership) = &mut self.role else { return };
-        let Leadership { peers, confirm_seq, epoch_start, preferred, urgent, .. } = leadership.as_mut();
+        let membership = self.timeline.effective();
+        let commits = Commits {
+            membership,
+            leader: self.config.replica,
+            commit: self.commit,
+            conditional,
+            expects_proposals: self.expects_proposals,
+            at_heartbeat: leadership.commit_at_heartbeat,
+        };
+        let Leadership { peers, confirm_seq, epoch_start, preferred, urgent, conditional_sent, .. } =
+            leadership.as_mut();
         let mut turn = Turn {
             log: &self.log,
-            commit: self.commit,
+            commits,
             sync_index: *epoch_start,
             preferred: *preferred,
             confirm_seq,
@@ -39,8 +51,9 @@ impl Replica {
             slice: None,
         };
         for (id, peer) in peers.iter_mut() {
-            if !can_wait(self.timeline.effective(), id, peer, *urgent, self.commit) {
+            if !can_wait(membership, id, peer, *urgent, self.commit) {
                 turn.serve(id, peer);
+                *conditional_sent = peer.conditional_sent.max(*conditional_sent);
             }
         }
         if self.lacks_state {
@@ -51,16 +64,21 @@ impl Replica {
     /// Whether the next turn has something for a follower.
     pub(crate) fn has_appends(&self) -> bool {
         let RoleState::Leader(leadership) = &self.role else { return false };
+        let commits = Commits {
+            membership: self.timeline.effective(),
+            leader: self.id(),
+            commit: self.commit,
+            conditional: self.conditional_commit(),
+            expects_proposals: self.expects_proposals,
+            at_heartbeat: leadership.commit_at_heartbeat,
+        };
         leadership.peers.iter().any(|(id, peer)| {
-            if can_wait(self.timeline.effective(), id, peer, leadership.urgent, self.commit) {
+            if can_wait(commits.membership, id, peer, leadership.urgent, self.commit) {
                 return false;
             }
             let waits_for_load = peer.load != Load::Idle && peer.loaded.is_empty();
             let behind = peer.next <= self.log.last() && !waits_for_load;
-            peer.heartbeat_due
-                || peer.confirm_due
-                || (behind && peer.is_open())
-                || should_send_commit(peer, self.commit)
+            peer.heartbeat_due || peer.confirm_due || (behind && peer.is_open()) || commits.are_due(id, peer)
         })
     }
 
@@ -146,15 +164,41 @@ fn can_wait(membership: &Membership, id: ReplicaId, peer: &Progress, urgent: Ind
     has_needed && !is_due && peer.mode == Mode::Replicate && !membership.learners.is_empty() && !membership.is_voter(id)
 }
 
-/// Whether to send the commit index to the follower. It is useless during a probe or a snapshot.
-fn should_send_commit(peer: &Progress, commit: Index) -> bool {
-    peer.mode == Mode::Replicate && peer.commit_sent < commit
+/// What a leader can announce to its followers.
+struct Commits<'a> {
+    membership: &'a Membership,
+    leader: ReplicaId,
+    commit: Index,
+    conditional: Option<Index>,
+    expects_proposals: bool,
+    /// See [`Leadership::commit_at_heartbeat`].
+    at_heartbeat: Index,
+}
+
+impl Commits<'_> {
+    /// The conditional commit for a follower that has been sent the entries up to `last`, if there is one.
+    fn conditional(&self, follower: ReplicaId, last: Index) -> Option<Index> {
+        let index = self.conditional?.min(last);
+        (index > self.commit && completes_quorum(self.membership, self.leader, follower)).then_some(index)
+    }
+
+    /// Whether a follower needs a message only to learn of commits. That is useless during a probe or a snapshot.
+    fn are_due(&self, id: ReplicaId, peer: &Progress) -> bool {
+        if peer.mode != Mode::Replicate {
+            return false;
+        }
+        let commits_itself = peer.conditional_sent >= self.commit && peer.matched >= self.at_heartbeat;
+        if peer.commit_sent < self.commit && !commits_itself {
+            return true;
+        }
+        !self.expects_proposals && self.conditional(id, peer.next.prev()).is_some_and(|it| it > peer.conditional_sent)
+    }
 }
 
 /// One turn's sending.
 struct Turn<'a> {
     log: &'a Log,
-    commit: Index,
+    commits: Commits<'a>,
     sync_index: Index,
     preferred: u8,
     confirm_seq: &'a mut u64,
@@ -208,7 +252,7 @@ impl Turn<'_> {
             self.append(id, peer, entries, bytes, number);
         }
         // Entries wait for the follower's disk before they are acknowledged, an empty append does not: a read must not.
-        if peer.confirm_due || (!said && (peer.heartbeat_due || should_send_commit(peer, self.commit))) {
+        if peer.confirm_due || (!said && (peer.heartbeat_due || self.commits.are_due(id, peer))) {
             let number = if wants_reply { self.next_number() } else { NO_REPLY };
             self.append(id, peer, Entries::default(), 0, number);
         }
@@ -258,17 +302,21 @@ impl Turn<'_> {
         let meets = if peer.mode == Mode::Snapshot { self.log.base().index } else { peer.next.prev() };
         let prev = self.log.position(meets).unwrap_or(self.log.base());
         let count = entries.len() as u64;
+        let commit = self.commits.commit;
+        let conditional = self.commits.conditional(id, Index(meets.0 + count));
         let body = Body::Append {
             prev,
             entries,
-            commit: self.commit,
+            commit,
+            conditional: conditional.map_or(0, |index| u32::try_from(index.0 - commit.0).unwrap_or(u32::MAX)),
             sync_index: self.sync_index,
             confirm_seq,
             preferred: self.preferred,
         };
         let &Config { group, protocol, replica: from, .. } = self.config;
         self.messages.push(Message { group, protocol, from, to: id, ballot: self.ballot, body });
-        peer.commit_sent = self.commit;
+        peer.commit_sent = commit;
+        peer.conditional_sent = peer.conditional_sent.max(conditional.unwrap_or_default());
         if count > 0 {
             peer.sent(Index(meets.0 + count), bytes, confirm_seq);
         }

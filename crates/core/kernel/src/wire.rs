@@ -130,6 +130,7 @@ const FETCH_LOG_REPLY: u8 = 13;
 const FETCH_MARK: u8 = 14;
 const FETCH_MARK_REPLY: u8 = 15;
 const REMINDER: u8 = 16;
+const CONDITIONAL_APPEND: u8 = 17;
 
 const fn body_tag(body: &Body) -> u8 {
     match body {
@@ -137,7 +138,8 @@ const fn body_tag(body: &Body) -> u8 {
         Body::PreVoteReply { .. } => PRE_VOTE_REPLY,
         Body::Elect { .. } => ELECT,
         Body::ElectReply { .. } => ELECT_REPLY,
-        Body::Append { .. } => APPEND,
+        Body::Append { conditional: 0, .. } => APPEND,
+        Body::Append { .. } => CONDITIONAL_APPEND,
         Body::AppendReply { .. } => APPEND_REPLY,
         Body::ReadIndex { .. } => READ_INDEX,
         Body::ReadIndexReply { .. } => READ_INDEX_REPLY,
@@ -163,7 +165,10 @@ fn put_body(out: &mut Vec<u8>, body: &Body) {
             put!(out, granted, promised, accepted, commit, last, suffix.from);
             put_entries(out, &suffix.entries);
         }
-        Body::Append { prev, entries, commit, sync_index, confirm_seq, preferred } => {
+        Body::Append { prev, entries, commit, conditional, sync_index, confirm_seq, preferred } => {
+            if *conditional > 0 {
+                conditional.put(out);
+            }
             put!(out, prev, commit, sync_index, confirm_seq, preferred);
             put_entries(out, entries);
         }
@@ -213,7 +218,8 @@ fn body(reader: &mut Reader, tag: u8) -> Result<Body, DecodeError> {
             last: reader.read("last")?,
             suffix: Suffix { from: reader.read("from")?, entries: entries(reader)? }.into(),
         },
-        APPEND => Body::Append {
+        APPEND | CONDITIONAL_APPEND => Body::Append {
+            conditional: if tag == APPEND { 0 } else { reader.read_if("conditional", |count| *count > 0)? },
             prev: reader.read("prev")?,
             commit: reader.read("commit")?,
             sync_index: reader.read("sync_index")?,

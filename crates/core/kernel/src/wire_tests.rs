@@ -60,7 +60,7 @@ fn messages_have_these_bytes() {
         suffix: Suffix { from: Index(5), entries: vec![entry(5, 6, EntryKind::Command, b"x")].into() }.into(),
     };
     check(reply, 4, &[1, 6, 2, 0, 0, 3, 5, 6, 2, 5, 1, 5, 2, 6, 1, 6, 1, 1, b'x']);
-    let append = Body::Append {
+    let append = |conditional| Body::Append {
         prev: at(4, 6, 2),
         entries: vec![
             entry(5, 7, EntryKind::EpochStart, b""),
@@ -69,12 +69,14 @@ fn messages_have_these_bytes() {
         ]
         .into(),
         commit: Index(4),
+        conditional,
         sync_index: Index(5),
         confirm_seq: 130,
         preferred: 9,
     };
     let entries = [3, 5, 1, 7, 1, 7, 1, 0, 0x82, 2, b'a', b'b', 3, 8, 1, 8, 1, 1, b'c'];
-    check(append, 5, &[[4, 6, 2, 4, 5, 0x82, 0x01, 9].as_slice(), &entries].concat());
+    check(append(0), 5, &[[4, 6, 2, 4, 5, 0x82, 0x01, 9].as_slice(), &entries].concat());
+    check(append(3), 17, &[[3, 4, 6, 2, 4, 5, 0x82, 0x01, 9].as_slice(), &entries].concat());
     let (hint, promised) = (at(3, 2, 1), ballot);
     let reply = Body::AppendReply { ok: false, matched: Index(0), hint, promised, confirm_seq: 2, priority: 7 };
     check(reply, 6, &[0, 0, 3, 2, 1, 6, 2, 2, 7]);
@@ -155,6 +157,7 @@ fn payloads_are_slices_of_the_input() {
         prev: at(4, 6, 2),
         entries: vec![entry(5, 7, EntryKind::Command, b"a payload that is shared")].into(),
         commit: Index(4),
+        conditional: 0,
         sync_index: Index(5),
         confirm_seq: 1,
         preferred: 0,
@@ -210,8 +213,9 @@ fn any_body() -> impl Strategy<Value = Body> {
             }
         ),
         (any_position(), any_entries(), any::<u64>(), any::<u64>()).prop_map(|(prev, entries, commit, confirm_seq)| {
-            let preferred = confirm_seq.to_le_bytes()[0];
-            Body::Append { prev, entries, commit: Index(commit), sync_index: Index(commit), confirm_seq, preferred }
+            let [preferred, conditional, ..] = confirm_seq.to_le_bytes();
+            let (commit, conditional) = (Index(commit), u32::from(conditional % 3));
+            Body::Append { prev, entries, commit, conditional, sync_index: commit, confirm_seq, preferred }
         }),
         (any::<bool>(), any::<u64>(), any_position(), any_ballot(), any::<u64>()).prop_map(
             |(ok, matched, hint, promised, confirm_seq)| Body::AppendReply {

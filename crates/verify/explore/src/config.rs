@@ -97,6 +97,8 @@ pub struct Config {
     pub crashes_lose_marks: bool,
     /// The hosts that may crash start with a damaged state machine, which keeps applying.
     pub starts_damaged: bool,
+    /// Leaders send conditional commits, as at the latest cluster version.
+    pub conditional_commits: bool,
     /// Commands are so large that each travels alone.
     pub large_commands: bool,
     /// Where a change of membership leads.
@@ -128,6 +130,7 @@ impl Config {
             crashes_lose_state: false,
             starts_damaged: false,
             crashes_lose_marks: false,
+            conditional_commits: true,
             large_commands: false,
             target: Target::default(),
             bounds: Bounds { rounds: 2, in_flight: 3, ..Bounds::default() },

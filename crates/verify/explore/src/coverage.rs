@@ -37,6 +37,8 @@ situations! {
     Sticky,
     /// an entry was committed
     Committed,
+    /// a follower committed an entry before its leader
+    FollowerCommittedFirst,
     /// an entry of an older ballot was committed by a later leader
     OldCommitted,
     /// a committed entry had no effect because of the origin check

@@ -39,7 +39,7 @@ fn violation_unless(holds: bool, what: impl FnOnce() -> String) -> Violation {
 }
 
 impl History {
-    fn decided(&self) -> Index {
+    pub(crate) fn decided(&self) -> Index {
         Index(self.chosen.len() as u64)
     }
 
@@ -75,10 +75,10 @@ impl History {
         violation_unless(self.led.insert(ballot), || format!("I1: host {host} leads {ballot}, which was led before"))
     }
 
-    /// I3, I4, I8: everyone is handed the same entries with the same effect, in order. I7: what is handed out by a
-    /// leader is durable at a quorum; `holders` says who has the entry. The quorum is counted here, not by the kernel.
+    /// I3, I4, I8: everyone is handed the same entries with the same effect, in order. I7: what is first handed out
+    /// is durable at a quorum; `holders` says who has the entry. The quorum is counted here, not by the kernel.
     pub(crate) fn hand_out(&mut self, host: u64, out: &HandedOut, holders: &BTreeSet<ReplicaId>) -> Violation {
-        let &HandedOut { index, origin, kind, payload, effective, by, ref decided_under } = out;
+        let &HandedOut { index, origin, kind, payload, effective, by, decided_under: ref membership, .. } = out;
         if let Some(old) = self.at(index) {
             let same = (old.origin, old.kind, old.payload, old.effective) == (origin, kind, payload, effective);
             return violation_unless(same, || {
@@ -93,13 +93,12 @@ impl History {
             return Some(format!("I8: {origin} takes effect at {index} after {passed:?}"));
         }
         self.chosen.push(Chosen { origin, kind, payload, effective, by });
-        let membership = decided_under.as_ref()?;
         let majority = |set: &BTreeSet<ReplicaId>| 2 * set.intersection(holders).count() > set.len();
         let is_held =
             majority(&membership.voters) && (membership.outgoing.is_empty() || majority(&membership.outgoing));
         violation_unless(is_held, || {
             let (voters, outgoing) = (&membership.voters, &membership.outgoing);
-            format!("I7: leader {by} decided {index} held durably by {holders:?} of {voters:?} {outgoing:?}")
+            format!("I7: host {host} decided {index} in {by}, held durably by {holders:?} of {voters:?} {outgoing:?}")
         })
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use base::{Ballot, GroupId, Index, Instant, Lsn, NodeId, ReplicaId};
 use bytes::Bytes;
 use kernel::{
-    Body, Entry, EntryKind, Lapse, LogImage, Mark, Member, Membership, Message, Protocol, ReadDone, ReadId, Ready,
-    Record, Replica,
+    Body, Committed, Entry, EntryKind, Lapse, LogImage, Mark, Member, Membership, Message, Protocol, ReadDone, ReadId,
+    Ready, Record, Replica,
 };
 
 use crate::config::{Config, Target};
@@ -99,8 +99,10 @@ pub(crate) struct HandedOut {
     pub(crate) effective: bool,
     /// The ballot of the replica that hands it out.
     pub(crate) by: Ballot,
-    /// Membership of a leader that hands it out.
-    pub(crate) decided_under: Option<Membership>,
+    /// The membership that must hold it, if no replica has handed it out before: a leader's latest one, or for a
+    /// follower the one at the entry.
+    pub(crate) decided_under: Membership,
+    pub(crate) is_by_leader: bool,
 }
 
 /// An observation for the invariant checks.
@@ -215,8 +217,7 @@ impl Host {
 fn start(config: &Config, number: u64, node: NodeId, incarnation: u64, disk: &Disk) -> Result<Replica, base::Fault> {
     // The seed names reads a follower forwards; elsewhere it would only tell equal states apart.
     let seed = if config.bounds.reads > 0 { number * 100 + incarnation } else { 0 };
-    let is_damaged = config.starts_damaged && config.is_crash_prone(number);
-    let config = kernel::Config {
+    let kernel_config = kernel::Config {
         group: GroupId(1),
         node,
         replica: ReplicaId(number),
@@ -226,8 +227,11 @@ fn start(config: &Config, number: u64, node: NodeId, incarnation: u64, disk: &Di
         seed,
         leader_priority: 0,
     };
-    let mut replica = Replica::new(config, disk.recover(), NOW)?;
-    replica.set_damaged(is_damaged);
+    let mut replica = Replica::new(kernel_config, disk.recover(), NOW)?;
+    replica.set_damaged(config.starts_damaged && config.is_crash_prone(number));
+    if config.conditional_commits {
+        replica.enable_conditional_commits();
+    }
     Ok(replica)
 }
 
@@ -483,7 +487,7 @@ impl Turn<'_> {
             self.violation("uses a state machine that it has lost (I12)".to_owned());
         }
         for committed in &ready.committed {
-            committed.entries.iter().for_each(|entry| self.hand_out(entry, committed.effective));
+            committed.entries.iter().for_each(|entry| self.hand_out(entry, committed));
         }
         let Host { number, replica, disk, .. } = &mut self.transition.host;
         if !ready.committed.is_empty() {
@@ -508,13 +512,14 @@ impl Turn<'_> {
         self.transition.situations.add_if(self.transition.host.replica.status().removed.is_some(), Situation::Removed);
     }
 
-    fn hand_out(&mut self, entry: &Entry, effective: bool) {
+    fn hand_out(&mut self, entry: &Entry, &Committed { effective, ref membership, .. }: &Committed) {
         let replica = &self.transition.host.replica;
         let by = replica.status().ballot;
-        let decided_under = replica.is_leader().then(|| replica.membership().clone());
+        let is_by_leader = replica.is_leader();
+        let decided_under = if is_by_leader { replica.membership() } else { membership }.clone();
         let situations = &mut self.transition.situations;
         situations.add(Situation::Committed);
-        situations.add_if(decided_under.is_some() && entry.origin < by, Situation::OldCommitted);
+        situations.add_if(is_by_leader && entry.origin < by, Situation::OldCommitted);
         situations.add_if(!effective, Situation::FailedOriginCheck);
         if entry.kind == EntryKind::Config && effective {
             let joint = replica.membership().is_joint() && replica.membership().index == entry.index;
@@ -528,6 +533,7 @@ impl Turn<'_> {
             effective,
             by,
             decided_under,
+            is_by_leader,
         }));
     }
 }

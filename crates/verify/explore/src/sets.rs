@@ -66,6 +66,17 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
             ..challenged("entries", &[S::TwoLeaders, S::OldCommitted, S::AppendRejected, replaced(protocol)])
         },
         Config {
+            conditional_commits: false,
+            bounds: Bounds { campaigns: 1, proposals: 1, reads: 1, ..bounds(2) },
+            ..challenged("version-6", &[S::TwoLeaders, S::OldCommitted, S::ReadConfirmed])
+        },
+        Config {
+            slow_disks: true,
+            bounds: Bounds { proposals: 1, reads: 1, ..bounds(2) },
+            goals: vec![S::FollowerCommittedFirst, S::ReadConfirmed],
+            ..led("flushes", &[])
+        },
+        Config {
             bounds: Bounds { campaigns: 1, proposals: 1, duplicates: 1, ..bounds(2) },
             ..challenged("duplicates", &[S::Duplicated])
         },
@@ -80,7 +91,7 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
         Config {
             slow_disks: true,
             bounds: Bounds { campaigns: 1, proposals: 1, crashes: 1, ..bounds(2) },
-            ..led("power", &[S::LostPromise, S::LostEntries, torn(protocol), S::Restarted])
+            ..led("power", &[S::LostPromise, S::LostEntries, torn(protocol), S::Restarted, S::FollowerCommittedFirst])
         },
         Config {
             bounds: Bounds { campaigns: 2, crashes: 1, ..bounds(2) },
@@ -100,7 +111,7 @@ pub fn small(protocol: Protocol) -> Vec<Config> {
         },
         Config {
             bounds: Bounds { campaigns: 1, proposals: 1, reads: 1, ..bounds(2) },
-            ..challenged("reads", &[S::ReadConfirmed, S::ReadRefused])
+            ..challenged("reads", &[S::ReadConfirmed, S::ReadRefused, S::FollowerCommittedFirst])
         },
         Config {
             bounds: Bounds { campaigns: 1, proposals: 1, transfers: 1, ..bounds(2) },
@@ -193,7 +204,7 @@ pub fn large(protocol: Protocol) -> Vec<Config> {
         Config {
             target: to(&[1, 2], &[3]),
             bounds: Bounds { proposals: 1, changes: 1, ..one },
-            ..challenged("change+entries", &[S::JointEntered, S::JointLeft, S::TwoLeaders])
+            ..challenged("change+entries", &[S::JointEntered, S::JointLeft, S::TwoLeaders, S::FollowerCommittedFirst])
         },
         Config {
             slow_disks: true,
@@ -216,6 +227,11 @@ pub fn large(protocol: Protocol) -> Vec<Config> {
         Config {
             bounds: Bounds { proposals: 1, reads: 1, crashes: 1, ..one },
             ..challenged("reads+crash", &[S::ReadConfirmed, S::ReadRefused, S::Restarted])
+        },
+        Config {
+            slow_disks: true,
+            bounds: Bounds { proposals: 1, reads: 1, ..one },
+            ..challenged("reads+flushes", &[S::ReadConfirmed, S::TwoLeaders, S::FollowerCommittedFirst])
         },
         // The second read has a leader ask those whom it did not ask for the first.
         Config {
@@ -277,7 +293,7 @@ pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
     let config = match defect {
         // Figure 8 of the Raft paper, with three servers: commands travel alone, so that an old entry can reach a
         // majority without the epoch start behind it.
-        Defect::CommitOldStamp => Config {
+        Defect::CommitOldStamp | Defect::ConditionalOfOldStamp => Config {
             candidates: vec![1, 3],
             large_commands: true,
             bounds: Bounds { campaigns: 4, step_downs: 2, proposals: 1, in_flight: 1, ..bounds },
@@ -361,6 +377,26 @@ pub fn for_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
         Defect::RequestConfirmsAll => {
             Config { leader: 1, bounds: Bounds { proposals: 1, campaigns: 1, reads: 2, ..bounds }, ..base }
         }
+        Defect::ConditionalBeforeFlush | Defect::ConditionIgnored => {
+            Config { leader: 1, slow_disks: true, bounds: Bounds { proposals: 1, ..bounds }, ..base }
+        }
+        Defect::ConditionalDuringChange => Config {
+            voters: vec![1, 2],
+            non_members: vec![3],
+            leader: 1,
+            target: Target { voters: vec![1, 3], learners: vec![] },
+            bounds: Bounds { changes: 1, ..bounds },
+            ..base
+        },
+        // The entry is lost, and the next leader sends another one before it has flushed that itself.
+        Defect::ConditionalOfEarlierBallot => Config {
+            leader: 1,
+            candidates: vec![2],
+            slow_disks: true,
+            bounds: Bounds { campaigns: 1, proposals: 1, in_flight: 2, ..bounds },
+            ..base
+        },
+        Defect::ReadAtLeaderCommit => Config { leader: 1, bounds: Bounds { proposals: 1, reads: 1, ..bounds }, ..base },
         Defect::PreVotesCount => Config { pre_votes: true, bounds: Bounds { campaigns: 2, ..bounds }, ..base },
         _ => return for_protocol_defect(defect, protocol),
     };
@@ -377,9 +413,11 @@ fn for_protocol_defect(defect: Defect, protocol: Protocol) -> Option<Config> {
             Config { bounds: Bounds { campaigns: 3, ..bounds }, ..base }
         }
         (Defect::NoOpFill, Protocol::MultiPaxos) => Config { bounds: Bounds { campaigns: 2, ..bounds }, ..base },
-        // Two commands that travel one by one, so that a log is known in part.
+        // Two commands that travel one by one, so that a log is known in part. The voters must not know that they are
+        // committed.
         (Defect::VoteBeyondRange | Defect::PaxosWholeLog, Protocol::MultiPaxos) => Config {
             leader: 1,
+            conditional_commits: false,
             candidates: vec![2, 3],
             large_commands: true,
             bounds: Bounds { rounds: 3, campaigns: 2, step_downs: 1, proposals: 2, in_flight: 1, ..bounds },

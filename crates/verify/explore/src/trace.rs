@@ -90,8 +90,9 @@ fn body_text(body: &Body) -> String {
                 joined(&suffix.entries)
             )
         }
-        Body::Append { prev, entries, commit, confirm_seq, .. } => {
-            format!("Append #{confirm_seq} after {}: [{}], commit {commit}", position(prev), joined(entries))
+        Body::Append { prev, entries, commit, conditional, confirm_seq, .. } => {
+            let more = if *conditional > 0 { format!(" and {conditional} once durable") } else { String::new() };
+            format!("Append #{confirm_seq} after {}: [{}], commit {commit}{more}", position(prev), joined(entries))
         }
         Body::AppendReply { ok: true, matched, hint, confirm_seq, .. } => {
             let staged = if *hint == Position::default() { String::new() } else { format!(", staged {}", hint.index) };

@@ -358,7 +358,11 @@ impl World {
                         situations.add_if(state.hosts.iter().any(rival), Situation::TwoLeaders);
                         history.lead(number, *ballot)
                     }
-                    Event::HandedOut(out) => history.hand_out(number, out, &self.holders(state, out)),
+                    Event::HandedOut(out) => {
+                        let is_ahead = !out.is_by_leader && out.index > history.decided();
+                        situations.add_if(is_ahead, Situation::FollowerCommittedFirst);
+                        history.hand_out(number, out, &self.holders(state, out))
+                    }
                     Event::Read(done) => history.finish_read(number, done),
                     Event::Restarted => {
                         history.restart(number);

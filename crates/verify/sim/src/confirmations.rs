@@ -122,7 +122,15 @@ mod tests {
 
     fn append(to: u64, confirm_seq: u64) -> Message {
         let (prev, commit, sync_index) = (Position::default(), Index(0), Index(0));
-        let body = Body::Append { prev, entries: Entries::default(), commit, sync_index, confirm_seq, preferred: 0 };
+        let body = Body::Append {
+            prev,
+            entries: Entries::default(),
+            commit,
+            conditional: 0,
+            sync_index,
+            confirm_seq,
+            preferred: 0,
+        };
         message(1, to, body)
     }
 

@@ -69,6 +69,7 @@ impl Walk {
         let mut world = World::new(profile.protocol, seed);
         world.auto_sync = false;
         world.auto_apply = false;
+        world.conditional_commits = !seed.is_multiple_of(4);
         world.lying_disk = profile.defect == Defect::AckBeforeSync;
         let members: Vec<Member> = (1..=profile.voters).map(member).collect();
         for number in 1..=profile.voters {

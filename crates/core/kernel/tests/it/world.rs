@@ -60,6 +60,8 @@ pub(crate) struct World {
     pub(crate) held_loads: Option<VecDeque<(u64, LoadRequest)>>,
     /// Attest durability as soon as a record is written (a planted defect).
     pub(crate) lying_disk: bool,
+    /// Applies to the replicas that start from now on.
+    pub(crate) conditional_commits: bool,
     pub(crate) cuts: BTreeSet<(u64, u64)>,
     seed: u64,
 }
@@ -77,6 +79,7 @@ impl World {
             auto_apply: true,
             held_loads: None,
             lying_disk: false,
+            conditional_commits: false,
             cuts: BTreeSet::new(),
             seed,
         }
@@ -102,6 +105,7 @@ impl World {
     pub(crate) fn start(&mut self, number: u64) {
         let (seed, protocol) = (self.seed, self.protocol);
         let now = self.now;
+        let conditional_commits = self.conditional_commits;
         let host = self.host(number);
         host.incarnation += 1;
         let config = Config {
@@ -115,7 +119,10 @@ impl World {
             leader_priority: host.priority,
         };
         host.machine = host.disk.flushed.clone();
-        let replica = Replica::new(config, host.disk.recover(), now).expect("a disk written by a replica is sound");
+        let mut replica = Replica::new(config, host.disk.recover(), now).expect("a disk written by a replica is sound");
+        if conditional_commits {
+            replica.enable_conditional_commits();
+        }
         replica.check();
         host.replica = Some(replica);
         self.turn(number);

@@ -147,7 +147,10 @@ mod tests {
 
     fn heartbeat(round: u64, confirm_seq: u64) -> PeerMessage {
         let (prev, entries, index) = (Position::default(), Entries::default(), Index(0));
-        message(round, Body::Append { prev, entries, commit: index, sync_index: index, confirm_seq, preferred: 0 })
+        message(
+            round,
+            Body::Append { prev, entries, commit: index, conditional: 0, sync_index: index, confirm_seq, preferred: 0 },
+        )
     }
 
     fn response(round: u64, confirm_seq: u64) -> PeerMessage {

@@ -31,6 +31,13 @@ fn must_find(defect: Defect, invariants: &[&str]) {
     must_find_in(Protocol::Raft, defect, invariants);
 }
 
+#[track_caller]
+fn must_find_in_all(defect: Defect, invariants: &[&str]) {
+    for protocol in Protocol::ALL {
+        must_find_in(*protocol, defect, invariants);
+    }
+}
+
 /// Agreement: a leader that lacks what was decided, or two decisions.
 const AGREEMENT: [&str; 2] = ["I5:", "I3:"];
 
@@ -135,15 +142,43 @@ fn c21_pre_votes_counted_are_found() {
 }
 
 #[test]
+fn c45_conditional_commit_before_the_flush_is_found() {
+    must_find_in_all(Defect::ConditionalBeforeFlush, &["I7:"]);
+}
+
+#[test]
+fn c46_conditional_commit_of_an_old_stamp_is_found() {
+    must_find(Defect::ConditionalOfOldStamp, &AGREEMENT);
+}
+
+#[test]
+fn c47_conditional_commit_during_a_change_is_found() {
+    must_find_in_all(Defect::ConditionalDuringChange, &["I7:"]);
+}
+
+#[test]
+fn c48_commit_beyond_the_flush_of_the_follower_is_found() {
+    must_find_in_all(Defect::ConditionIgnored, &["I7:"]);
+}
+
+#[test]
+fn c49_conditional_commit_of_an_earlier_ballot_is_found() {
+    must_find(Defect::ConditionalOfEarlierBallot, &["I7:"]);
+}
+
+#[test]
+fn c50_read_at_the_commit_index_of_the_leader_is_found() {
+    must_find_in_all(Defect::ReadAtLeaderCommit, &["I9:"]);
+}
+
+#[test]
 fn p1_lower_stamp_taken_is_found() {
     must_find_in(Protocol::MultiPaxos, Defect::IgnoreHighestStamp, &AGREEMENT);
 }
 
 #[test]
 fn p2_ballot_used_again_is_found() {
-    for protocol in Protocol::ALL {
-        must_find_in(*protocol, Defect::BallotReused, &["I10:"]);
-    }
+    must_find_in_all(Defect::BallotReused, &["I10:"]);
 }
 
 #[test]
