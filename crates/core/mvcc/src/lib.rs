@@ -65,7 +65,7 @@ pub use model::command::{
     SortTarget, Stamped, TopologyChange, Txn,
 };
 pub use model::command_codec::{
-    changes_permissions, is_bookkeeping, is_import, is_split, reserves, since, stamp, stamp_of,
+    Scope, changes_permissions, is_bookkeeping, is_import, is_split, reserves, scope, since, stamp, stamp_of,
 };
 pub use model::commit_record::{CommitRecord, InheritedRecords, RecordId};
 pub use model::import::{

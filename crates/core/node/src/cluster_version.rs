@@ -150,8 +150,11 @@ pub(crate) fn announce_to_leaders(turn: &mut Turn) {
 
 /// The state machine of a group has reached a version.
 pub(crate) fn on_reached(turn: &mut Turn, id: GroupId, version: ClusterVersion) {
-    let Some(group) = turn.groups.get_mut(id) else { return };
+    let Some(group) = turn.groups.touch(id) else { return };
     group.version = version;
+    if version >= ClusterVersion::CONDITIONAL_COMMITS {
+        group.replica.enable_conditional_commits();
+    }
     if version >= turn.config.version_max {
         group.founding.end();
     }

@@ -263,7 +263,7 @@ impl Node {
             (Request::Read { group }, _) => reads::on_request(turn, group, Reader { ticket, deadline }),
             (Request::Lease { group, lease, kind }, partitioned) => {
                 let request = LeaseRequest { reply, lease, kind, deadline };
-                self.leases.on_request(turn, partitioned.as_deref(), group, request);
+                self.leases.on_request(turn, partitioned.as_deref(), group, request, None);
             }
             (Request::TransferLeadership { group, to }, _) => membership::transfer_leadership(turn, ticket, group, to),
             (Request::Nominate(node), _) => self.elastic.on_nomination(turn, ticket, node),
@@ -319,10 +319,10 @@ impl Node {
                 self.writes.route(turn, partitioned, group, write);
             }
             (PeerMessage::ForwardReply { id, reply: response }, _) => self.writes.on_reply(turn, from, id, response),
-            (PeerMessage::LeaseRequest { id, group, lease, kind }, partitioned) => {
+            (PeerMessage::LeaseRequest { id, group, lease, kind, promised }, partitioned) => {
                 let (reply, deadline) = (ReplyTo::Remote(from, id), turn.request_deadline());
                 let request = LeaseRequest { reply, lease, kind, deadline };
-                self.leases.on_request(turn, partitioned.as_deref(), group, request);
+                self.leases.on_request(turn, partitioned.as_deref(), group, request, promised);
             }
             (PeerMessage::LeaseReply { id, reply: response }, partitioned) => {
                 self.leases.on_reply(turn, partitioned, from, id, response);
@@ -617,6 +617,7 @@ impl Node {
         membership::complete_transfers(&mut self.turn, id);
         repair::on_status_changed(&mut self.turn, id);
         self.leases.on_status_changed(&self.turn, id);
+        reads::on_status_changed(&mut self.turn, id);
         self.retry_waiting();
     }
 

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a test host has nobody to report to")]
 
+#[path = "cluster/conditional_commits.rs"]
+mod conditional_commits;
 mod harness;
 #[path = "cluster/leases.rs"]
 mod leases;

@@ -28,6 +28,8 @@ const DELETE_RANGE: u8 = 2;
 const TXN: u8 = 3;
 const RANGE: u8 = 5;
 const LEASE_GRANT: u8 = 6;
+const LEASE_REVOKE: u8 = 7;
+const LEASE_EXPIRE: u8 = 8;
 const LEASE_CHECKPOINT: u8 = 9;
 const CLUSTER_VERSION: u8 = 12;
 const AUTH: u8 = 13;
@@ -51,8 +53,8 @@ codec!(enum Command {
     TXN => Txn(txn),
     4 => Compact(compact),
     LEASE_GRANT => LeaseGrant(grant),
-    7 => LeaseRevoke(revoke),
-    8 => LeaseExpire(expire),
+    LEASE_REVOKE => LeaseRevoke(revoke),
+    LEASE_EXPIRE => LeaseExpire(expire),
     LEASE_CHECKPOINT => LeaseCheckpoint(checkpoint),
     10 => Alarm(change),
     11 => Member(change),
@@ -100,6 +102,27 @@ pub fn since(entry: &Bytes) -> ClusterVersion {
         return ClusterVersion::BASELINE;
     }
     Command::decode(entry.clone()).map_or(ClusterVersion::BASELINE, |command| command.since())
+}
+
+/// What an entry of group 0 may change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// Only keys.
+    Keys,
+    /// Leases, and the keys that end with them.
+    Leases,
+    /// Anything.
+    Cluster,
+}
+
+/// The scope of a log entry. The command is not decoded.
+#[must_use]
+pub fn scope(entry: &Bytes) -> Scope {
+    match unwrapped(entry) {
+        [PUT | DELETE_RANGE | TXN, ..] => Scope::Keys,
+        [LEASE_GRANT | LEASE_REVOKE | LEASE_EXPIRE | LEASE_CHECKPOINT | LEASE_STEP, ..] => Scope::Leases,
+        _ => Scope::Cluster,
+    }
 }
 
 /// Whether a log entry may change users, roles or the fence. The command is not decoded.

@@ -33,6 +33,7 @@ use base::planted::{Defect, planted};
 use base::{Ballot, ClusterVersion, GroupId, Index, Instant, NodeId, ReplicaId, Threshold, limits};
 use bytes::Bytes;
 use kernel::{Committed, Mark, ReadId, Refusal, Replica, Role};
+use mvcc::Scope;
 
 use crate::protocol::{
     CommittedCommand, Effect, ForwardResult, PeerMessage, ReplyTo, Response, SnapshotId, Ticket, Uncertainty,
@@ -87,6 +88,8 @@ pub(crate) struct Group {
     pub(crate) read_pace: Pace,
     /// The last index proposed here.
     proposed: Index,
+    /// In group 0, the last one that may change leases.
+    leases_changed_at: Index,
     pub(crate) reads: Reads,
     parked: VecDeque<LocalWrite>,
     parked_bytes: usize,
@@ -144,6 +147,7 @@ impl Group {
             write_pace: Pace::of_writes(),
             read_pace: Pace::of_reads(),
             proposed: Index(0),
+            leases_changed_at: Index(0),
             reads: Reads::default(),
             parked: VecDeque::new(),
             parked_bytes: 0,
@@ -176,6 +180,7 @@ impl Group {
         self.write_pace.wait(now);
         self.queue_bytes += queued.payload.len();
         self.queue.push(queued);
+        self.replica.set_expects_proposals(true);
     }
 
     /// The writes to propose now: none, or all that wait.
@@ -189,6 +194,7 @@ impl Group {
         }
         self.write_pace.start(now, self.queue.len());
         self.queue_bytes = 0;
+        self.replica.set_expects_proposals(false);
         std::mem::take(&mut self.queue)
     }
 
@@ -204,10 +210,29 @@ impl Group {
         if !self.is_ready() || supported < ClusterVersion::LATEST && mvcc::since(&payload) > supported {
             return Err(Refusal::NotReady);
         }
-        if self.id == GroupId::META && mvcc::is_bookkeeping(&payload) {
-            return self.replica.propose_deferred(now, payload);
+        let scope = if self.id == GroupId::META { mvcc::scope(&payload) } else { Scope::Keys };
+        if scope == Scope::Keys {
+            return self.replica.propose(now, payload);
         }
-        self.replica.propose(now, payload)
+        let (index, origin) = match mvcc::is_bookkeeping(&payload) {
+            true => self.replica.propose_deferred(now, payload)?,
+            false => self.replica.propose(now, payload)?,
+        };
+        self.leases_changed_at = index;
+        // The revision oracle acts on changes of permissions and partitions when this leader commits them.
+        if scope == Scope::Cluster && !planted(Defect::PermissionsCommittedEarly) {
+            self.replica.commit_at_leader_first();
+        }
+        Ok((index, origin))
+    }
+
+    /// On the leader of group 0: an index up to which the log has every change of leases that a replica has committed.
+    pub(crate) fn read_index_of_leases(&self) -> Index {
+        let commit = self.replica.commit_index();
+        if planted(Defect::RenewalAtLeaderCommit) {
+            return commit;
+        }
+        self.replica.read_index().min(self.leases_changed_at).max(commit)
     }
 
     /// Whether the group has the version at which it may serve. Appending the raise is not enough: in Multi-Paxos an

@@ -76,6 +76,12 @@ impl Reads {
         self.arrived.extend(self.confirming.remove(&id).unwrap_or_default());
     }
 
+    /// The leader has changed, so the entries after `commit` may be lost. The reads that wait for them need another
+    /// round.
+    pub(crate) fn on_leader_changed(&mut self, commit: Index) {
+        self.arrived.extend(self.waiting.split_off(&commit.next()).into_values().flatten());
+    }
+
     /// The state moved to `applied`. Returns the reads that may run now.
     pub(crate) fn applied(&mut self, applied: Index) -> Vec<Reader> {
         if self.waiting.first_key_value().is_none_or(|(index, _)| *index > applied) {

@@ -16,7 +16,7 @@ use kernel::Refusal;
 
 use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response};
 use crate::turn::Turn;
-pub(crate) use rounds::{FinishedRound, Leases, checkpoint, expiry};
+pub(crate) use rounds::{Confirmation, FinishedRound, Leases, checkpoint, expiry};
 pub use timers::lease_ttl_min_s;
 
 /// The response to a request for a copy in a partition that this node does not hold, or that is retired.

@@ -3,7 +3,8 @@
 //! Invariant: every renewal, query and expiry rests on a leadership confirmation that was requested *after* it, in the
 //! leadership whose timers it uses, and on all earlier entries being applied here. One confirmation serves everything
 //! that waits when it is requested, and at most one is in progress. A leader that was paused or partitioned gets no
-//! confirmation, so it expires and renews nothing.
+//! confirmation, so it expires and renews nothing. A request from a follower that is a quorum with the leader is its
+//! own confirmation, and needs no round.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,6 +30,14 @@ struct Round {
     at: Option<Index>,
 }
 
+/// Proves for one request that this node was still the leader after the request began.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Confirmation {
+    pub(crate) ballot: Ballot,
+    /// The request is served once this is applied.
+    pub(crate) at: Index,
+}
+
 /// The result of a round.
 #[derive(Debug, Default)]
 pub(crate) struct FinishedRound {
@@ -49,6 +58,8 @@ pub(crate) struct Leases {
     /// Requests for which no leader is known; retried regularly.
     parked: Vec<LeaseRequest>,
     round: Option<Round>,
+    /// Requests that came with a [`Confirmation`], each with its index.
+    confirmed: VecDeque<(Index, LeaseRequest)>,
     /// Requests about leases that an unapplied entry concerns; retried when more is applied.
     held: Vec<LeaseRequest>,
     /// Entries that end leases, proposed here and not applied.
@@ -115,6 +126,7 @@ impl Leases {
             self.ending.clear();
             self.writing = None;
             self.arrived.append(&mut self.held);
+            self.arrived.extend(self.confirmed.drain(..).map(|(_, request)| request));
             self.arrived.extend(self.round.take().into_iter().flat_map(|round| round.requests));
         }
         if ballot.is_some() {
@@ -124,12 +136,15 @@ impl Leases {
     }
 
     /// Accepts a request, or returns false if too many are waiting.
-    pub(crate) fn arrive(&mut self, request: LeaseRequest) -> bool {
-        let has_capacity = self.arrived.len() + self.held.len() + self.parked.len() < LEASE_REQUESTS_MAX;
-        if has_capacity {
-            self.arrived.push(request);
+    pub(crate) fn arrive(&mut self, request: LeaseRequest, confirmation: Option<Confirmation>) -> bool {
+        if self.arrived.len() + self.confirmed.len() + self.held.len() + self.parked.len() >= LEASE_REQUESTS_MAX {
+            return false;
         }
-        has_capacity
+        match confirmation {
+            Some(Confirmation { ballot, at }) if self.ballot == Some(ballot) => self.confirmed.push_back((at, request)),
+            Some(_) | None => self.arrived.push(request),
+        }
+        true
     }
 
     /// Requeues requests that were accepted earlier, for the current leader.
@@ -174,13 +189,17 @@ impl Leases {
 
     /// Whether any request waits for a response.
     pub(crate) fn has_waiters(&self) -> bool {
-        let kept = self.has_arrived() || !self.held.is_empty() || !self.parked.is_empty();
+        let kept = self.has_arrived() || !self.confirmed.is_empty() || !self.held.is_empty() || !self.parked.is_empty();
         kept || self.round.as_ref().is_some_and(|round| !round.requests.is_empty())
     }
 
     /// Whether anything waits for more entries to be applied.
     pub(crate) fn waits_for_apply(&self) -> bool {
-        self.round.is_some() || !self.held.is_empty() || !self.ending.is_empty() || self.writing.is_some()
+        self.round.is_some()
+            || !self.confirmed.is_empty()
+            || !self.held.is_empty()
+            || !self.ending.is_empty()
+            || self.writing.is_some()
     }
 
     /// When the timers need their next tick.
@@ -219,25 +238,17 @@ impl Leases {
         true
     }
 
-    /// Ends the round if it is confirmed and applied: the responses, and the commands to propose now.
+    /// Serves the requests whose confirmation is applied, and ends the round if its own is: the responses, and the
+    /// commands to propose now.
     pub(crate) fn finish_round(&mut self, now: Instant, applied: Index) -> FinishedRound {
-        let done = self.round.take_if(|round| round.at.is_some_and(|at| at <= applied));
-        let Some(round) = done.filter(|_| self.ballot.is_some()) else { return Default::default() };
         let mut finished = FinishedRound::default();
+        while let Some((_, request)) = self.confirmed.pop_front_if(|(at, _)| *at <= applied) {
+            self.serve(now, request, &mut finished);
+        }
+        let done = self.round.take_if(|round| round.at.is_some_and(|at| at <= applied));
+        let Some(round) = done.filter(|_| self.ballot.is_some()) else { return finished };
         for request in round.requests {
-            match request.kind {
-                LeaseRequestKind::TimeToLive => finished.replies.push((request, self.time_to_live(now, request.lease))),
-                LeaseRequestKind::KeepAlive if self.is_fenced => self.held.push(request),
-                LeaseRequestKind::KeepAlive => match self.timers.renew(now, request.lease) {
-                    Renewal::Renewed(times) => finished.replies.push((request, LeaseReply::Times(times))),
-                    Renewal::NotFound => finished.replies.push((request, LeaseReply::NotFound)),
-                    Renewal::Wait => self.held.push(request),
-                },
-                LeaseRequestKind::EnsureCopy { .. }
-                | LeaseRequestKind::SubmitCopy { .. }
-                | LeaseRequestKind::WaitUntilEnded
-                | LeaseRequestKind::WaitUntilDeleted => finished.about_copies.push(request),
-            }
+            self.serve(now, request, &mut finished);
         }
         let until = if planted(Defect::OldConfirmation) { now } else { round.started };
         // After the renewals: what they saved is not due any more.
@@ -250,6 +261,22 @@ impl Leases {
         self.timers.check();
         Threshold::LeasesPerExpiry.record(finished.expired.len() > 1);
         finished
+    }
+
+    fn serve(&mut self, now: Instant, request: LeaseRequest, finished: &mut FinishedRound) {
+        match request.kind {
+            LeaseRequestKind::TimeToLive => finished.replies.push((request, self.time_to_live(now, request.lease))),
+            LeaseRequestKind::KeepAlive if self.is_fenced => self.held.push(request),
+            LeaseRequestKind::KeepAlive => match self.timers.renew(now, request.lease) {
+                Renewal::Renewed(times) => finished.replies.push((request, LeaseReply::Times(times))),
+                Renewal::NotFound => finished.replies.push((request, LeaseReply::NotFound)),
+                Renewal::Wait => self.held.push(request),
+            },
+            LeaseRequestKind::EnsureCopy { .. }
+            | LeaseRequestKind::SubmitCopy { .. }
+            | LeaseRequestKind::WaitUntilEnded
+            | LeaseRequestKind::WaitUntilDeleted => finished.about_copies.push(request),
+        }
     }
 
     /// The response to a query for a lease's remaining time.
@@ -296,6 +323,9 @@ impl Leases {
     /// Removes and returns the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<LeaseRequest> {
         let mut expired = Vec::new();
+        while let Some((_, request)) = self.confirmed.pop_front_if(|(_, request)| request.deadline <= now) {
+            expired.push(request);
+        }
         let requests = self.round.as_mut().map(|round| &mut round.requests);
         for requests in [&mut self.arrived, &mut self.held, &mut self.parked].into_iter().chain(requests) {
             expired.extend(requests.extract_if(.., |request| request.deadline <= now));
@@ -311,8 +341,7 @@ impl Leases {
     /// Checks the invariants; panics with what is broken.
     pub(crate) fn check(&self) {
         self.timers.check();
-        let is_idle = self.round.is_none() && self.held.is_empty() && self.ending.is_empty() && self.writing.is_none();
-        assert!(self.leads() || is_idle, "a lease round or proposal outlived its leadership");
+        assert!(self.leads() || !self.waits_for_apply(), "a lease round or proposal outlived its leadership");
     }
 }
 

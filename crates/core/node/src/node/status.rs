@@ -103,6 +103,10 @@ impl Node {
     pub fn lagging_replicas(&mut self, now: Instant) -> Vec<GroupId> {
         let mut lagging = Vec::new();
         self.turn.groups.update_all(|Group { id, replica, lag, applied, .. }| {
+            // A follower may commit entries whose commit its leader never announces.
+            if !replica.is_leader() {
+                lag.on_commit(replica.commit_index());
+            }
             let is_voter = replica.membership().is_voter(replica.replica_id());
             if lag.check(now, *applied) && is_voter && replica.leader().is_some() {
                 lagging.push(*id);

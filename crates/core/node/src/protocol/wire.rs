@@ -83,6 +83,9 @@ pub enum PeerMessage {
         lease: LeaseId,
         /// The kind of request.
         kind: LeaseRequestKind,
+        /// The sender's promise in the group, with which the request can confirm its leader. It needs
+        /// [`ClusterVersion::CONDITIONAL_COMMITS`].
+        promised: Option<Ballot>,
     },
     /// The response to [`PeerMessage::LeaseRequest`].
     LeaseReply {
@@ -238,6 +241,7 @@ const SNAPSHOT_REQUEST: u8 = 21;
 const LINKS: u8 = 22;
 const APPLIED_REQUEST: u8 = 23;
 const APPLIED_REPLY: u8 = 24;
+const CONFIRMING_LEASE_REQUEST: u8 = 25;
 
 impl PeerMessage {
     /// Appends the encoded message to `out`.
@@ -255,7 +259,6 @@ codec!(enum PeerMessage {
     FORWARD => Forward { id, group, payload },
     FORWARD_REPLY => ForwardReply { id, reply },
     SNAPSHOT_ACK => SnapshotAck { id, next },
-    LEASE_REQUEST => LeaseRequest { id, group, lease, kind },
     LEASE_REPLY => LeaseReply { id, reply },
     ORACLE => Oracle { promised, auth_index, message },
     QUIESCE => Quiesce(idle),
@@ -288,6 +291,13 @@ codec!(enum PeerMessage {
         put_bytes(out, &encoded);
         put_bytes(out, chunk);
     },
+    Self::LeaseRequest { id, group, lease, kind, promised } => {
+        match promised {
+            Some(promised) => put!(out, CONFIRMING_LEASE_REQUEST, promised),
+            None => out.push(LEASE_REQUEST),
+        }
+        put!(out, id, group, lease, kind);
+    },
     Self::Batch(BatchMessage { id, kind, rest }) => {
         put!(out, BATCH, id, kind);
         out.extend_from_slice(rest);
@@ -307,6 +317,13 @@ codec!(enum PeerMessage {
         last: reader.u8("last chunk flag")? != 0,
         mark: kernel::wire::decode_mark(reader.bytes("snapshot mark")?)?,
         chunk: reader.read("snapshot chunk")?,
+    },
+    tag @ (LEASE_REQUEST | CONFIRMING_LEASE_REQUEST) => Self::LeaseRequest {
+        promised: if tag == LEASE_REQUEST { None } else { Some(reader.read("promised")?) },
+        id: reader.read("id")?,
+        group: reader.read("group")?,
+        lease: reader.read("lease")?,
+        kind: reader.read("kind")?,
     },
     BATCH => Self::Batch(BatchMessage {
         id: reader.read("id of a batched request")?,
@@ -503,8 +520,10 @@ mod tests {
             (LeaseRequestKind::SubmitCopy { partition: GroupId(9) }, &[5, 9]),
             (LeaseRequestKind::WaitUntilDeleted, &[6]),
         ] {
-            let message = PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind };
-            check(message, &[&[LEASE_REQUEST, 0xac, 0x02, 0, 3], code].concat());
+            let message =
+                |promised| PeerMessage::LeaseRequest { id: 300, group: GroupId(0), lease: LeaseId(-2), kind, promised };
+            check(message(None), &[&[LEASE_REQUEST, 0xac, 0x02, 0, 3], code].concat());
+            check(message(Some(Ballot::new(4, NodeId(1)))), &[&[25, 4, 1, 0xac, 0x02, 0, 3], code].concat());
         }
         let responses = [
             (LeaseReply::Times(LeaseTimes { ttl_s: 60, remaining_s: 5 }), &[LEASE_REPLY, 7, 1, 120, 10][..]),

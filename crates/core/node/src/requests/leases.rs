@@ -4,13 +4,13 @@
 //! Invariant: a client gets exactly one response. Its request may be resent on the way, which is harmless.
 
 use base::planted::{Defect, planted};
-use base::{GroupId, Index, Instant, LeaseId, NodeId};
+use base::{Ballot, ClusterVersion, GroupId, Index, Instant, LeaseId, NodeId};
 use kernel::{ReadId, Refusal, Role};
 use mvcc::{Lease, LeaseChange};
 
 use crate::forward::{Forwarded, Forwards};
 use crate::group::Groups;
-use crate::lease::{self, FinishedRound, LeaseRequest, Leases, NOT_HERE};
+use crate::lease::{self, Confirmation, FinishedRound, LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::Partitioned;
 use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response, Uncertainty};
 use crate::turn::Turn;
@@ -80,12 +80,14 @@ impl LeaseRequests {
         group == GroupId::META && self.leases.confirmed(read, at)
     }
 
+    /// `promised` is the promise of the node that has forwarded the request.
     pub(crate) fn on_request(
         &mut self,
         turn: &mut Turn,
         partitioned: Option<&Partitioned>,
         group: GroupId,
         request: LeaseRequest,
+        promised: Option<Ballot>,
     ) {
         // The client's node makes the copy and must hold the partition. The leader of group 0 only notes it.
         let has_partition = request.kind.wanted_copy().is_none_or(|(partition, _)| {
@@ -94,7 +96,7 @@ impl LeaseRequests {
         });
         if group != GroupId::META || turn.groups.get(group).is_none() || !has_partition {
             request.respond(turn, NOT_HERE);
-        } else if !self.leases.arrive(request) {
+        } else if !self.leases.arrive(request, confirmation(turn, request, promised)) {
             request.respond(turn, LeaseReply::Refused(Refusal::Overloaded));
         }
     }
@@ -211,6 +213,8 @@ impl LeaseRequests {
     /// Forwards the requests of local clients to the leader if it is reachable, and parks them otherwise.
     fn forward(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         let (group, leader) = (GroupId::META, leader.filter(|leader| *leader != turn.config.id));
+        let meta = turn.groups.get(group).filter(|meta| meta.version >= ClusterVersion::CONDITIONAL_COMMITS);
+        let promised = meta.map(|meta| meta.replica.ballot());
         for request in self.leases.take_arrived() {
             match (request.reply, leader.filter(|leader| turn.peers.is_connected(*leader))) {
                 _ if request.is_for_retired(turn) => request.respond(turn, NOT_HERE),
@@ -218,7 +222,8 @@ impl LeaseRequests {
                 (ReplyTo::Local(_), Some(node)) => {
                     let id =
                         self.forwards.add(Forwarded { group, node, deadline: request.deadline, bytes: 0, request });
-                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease: request.lease, kind: request.kind });
+                    let LeaseRequest { lease, kind, .. } = request;
+                    turn.send(node, PeerMessage::LeaseRequest { id, group, lease, kind, promised });
                 }
                 (ReplyTo::Local(_), None) => self.leases.park(request),
             }
@@ -245,4 +250,13 @@ impl LeaseRequests {
     pub(crate) fn check(&self) {
         self.leases.check();
     }
+}
+
+/// The confirmation that a forwarded request brings with it, if its sender and this leader are a quorum. A request for
+/// a copy usually needs none, and would only wait for it to be applied.
+fn confirmation(turn: &Turn, request: LeaseRequest, promised: Option<Ballot>) -> Option<Confirmation> {
+    let (ReplyTo::Remote(from, _), None) = (request.reply, request.kind.wanted_copy()) else { return None };
+    let meta = turn.groups.get(GroupId::META)?;
+    let ballot = promised.filter(|promised| meta.replica.is_confirmed_by(from, *promised))?;
+    Some(Confirmation { ballot, at: meta.read_index_of_leases() })
 }

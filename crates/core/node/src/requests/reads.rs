@@ -43,6 +43,13 @@ pub(crate) fn on_confirmation(group: &mut Group, read: ReadId, at: Option<Index>
     effects.extend(group.reads.confirmed(read, at, group.applied).into_iter().map(Reader::ready));
 }
 
+/// A read index may name an entry that is lost with its leader. The reads that wait for one then wait for [`retry`].
+pub(crate) fn on_status_changed(turn: &mut Turn, id: GroupId) {
+    if let Some(group) = turn.groups.get_mut(id) {
+        group.reads.on_leader_changed(group.replica.commit_index());
+    }
+}
+
 /// Schedules another round for the reads whose confirmation was refused or failed.
 pub(crate) fn retry(turn: &mut Turn) {
     turn.groups.update_awake(|group| {

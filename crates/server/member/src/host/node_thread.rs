@@ -161,9 +161,9 @@ impl NodeThread {
             let batches = std::mem::take(&mut self.unwritten);
             events.extend(self.log.write(batches)?.map(Event::Persisted));
         }
-        if clock::now().since(begun) > DISK_STALL_MAX {
-            // Read what peers sent meanwhile before the node looks at the clock again. This takes two passes of the
-            // runtime: one to notice that sockets are readable, one to read them.
+        if !events.is_empty() || clock::now().since(begun) > DISK_STALL_MAX {
+            // Read what peers sent meanwhile before the node announces its flush or looks at the clock again. This
+            // takes two passes of the runtime: one to notice that sockets are readable, one to read them.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }
