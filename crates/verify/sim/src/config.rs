@@ -185,6 +185,9 @@ pub struct Config {
     pub mostly_transactions: bool,
     /// Whether such a load includes bursts of wide transactions on the same keys, which form long queues.
     pub wide_transactions: bool,
+    /// Whether a further client follows each write with a request to another node, and the links have unequal delays.
+    /// That request can overtake the acknowledgement with which the leader commits the write.
+    pub overtakes: bool,
     /// Whether most serializable reads use a consistency level: session or bounded staleness.
     pub read_levels: bool,
     /// How the members and the leaders of partitions are chosen. With [`LeaderPolicy::Manual`] the operator
@@ -248,6 +251,7 @@ impl Config {
             distributes_keys: stream(seed, 10).below(2) == 0,
             mostly_transactions: false,
             wide_transactions: false,
+            overtakes: false,
             read_levels: false,
             leaders: if stream(seed, 14).below(4) > 0 { LeaderPolicy::Colocated } else { LeaderPolicy::Manual },
             remote_calls: false,
@@ -383,6 +387,11 @@ impl Config {
     /// Whether the cluster is founded with several partitions, and therefore with a revision oracle.
     pub(crate) fn is_partitioned(&self) -> bool {
         self.partitions != PartitionCount::ONE
+    }
+
+    /// Whether many clients send wide transactions at the same time.
+    pub(crate) fn has_wide_bursts(&self) -> bool {
+        self.wide_transactions && self.mostly_transactions && self.is_ever_partitioned()
     }
 
     /// Whether the founders have logs before their first start.

@@ -10,7 +10,7 @@ use base::{GroupId, NodeId, Prng};
 use bytes::Bytes;
 
 use crate::fault::{Link, Weather};
-use crate::random::between;
+use crate::random::{between, percent};
 
 /// Messages of a link remembered for a replay.
 const REMEMBERED: usize = 64;
@@ -108,6 +108,14 @@ impl Network {
     /// Sets the delay that a link has without faults.
     pub(crate) fn set_delay(&mut self, link: Link, delay_us: u64) {
         self.link_mut(link).fair.delay_us = delay_us;
+    }
+
+    /// Makes each link either shorter or much longer than a client's way from one node to another.
+    pub(crate) fn draw_delays(&mut self, prng: &mut Prng) {
+        for state in &mut self.links {
+            let delay_us = if percent(prng, 40) { between(prng, 50, 200) } else { between(prng, 1_000, 5_000) };
+            state.fair = Weather { delay_us, jitter_us: delay_us, ..state.fair };
+        }
     }
 
     /// Starts a weather fault. `number` identifies it for `end_weather`.

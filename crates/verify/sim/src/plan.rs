@@ -106,6 +106,10 @@ pub fn plan(config: &Config) -> Plan {
 /// Half of all runs have thresholds that their few keys, leases and transactions exceed.
 fn draw_thresholds(config: &Config) -> Thresholds {
     let prng = &mut stream(config.seed, 31);
+    // A vote without its reads leaves an unknown outcome unresolved, and the checkers cannot order a burst of those.
+    if config.has_wide_bursts() && config.profile != Profile::Calm {
+        return Thresholds::production();
+    }
     if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
 }
 

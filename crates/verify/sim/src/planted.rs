@@ -101,6 +101,9 @@ impl Hunt {
         let config = if defect.id().starts_with('A') { config.restricted_under_load() } else { config };
         let config = match defect {
             Defect::SilentMembersAgree | Defect::UsedClusterRaised => Config { releases: Releases::Upgraded, ..config },
+            Defect::ReadAtLeaderCommit | Defect::RenewalAtLeaderCommit => {
+                Config { overtakes: true, nodes: 3, releases: Releases::Current, ..config }
+            }
             Defect::VoteIgnoresQueue
             | Defect::FinishOutOfOrder
             | Defect::PutPassesQueue
@@ -274,6 +277,10 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::MarkApart, By::Raft, On::Crash, 40),
         hunt(D::ApplyTwice, By::Raft, On::Crash, 40),
         hunt(D::LateConfirmation, By::Raft, On::Network, 40),
+        hunt(D::ConditionalBeforeFlush, By::Raft, On::Disk, 20),
+        hunt(D::ConditionIgnored, By::Raft, On::Calm, 20),
+        hunt(D::ReadAtLeaderCommit, By::Raft, On::Calm, 20),
+        hunt(D::RenewalAtLeaderCommit, By::Raft, On::Calm, 40),
         targeted(D::TicksWaitForDisk, By::Raft, Aim::StalledDisks, 20),
         hunt(D::WallClock, By::Raft, On::Clock, 10),
         hunt(D::BallotReused, By::MultiPaxos, On::Crash, 20),

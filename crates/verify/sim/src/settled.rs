@@ -276,6 +276,7 @@ pub(crate) fn resolve(
             unmatched.entry(command.encode()).or_default().push(position);
         }
     }
+    let repeated: Vec<_> = unmatched.values().filter(|positions| positions.len() > 1).cloned().collect();
     groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut unmatched))?;
     for Committed { command, revision, outcome, at } in transactions.committed()? {
         // The history's checkers verify a response that was read after the commit.
@@ -293,6 +294,9 @@ pub(crate) fn resolve(
             operation.connection = u64::MAX - position as u64;
         }
     }
+    for positions in repeated {
+        order_by_revision(&mut history, &positions);
+    }
     // The run has ended, so the remaining requests were never applied.
     for position in unmatched.into_values().flatten() {
         let (operation, known) = &mut history[position];
@@ -302,6 +306,27 @@ pub(crate) fn resolve(
         }
     }
     Ok(history)
+}
+
+/// Gives the earlier of equal requests without a response the lower revisions. The logs do not show which is which.
+fn order_by_revision(history: &mut [(Operation, Option<Moment>)], positions: &[usize]) {
+    let mut resolved = Vec::new();
+    let mut effects = Vec::new();
+    for &position in positions {
+        // A command without a revision from the oracle has an exact moment, and is in order already.
+        if let (Operation { reply: ClientReply::Outcome(outcome), .. }, Some((since, until))) = &history[position]
+            && since < until
+        {
+            resolved.push(position);
+            effects.push((outcome.clone(), *until));
+        }
+    }
+    effects.sort_by_key(|(outcome, until)| (outcome.revision, *until));
+    for (position, (outcome, until)) in resolved.into_iter().zip(effects) {
+        let (operation, known) = &mut history[position];
+        operation.reply = ClientReply::Outcome(outcome);
+        *known = Some((operation.called_at * 1000, until));
+    }
 }
 
 /// A command as its client sent it, and its revision. For a cross-partition transaction, this partition's part.

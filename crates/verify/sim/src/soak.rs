@@ -91,6 +91,7 @@ impl Config {
             protocol,
             duration: duration / share,
             read_levels: stream(seed, 15).below(2) == 0,
+            overtakes: stream(seed, 116).below(2) == 0,
             has_users: stream(seed, 100).below(USERS_EVERY) == 0,
             ..Self::new(seed)
         };

@@ -146,6 +146,8 @@ pub enum Intent {
     },
     /// Renew the client's lease.
     KeepAlive,
+    /// Renew the lease that the client has revoked last.
+    KeepAliveRevoked,
     /// Put a key on the client's lease.
     Attach {
         /// Which of its keys.
@@ -256,10 +258,14 @@ pub(crate) fn operations(config: &Config) -> Vec<PlannedOperation> {
     all.extend(locks(config, end));
     if config.mostly_transactions && config.is_ever_partitioned() {
         all.extend(bursts(config, end));
-        if config.wide_transactions {
-            let first = all.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
-            all.extend(wide_bursts(config, first, end));
-        }
+    }
+    if config.has_wide_bursts() {
+        let first = all.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
+        all.extend(wide_bursts(config, first, end));
+    }
+    if config.overtakes && config.clients > 0 {
+        let client = all.iter().map(|operation| operation.client + 1).max().unwrap_or(0);
+        all.extend(overtaking(config, client, end));
     }
     all.sort_by_key(|operation| operation.at);
     all
@@ -343,6 +349,27 @@ fn wide_bursts(config: &Config, first: u64, end: u64) -> Vec<PlannedOperation> {
             all.push(PlannedOperation { at, client, node, timeout_us: 9_000_000, intent });
         }
         at += between(&mut prng, 6_000_000, 12_000_000);
+    }
+    all
+}
+
+/// The operations of a client that sends a few requests without a pause, each to another node than the one before.
+fn overtaking(config: &Config, client: u64, end: u64) -> Vec<PlannedOperation> {
+    let mut prng = stream(config.seed, 117);
+    let mut all = Vec::new();
+    let mut at = between(&mut prng, 100_000, 1_500_000);
+    while at < end {
+        let key = prng.below(KEYS_MAX);
+        let intents = match prng.below(2) {
+            0 => vec![Intent::Put { key, padding: 0 }, Intent::Get { key, serializable: false }],
+            _ => vec![Intent::Grant { ttl_s: 5 }, Intent::KeepAlive, Intent::Revoke, Intent::KeepAliveRevoked],
+        };
+        let mut node = prng.below(config.nodes);
+        for intent in intents {
+            node = (node + between(&mut prng, 1, (config.nodes - 1).max(1))) % config.nodes;
+            all.push(PlannedOperation { at, client, node: NodeId(node + 1), timeout_us: 1_500_000, intent });
+        }
+        at += between(&mut prng, 100_000, 700_000);
     }
     all
 }

@@ -223,6 +223,17 @@ impl WatchClients {
         }
     }
 
+    /// Draws a watch that starts at a revision, unless the client cannot take one.
+    pub(crate) fn create_from(&mut self, client: usize, start: Revision, now: u64) -> Option<WatchRequest> {
+        let state = self.clients.get_mut(client)?;
+        if state.stream.is_none() || state.watches.len() >= WATCHES_MAX {
+            return None;
+        }
+        let create = Create { start, ..state.draw() };
+        self.begin(client, create.clone(), now);
+        Some(WatchRequest::Create(create))
+    }
+
     /// The client's next action after the last write, until it has all events up to `last`.
     pub(crate) fn finish(&mut self, client: usize, last: Revision) -> Action {
         let state = &mut self.clients[client];

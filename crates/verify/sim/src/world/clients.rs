@@ -88,6 +88,8 @@ struct Client {
     writes: u64,
     /// The lease it has, as far as it knows.
     lease: Option<LeaseId>,
+    /// The lease that it has revoked last.
+    revoked: Option<LeaseId>,
     /// The lock that it requested last.
     wants: u64,
     /// The lock it holds, as far as it knows.
@@ -111,6 +113,8 @@ pub(crate) struct Clients {
     clients: Vec<Client>,
     /// See [`crate::Config::read_levels`].
     read_levels: bool,
+    /// See [`crate::Config::overtakes`].
+    overtakes: bool,
     /// Whether a third of the transactions have no failure branch, so that one false compare can end them.
     omits_failures: bool,
     pub(crate) calls: BTreeMap<u64, Call>,
@@ -141,6 +145,7 @@ impl Clients {
             plan: plan.to_vec(),
             clients,
             read_levels: config.read_levels,
+            overtakes: config.overtakes,
             omits_failures: config.mostly_transactions,
             calls: BTreeMap::new(),
             history: Vec::new(),
@@ -270,7 +275,8 @@ impl Clients {
         entry.reply = reply;
         match second {
             Some(request) => self.begin(client, number, now, request),
-            None => Next::Wait(now),
+            // The checkers take a request at the very time of a reply for concurrent with it.
+            None => Next::Wait(now + u64::from(self.overtakes)),
         }
     }
 
@@ -329,6 +335,10 @@ impl Clients {
                 Some(lease) => ClientRequest::KeepAlive(lease),
                 None => self.grant(client, 3),
             },
+            Intent::KeepAliveRevoked => match self.clients[client as usize].revoked {
+                Some(lease) => ClientRequest::KeepAlive(lease),
+                None => self.grant(client, 3),
+            },
             Intent::Attach { key } => {
                 let Some(lease) = self.clients[client as usize].lease else { return self.grant(client, 5) };
                 let (key, value) = (format!("{LEASED}{key}/{client}"), self.value(client, 0));
@@ -341,7 +351,10 @@ impl Clients {
                 ClientRequest::Write(Command::Txn(Txn { success, ..Txn::default() }))
             }
             Intent::Revoke => match self.clients[client as usize].lease.take() {
-                Some(id) => ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id })),
+                Some(id) => {
+                    self.clients[client as usize].revoked = Some(id);
+                    ClientRequest::Write(Command::LeaseRevoke(LeaseRevoke { id }))
+                }
                 None => self.grant(client, 2),
             },
             Intent::Lock { lock, ttl_s } => self.lock(client, lock, ttl_s),

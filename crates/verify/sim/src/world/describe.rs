@@ -123,10 +123,10 @@ fn describe_body(body: &Body) -> String {
         Body::ElectReply { granted, .. } => format!("vote {}", yes(*granted)),
         Body::FetchLog { from } => format!("fetch log from {from}"),
         Body::FetchLogReply { from, entries } => format!("{} entries from {from}", entries.len()),
-        Body::Append { prev, entries, commit, confirm_seq, .. } => match entries.last() {
-            None => format!("heartbeat {confirm_seq} after {} commit {commit}", prev.index),
+        Body::Append { prev, entries, commit, conditional, confirm_seq, .. } => match entries.last() {
+            None => format!("heartbeat {confirm_seq} after {} commit {commit}+{conditional}", prev.index),
             Some(last) => {
-                format!("append {confirm_seq} {}..={} commit {commit}", prev.index.next(), last.index)
+                format!("append {confirm_seq} {}..={} commit {commit}+{conditional}", prev.index.next(), last.index)
             }
         },
         Body::AppendReply { ok: true, matched, confirm_seq, .. } => format!("appended {confirm_seq} to {matched}"),

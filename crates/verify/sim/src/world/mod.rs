@@ -248,12 +248,16 @@ impl<'a> World<'a> {
                 Machine::new(NodeId(number), random.host.next_u64(), clock, config)
             })
             .collect();
+        let mut network = Network::new(size, plan.shape.fair);
+        if config.overtakes {
+            network.draw_delays(&mut stream(config.seed, 118));
+        }
         Self {
             config,
             plan,
             schedule: Schedule::new(START_US),
             machines,
-            network: Network::new(size, plan.shape.fair),
+            network,
             clients: Clients::new(&plan.operations, config),
             watches: WatchClients::new(config),
             hub_requests: BTreeMap::new(),

@@ -262,6 +262,12 @@ impl World<'_> {
         if let Some(is_done) = self.clients.guarded(client, &reply) {
             self.counters.count(if is_done { Counter::GuardedWrites } else { Counter::GuardedWritesRefused });
         }
+        if self.config.overtakes
+            && client + 1 == self.clients.count()
+            && let ClientReply::Outcome(outcome) = &reply
+        {
+            self.watch_from(outcome.revision);
+        }
         let now = self.now();
         let next = self.clients.on_reply(client, now, reply);
         self.follow(client, next);

@@ -179,7 +179,8 @@ impl Testbed<'_> {
 
     /// Waits in virtual time.
     pub async fn sleep(&self, duration: Duration) {
-        let until = self.now() + duration;
+        // The clock has whole microseconds, so it would not have reached a later time when the event occurs.
+        let until = self.now() + Duration::from_micros(micros(duration));
         self.world.borrow_mut().schedule.at(micros(until), SimEvent::Client(0));
         self.wait_for(|| (self.now() >= until).then_some(())).await;
     }

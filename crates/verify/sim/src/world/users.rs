@@ -105,22 +105,32 @@ impl World<'_> {
             return;
         }
         let (action, machine) = (users.draw_action(), users.random.below(self.machines.len() as u64) as usize);
-        let state = &self.machines[machine];
-        if !state.is_working(now) || !state.is_ready() || state.is_repairing() || !self.operator.is_member(state.id) {
+        if !self.takes_operator_requests(machine) {
             return;
         }
+        let Some(users) = &mut self.users else { return };
         users.next_action_at = now + between(&mut users.random, INTERVAL_US.0, INTERVAL_US.1);
         let may_crash = self.faults.includes(FaultKind::Crash) && now > START_US + WARM_UP_US;
         let restricts = !matches!(action, Action::Allow | Action::ChangeUnrelatedRole);
         users.crashes_oracle = may_crash && restricts && percent(&mut users.random, CRASH_PERCENT);
-        let call = Call { caller: Caller::Operator, machine, life: state.life, group: GroupId::META, read: None };
+        let life = self.machines[machine].life;
+        let call = Call { caller: Caller::Operator, machine, life, group: GroupId::META, read: None };
         let ticket = self.ticket();
         self.trace.note(now, 44, || format!("the operator starts #{ticket} on n{}: {action:?}", machine + 1));
         self.start_procedure(ticket, call, async move |host| act(&host, action).await);
     }
 
+    fn takes_operator_requests(&self, machine: usize) -> bool {
+        let state = &self.machines[machine];
+        state.is_working(self.now()) && state.is_ready() && !state.is_repairing() && self.operator.is_member(state.id)
+    }
+
     /// Reads the revision after a restriction, as `sinew migrate` does after it has set the fence.
-    pub(super) fn read_after_restriction(&mut self, machine: usize) {
+    pub(super) fn read_after_restriction(&mut self, mut machine: usize) {
+        let next = (machine + 1) % self.machines.len();
+        if self.config.overtakes && self.takes_operator_requests(next) {
+            machine = next;
+        }
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         let caller = Caller::AfterRestriction { called_at: self.now() };
         let call = Call { caller, machine, life, group: GroupId::META, read: None };

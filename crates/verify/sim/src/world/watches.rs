@@ -128,6 +128,16 @@ impl World<'_> {
         self.after(pause, WatchStep::Act { client });
     }
 
+    /// Has the first watch client, on whichever node it is, watch from the revision of a write that has just ended.
+    pub(super) fn watch_from(&mut self, revision: Revision) {
+        let now = self.now();
+        if !self.healed
+            && let Some(request) = self.watches.create_from(0, revision, now)
+        {
+            self.send_watch_request(0, request);
+        }
+    }
+
     /// The revision of the last command, once there will be no other.
     pub(super) fn last_revision(&self) -> Option<Revision> {
         let all = cluster!(self).running().filter_map(|machine| machine.process.as_ref());

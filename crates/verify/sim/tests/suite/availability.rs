@@ -114,9 +114,15 @@ fn compactions_that_wait_for_a_lost_partition_are_found() {
 
 #[test]
 fn a_leader_that_trusts_a_coordinator_that_receives_nothing_is_found() {
-    let config = Config { defect: Some(Defect::DeafCoordinatorTrusted), ..Config::new(1).with_partitions(16) };
-    let failure = scenario(config).check_faulty_follower(Outage::ReceivesNothing).expect_err("the defect is found");
+    let check = |seed, defect| {
+        scenario(Config { defect, ..Config::new(seed).with_partitions(16) })
+            .check_faulty_follower(Outage::ReceivesNothing)
+    };
+    // The outage must begin while the follower coordinates a transaction.
+    let found = (1..10).find_map(|seed| Some((seed, check(seed, Some(Defect::DeafCoordinatorTrusted)).err()?)));
+    let (seed, failure) = found.expect("the defect is found");
     assert_eq!(failure.kind, FailureKind::Availability, "{failure}");
+    assert_eq!(check(seed, None), Ok(()));
 }
 
 #[test]

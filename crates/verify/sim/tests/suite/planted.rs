@@ -64,6 +64,12 @@ fn a_revocation_whose_revision_precedes_the_deletion_is_found() {
 }
 
 #[test]
+fn requests_that_overtake_the_commit_of_the_leader_find_a_stale_read_and_a_stale_renewal() {
+    hunted(Defect::ReadAtLeaderCommit, &[FailureKind::History]);
+    hunted(Defect::RenewalAtLeaderCommit, &[FailureKind::History]);
+}
+
+#[test]
 fn a_write_that_passes_the_fence_is_found() {
     hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
 }

@@ -45,12 +45,12 @@ macro_rules! limits {
     };
 }
 
-limits!(puts, Put, [("put", [3.1, 3.1])]);
-limits!(gets, Get, [("get", [1.8, 2.7])]);
+limits!(puts, Put, [("put", [2.6, 2.6])]);
+limits!(gets, Get, [("get", [1.7, 1.9])]);
 limits!(lists, List, [("100 keys of a list over all ranges", [2.4, 3.8])]);
-limits!(leases, Lease, [("first put with a lease", [5.2, 5.2]), ("revocation of a lease with one key", [6.5, 6.5])]);
-limits!(locks, Lock, [("a free lock, with a new lease", [5.2, 5.2]), ("from an unlock to the next lock", [5.5, 6.5])]);
-limits!(key_watches, WatchKey, [("new watch", [1.3, 1.3]), ("from a put to its event: one key", [3.7, 3.7])]);
+limits!(leases, Lease, [("first put with a lease", [4.6, 4.6]), ("revocation of a lease with one key", [5.6, 5.8])]);
+limits!(locks, Lock, [("a free lock, with a new lease", [4.6, 4.6]), ("from an unlock to the next lock", [4.2, 4.4])]);
+limits!(key_watches, WatchKey, [("new watch", [1.3, 1.3]), ("from a put to its event: one key", [2.9, 2.9])]);
 limits!(wide_watches, WatchAll, [("from a put to its event: all ranges", [4.7, 5.7])]);
 
 #[test]
