@@ -14,5 +14,6 @@ mod links;
 mod lost_entries;
 mod names;
 mod needed_copies;
+mod overtaking;
 mod regressions;
 mod remembered_addresses;

@@ -7,7 +7,7 @@
 //! without a verdict exits with code 2, so that a script never mistakes an unreachable cluster for an inconsistent one.
 //!
 //! ```text
-//! args ─► cluster: load ─► worker, holder, locker, watcher ─► connection ─► any etcd endpoint
+//! args ─► cluster: load ─► worker, holder, locker, watcher, overtaker ─► connection ─► any etcd endpoint
 //!            │ nemesis        └─► recorder ─► FILE ─► check::check_all ─► report
 //! ```
 

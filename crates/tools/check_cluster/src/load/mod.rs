@@ -5,6 +5,7 @@
 
 mod lease_holder;
 mod locker;
+mod overtaker;
 mod watcher;
 mod worker;
 
@@ -18,6 +19,7 @@ use connect::Settings;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use self::overtaker::Overtaker;
 use self::watcher::Watcher;
 use self::worker::Worker;
 use crate::args::ClusterArgs;
@@ -188,9 +190,19 @@ pub(crate) async fn start(shared: &Rc<Shared>, arguments: &ClusterArgs) -> Resul
     writers.extend(holders.clone().map(|client| tokio::task::spawn_local(lease_holder::hold(worker(client)))));
     let lockers = holders.end..holders.end + lock_holders;
     writers.extend(lockers.clone().map(|client| tokio::task::spawn_local(locker::hold(worker(client)))));
-    let next = lockers.end + watchers;
+    let watchers = lockers.end..lockers.end + watchers;
+    if shared.endpoints.len() > 1 {
+        let overtaker = Overtaker {
+            first: worker(watchers.end),
+            second: worker(watchers.end + 1),
+            uses_leases: lease_holders > 0,
+            uses_watches: !watchers.is_empty(),
+        };
+        writers.push(tokio::task::spawn_local(overtaker.work()));
+    }
+    let next = watchers.end + 2;
     let watcher = |client| Watcher::new(Rc::clone(shared), client, prng.next_u64());
-    let watchers = (lockers.end..next).map(watcher).map(|watcher| tokio::task::spawn_local(watcher.work())).collect();
+    let watchers = watchers.map(watcher).map(|watcher| tokio::task::spawn_local(watcher.work())).collect();
     Ok(Clients { writers, watchers, next })
 }
 

@@ -9,12 +9,13 @@ use std::time::Duration;
 use base::Prng;
 use check::history::{
     Bytes, Compare, CompareResult, CompareTarget, DeleteRange, KeyValue, Level, Op, Outcome, Put, Range, Request,
-    Response, Revision, Txn,
+    Response, Revision, Txn, Watch, WatchBatch,
 };
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{ACCOUNTS, FORKS_MAX, LIST_APPENDS, LISTS, PAIRS, Shared};
 use crate::connection::Connection;
+use crate::convert;
 use crate::recorder::Caller;
 
 /// Pause after an endpoint that could not be reached.
@@ -116,10 +117,37 @@ impl Worker {
         }
     }
 
+    /// Records a watch on the open connection up to its first event. Returns `None` if it delivers none.
+    pub(crate) async fn watch_once(&mut self, watch: Watch) -> Option<()> {
+        let invoked = self.shared.recorder.now();
+        let mut stream = self.connection.as_ref()?.watch(&watch).await.ok()?;
+        let mut batches: Vec<WatchBatch> = Vec::new();
+        let has_event = |batches: &[WatchBatch]| batches.last().is_some_and(|batch| !batch.events.is_empty());
+        while !has_event(&batches)
+            && !batches.last().is_some_and(WatchBatch::is_end)
+            && let Ok(Ok(Some(response))) =
+                timeout(self.shared.settings.command_timeout, stream.responses.message()).await
+            && let Some(batch) = convert::batch(self.shared.recorder.now(), response)
+        {
+            batches.push(batch);
+        }
+        let is_delivered = has_event(&batches);
+        let revision = batches.iter().map(|batch| batch.revision).max()?;
+        let outcome = Outcome::Done { revision, response: Response::Watch { batches } };
+        self.shared.recorder.add(self.caller, invoked, Request::Watch(watch), outcome);
+        is_delivered.then_some(())
+    }
+
+    /// Closes the connection. The next request opens one to this endpoint.
+    pub(crate) fn reconnect_to(&mut self, node: u64) {
+        self.connection = None;
+        self.caller.node = node;
+        self.caller.connection += 1;
+    }
+
     /// Switches to the next endpoint.
     fn next_endpoint(&mut self) {
-        self.caller.node = (self.caller.node + 1) % self.shared.endpoints.len() as u64;
-        self.caller.connection += 1;
+        self.reconnect_to((self.caller.node + 1) % self.shared.endpoints.len() as u64);
     }
 
     async fn one_task(&mut self) {
