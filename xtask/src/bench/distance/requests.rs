@@ -25,13 +25,15 @@ const SETTLING_TIME: Duration = Duration::from_secs(2);
 type Timed = Result<Duration, String>;
 type Measurement = fn(&Sample) -> Timed;
 
-const ROWS: [(&str, Measurement); 10] = [
+const ROWS: [(&str, Measurement); 12] = [
     ("put", |sample| timed(|| sample.put(&Value::Null))),
+    ("transaction with two keys", Sample::transact),
     ("get", |sample| timed(|| sample.call("kv/range", &sample.own_key()))),
     ("100 keys of a list over all ranges", Sample::list),
     ("first put with a lease", |sample| sample.grant().and_then(|lease| timed(|| sample.put(&lease)))),
     ("a free lock, with a new lease", |sample| sample.grant().and_then(|lease| timed(|| sample.lock(&lease)))),
     ("from an unlock until the next client has the lock", Sample::hand_over),
+    ("renewal of a lease", Sample::renew),
     ("revocation of a lease with one key", Sample::revoke),
     ("new watch", |sample| timed(|| sample.watch(&sample.own_key()))),
     ("from sending a put to its event: one key", |sample| sample.event(&sample.own_key())),
@@ -80,21 +82,29 @@ pub(super) fn measure(ports: &[u16], keys: u64, round_trip: Duration) -> Result<
 }
 
 /// A client of one node, with a key that no other uses.
+#[derive(Clone)]
 struct Sample {
     port: u16,
     /// That of another node.
     next_port: u16,
     /// In Base64.
     key: String,
+    /// In another range, if there are several.
+    other_key: String,
 }
 
 impl Sample {
     fn new(ports: &[u16], keys: u64, number: u64, name: &str) -> Self {
         // Multiples of the golden ratio are spread evenly, and in no fixed relation to the node.
         let position = (number as f64 * 0.618_034).fract() * keys as f64;
-        let key = BASE64.encode(format!("{}-{name}-{number}", bench_key(position as u64)));
+        let key = |position: u64| BASE64.encode(format!("{}-{name}-{number}", bench_key(position % keys)));
         let port = |number: u64| ports[number as usize % ports.len()];
-        Self { port: port(number), next_port: port(number + 1), key }
+        Self {
+            port: port(number),
+            next_port: port(number + 1),
+            key: key(position as u64),
+            other_key: key(position as u64 + keys / 2),
+        }
     }
 
     fn call(&self, method: &str, request: &Value) -> Result<Value, String> {
@@ -126,7 +136,7 @@ impl Sample {
     }
 
     fn hand_over(&self) -> Timed {
-        let next = Self { port: self.next_port, next_port: self.port, key: self.key.clone() };
+        let next = Self { port: self.next_port, next_port: self.port, ..self.clone() };
         let next_lease = next.grant()?;
         let held = self.lock(&self.grant()?)?;
         thread::scope(|scope| {
@@ -136,6 +146,19 @@ impl Sample {
             self.call("lock/unlock", &json!({ "key": held["key"] }))?;
             let locked = waiter.join().expect("the waiter does not panic")?;
             locked.checked_duration_since(start).ok_or_else(|| "two clients have held the lock".to_owned())
+        })
+    }
+
+    fn transact(&self) -> Timed {
+        let puts = [&self.key, &self.other_key].map(|key| json!({ "request_put": { "key": key } }));
+        timed(|| self.call("kv/txn", &json!({ "success": puts })))
+    }
+
+    fn renew(&self) -> Timed {
+        let request = json!({ "ID": self.grant()? }).to_string();
+        timed(|| {
+            let mut responses = Connection::new(self.port, TIMEOUT).stream("/v3/lease/keepalive", &request)?;
+            wait_for(&mut responses, |response| !response["TTL"].is_null())
         })
     }
 
@@ -172,15 +195,15 @@ fn all_keys() -> Value {
 fn wait_for(responses: &mut Lines<BufReader<TcpStream>>, is_wanted: impl Fn(&Value) -> bool) -> Result<(), String> {
     let deadline = Instant::now() + TIMEOUT;
     for line in responses.take_while(|_| Instant::now() < deadline) {
-        let response = parse(&line.map_err(|cause| format!("reading a watch: {cause}"))?)?;
+        let response = parse(&line.map_err(|cause| format!("reading a stream: {cause}"))?)?;
         if response["result"].is_null() || response["result"]["canceled"] == true {
-            return Err(format!("a watch has failed: {response}"));
+            return Err(format!("a stream has failed: {response}"));
         }
         if is_wanted(&response["result"]) {
             return Ok(());
         }
     }
-    Err("a watch has ended or timed out".to_owned())
+    Err("a stream has ended or timed out".to_owned())
 }
 
 fn parse(response: &str) -> Result<Value, String> {
