@@ -176,8 +176,12 @@ struct Commits<'a> {
 }
 
 impl Commits<'_> {
-    /// The conditional commit for a follower that has been sent the entries up to `last`, if there is one.
-    fn conditional(&self, follower: ReplicaId, last: Index) -> Option<Index> {
+    /// The conditional commit for a follower that has been sent the entries up to `last`, if there is one. A probe has
+    /// none, so that a member of an older release can read it, and learns from the log why it must stop.
+    fn conditional(&self, follower: ReplicaId, peer: &Progress, last: Index) -> Option<Index> {
+        if peer.mode != Mode::Replicate && !planted(Defect::ConditionalOfOldStamp) {
+            return None;
+        }
         let index = self.conditional?.min(last);
         (index > self.commit && completes_quorum(self.membership, self.leader, follower)).then_some(index)
     }
@@ -191,7 +195,8 @@ impl Commits<'_> {
         if peer.commit_sent < self.commit && !commits_itself {
             return true;
         }
-        !self.expects_proposals && self.conditional(id, peer.next.prev()).is_some_and(|it| it > peer.conditional_sent)
+        !self.expects_proposals
+            && self.conditional(id, peer, peer.next.prev()).is_some_and(|index| index > peer.conditional_sent)
     }
 }
 
@@ -303,7 +308,7 @@ impl Turn<'_> {
         let prev = self.log.position(meets).unwrap_or(self.log.base());
         let count = entries.len() as u64;
         let commit = self.commits.commit;
-        let conditional = self.commits.conditional(id, Index(meets.0 + count));
+        let conditional = self.commits.conditional(id, peer, Index(meets.0 + count));
         let body = Body::Append {
             prev,
             entries,

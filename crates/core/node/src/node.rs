@@ -593,7 +593,7 @@ impl Node {
         }
         for done in ready.reads.drain(..) {
             let at = done.at.ok();
-            let is_taken = self.leases.take_confirmation(id, done.id, at)
+            let is_taken = self.leases.take_confirmation(group, done.id, at)
                 || oracle.as_mut().is_some_and(|oracle| oracle.take_confirmation(id, done.id, at));
             if !is_taken {
                 reads::on_confirmation(group, done.id, at, &mut batch.rest);

@@ -88,7 +88,7 @@ pub(crate) struct Group {
     pub(crate) read_pace: Pace,
     /// The last index proposed here.
     proposed: Index,
-    /// In group 0, the last one that may change leases.
+    /// In group 0, the last one that changes leases.
     leases_changed_at: Index,
     pub(crate) reads: Reads,
     parked: VecDeque<LocalWrite>,
@@ -218,9 +218,10 @@ impl Group {
             true => self.replica.propose_deferred(now, payload)?,
             false => self.replica.propose(now, payload)?,
         };
-        self.leases_changed_at = index;
-        // The revision oracle acts on changes of permissions and partitions when this leader commits them.
-        if scope == Scope::Cluster && !planted(Defect::PermissionsCommittedEarly) {
+        if scope == Scope::Leases {
+            self.leases_changed_at = index;
+        } else if !planted(Defect::PermissionsCommittedEarly) {
+            // The revision oracle acts on changes of permissions and partitions when this leader commits them.
             self.replica.commit_at_leader_first();
         }
         Ok((index, origin))
@@ -252,6 +253,7 @@ impl Group {
         self.version_proposed_at = self.replica.propose(now, mvcc::Command::ClusterVersion(version).encode()).ok();
         if let Some((index, _)) = self.version_proposed_at {
             self.proposed = index;
+            self.replica.commit_at_leader_first();
         }
     }
 

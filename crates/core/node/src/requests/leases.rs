@@ -9,7 +9,7 @@ use kernel::{ReadId, Refusal, Role};
 use mvcc::{Lease, LeaseChange};
 
 use crate::forward::{Forwarded, Forwards};
-use crate::group::Groups;
+use crate::group::{Group, Groups};
 use crate::lease::{self, Confirmation, FinishedRound, LeaseRequest, Leases, NOT_HERE};
 use crate::partitioned::Partitioned;
 use crate::protocol::{LeaseReply, LeaseRequestKind, PeerMessage, ReplyTo, Response, Uncertainty};
@@ -76,8 +76,8 @@ impl LeaseRequests {
     }
 
     /// Takes the result of a leadership confirmation. Returns false if it was not requested for leases.
-    pub(crate) fn take_confirmation(&mut self, group: GroupId, read: ReadId, at: Option<Index>) -> bool {
-        group == GroupId::META && self.leases.confirmed(read, at)
+    pub(crate) fn take_confirmation(&mut self, group: &Group, read: ReadId, at: Option<Index>) -> bool {
+        group.id == GroupId::META && self.leases.confirmed(read, at.map(|at| at.min(group.read_index_of_leases())))
     }
 
     /// `promised` is the promise of the node that has forwarded the request.

@@ -162,6 +162,19 @@ fn a_renewal_at_a_follower_takes_two_messages_and_waits_for_no_put() {
 }
 
 #[test]
+fn a_renewal_at_the_leader_waits_for_no_put() {
+    let mut cluster = start(ClusterVersion::LATEST, 3);
+    grant(&mut cluster);
+    cluster.freeze(FOLLOWER);
+    cluster.hosts.get_mut(&OTHER).unwrap().stalled = true;
+    let write = cluster.put(LEADER, "key", "value");
+    let renewal = cluster.request(LEADER, RENEWAL);
+    cluster.run_for(Duration::from_millis(200));
+    assert_eq!(cluster.completion(write), None);
+    assert_matches!(cluster.completion(renewal), Some(Completion::Node(Response::Lease(Some(_)))));
+}
+
+#[test]
 fn a_renewal_finds_a_lease_that_only_a_follower_has_committed_and_k21_is_found() {
     let is_found = || {
         let mut cluster = without_acknowledgements(3);
