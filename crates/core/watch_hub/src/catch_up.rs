@@ -5,13 +5,19 @@
 //! the header of a response with events covers an event that has not been sent. Work is done in bounded steps, and only
 //! when the client can receive.
 
+use std::time::Duration;
+
 use base::planted::{Defect, planted};
-use base::{Revision, Threshold};
+use base::{Instant, Revision, Threshold};
 use mvcc::{Event, EventPage, EventQuery};
 
 use super::hub::Hub;
 use super::watcher::Mode;
 use super::{NO_REVISION, Next, PageRead, Response, ResponseKind, StreamId, WatcherId};
+
+/// The backoff before a [postponed](PageRead::postponed) page is requested again. Meanwhile the stream's other watches
+/// can read history.
+const POSTPONED_BACKOFF: Duration = Duration::from_millis(50);
 
 impl Hub {
     /// The next action for a stream whose client can receive another response.
@@ -53,15 +59,20 @@ impl Hub {
     }
 
     /// Handles a page of history for a watcher, or the compaction floor if the page was compacted.
-    pub fn page(&mut self, stream: StreamId, watcher: WatcherId, page: Result<EventPage, Revision>) {
+    pub fn page(&mut self, stream: StreamId, watcher: WatcherId, page: Result<EventPage, Revision>, now: Instant) {
         let Some(on) = self.streams.get_mut(&stream) else { return };
         self.woken.insert(stream);
         if on.reading == Some(watcher) {
             on.reading = None;
         }
         let Some(state) = self.watchers.get_mut(&watcher) else { return };
+        if page.as_ref().is_ok_and(|page| is_postponed(page, state.next)) {
+            if on.postponed.is_empty() {
+                self.postponed.push_back((now + POSTPONED_BACKOFF, stream));
+            }
+            return on.postponed.push(watcher);
+        }
         state.mode = Mode::Behind;
-        let Some(on) = self.streams.get_mut(&stream) else { return };
         match page {
             Ok(page) => {
                 state.next = page.next;
@@ -86,6 +97,18 @@ impl Hub {
                 on.watches.remove(&id);
                 on.control.push_back(Response { id, revision: NO_REVISION, kind });
                 self.forget(watcher);
+            }
+        }
+    }
+
+    /// Lets the watchers whose pages were postponed read again, if that is due.
+    pub(crate) fn resume_postponed(&mut self, now: Instant) {
+        while let Some((_, stream)) = self.postponed.pop_front_if(|(due, _)| *due <= now) {
+            let Some(on) = self.streams.get_mut(&stream) else { continue };
+            for watcher in std::mem::take(&mut on.postponed) {
+                let Some(state) = self.watchers.get_mut(&watcher) else { continue };
+                state.mode = Mode::Behind;
+                self.queue(watcher);
             }
         }
     }
@@ -194,6 +217,11 @@ impl Hub {
         let reserved_bytes = state.withheld_bytes.take();
         Some(Next::Read(PageRead { watcher, source, until, query, budget: self.config.budget, reserved_bytes }))
     }
+}
+
+/// Whether a page for a watch at `next` covers nothing, although there is history to read.
+fn is_postponed(page: &EventPage, next: Revision) -> bool {
+    page.next == next && next <= page.current && page.withheld_bytes.is_none()
 }
 
 /// The revision for the header of a response that ends with an event at `last`, for a watch that continues at `next`.

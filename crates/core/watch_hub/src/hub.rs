@@ -36,6 +36,8 @@ pub struct Hub {
     pub(crate) queries: Queries,
     /// Streams whose watches wait for each other, and until when they do.
     pub(crate) held: BTreeSet<(Instant, StreamId)>,
+    /// Streams with postponed pages, in the order in which those are due.
+    pub(crate) postponed: VecDeque<(Instant, StreamId)>,
     pub(crate) due: BTreeSet<(Instant, StreamId)>,
     pub(crate) jitter: Prng,
     pub(crate) counts: Counts,
@@ -75,6 +77,7 @@ impl Hub {
             awaiting_progress: BTreeSet::new(),
             queries: Queries::default(),
             held: BTreeSet::new(),
+            postponed: VecDeque::new(),
             due: BTreeSet::new(),
             jitter: Prng::new(config.seed),
             counts: Counts::default(),

@@ -225,8 +225,8 @@ impl PageRead {
         Revision(self.query.from.0 + 1)
     }
 
-    /// A page that covers no revision, for a source that is being split. The hub requests the page again, from the
-    /// source that the watch has by then.
+    /// A page that covers no revision, for a source that is being split, blocked or unavailable. The hub requests the
+    /// page again after a backoff, from the source that the watch has by then.
     #[must_use]
     pub const fn postponed(&self) -> EventPage {
         EventPage::empty(self.query.from, self.until)

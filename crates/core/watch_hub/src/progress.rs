@@ -41,11 +41,10 @@ impl Hub {
         let requested = on.progress_due()?;
         let is_here = self.feeds.reached(on.sources.keys()) >= requested;
         // Only these watchers can have unsent events, unless changes are still in flight to all.
-        let outstanding = on.ready.iter().chain(&on.readers).chain(&on.reading);
-        let mut watchers = outstanding.filter_map(|watcher| self.watchers.get(watcher));
+        let outstanding = || on.ready.iter().chain(on.in_history()).filter_map(|watcher| self.watchers.get(watcher));
         let is_sent =
             |watcher: &Watcher| watcher.sent_through(self.feeds.of(&watcher.source).recent.current()) >= requested;
-        let is_sent = (is_here || planted(Defect::WatchProgressUnsettled)) && watchers.all(is_sent);
+        let is_sent = (is_here || planted(Defect::WatchProgressUnsettled)) && outstanding().all(is_sent);
         if is_sent || planted(Defect::WatchEarlyProgress) {
             on.progress = None;
             // An older query may still complete.
@@ -62,13 +61,14 @@ impl Hub {
     /// When [`tick`](Self::tick) is next wanted.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let due = self.due.first().into_iter().chain(self.held.first());
+        let due = self.due.first().into_iter().chain(self.held.first()).chain(self.postponed.front());
         due.map(|(due, _)| *due).min()
     }
 
     /// Advances the time.
     pub fn tick(&mut self, now: Instant) {
         self.release_held(now);
+        self.resume_postponed(now);
         while let Some((due, stream)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, stream));
             let next = self.next_due(now);

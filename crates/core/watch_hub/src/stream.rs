@@ -26,6 +26,8 @@ pub(crate) struct Stream {
     pub(crate) readers: VecDeque<WatcherId>,
     /// The watcher for which a page is being read.
     pub(crate) reading: Option<WatcherId>,
+    /// Watchers whose page could not be read yet, and that wait before they try again.
+    pub(crate) postponed: Vec<WatcherId>,
     /// The client asked to be told when everything up to here has been sent.
     pub(crate) progress: Option<Revision>,
     /// The latest revision sent on this stream, in an event or as progress.
@@ -52,6 +54,7 @@ impl Stream {
             ready: VecDeque::new(),
             readers: VecDeque::new(),
             reading: None,
+            postponed: Vec::new(),
             progress: None,
             sent: Revision(0),
             notices: VecDeque::new(),
@@ -94,8 +97,12 @@ impl Stream {
     /// other at that revision; otherwise one would always be ahead of another. They do not wait for a watch that reads
     /// history.
     pub(crate) fn may_send(&self) -> Revision {
-        let is_read = self.reading.is_some() || !self.readers.is_empty();
-        self.progress_due().filter(|_| !is_read).unwrap_or(Revision(i64::MAX))
+        self.progress_due().filter(|_| self.in_history().next().is_none()).unwrap_or(Revision(i64::MAX))
+    }
+
+    /// The watchers that read history, or wait to. May name watchers that are gone.
+    pub(crate) fn in_history(&self) -> impl Iterator<Item = &WatcherId> {
+        self.reading.iter().chain(&self.readers).chain(&self.postponed)
     }
 
     /// The next watcher to serve. Skips those that wait for other partitions, which may take arbitrarily long.

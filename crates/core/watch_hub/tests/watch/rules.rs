@@ -141,7 +141,12 @@ fn events_read_for_a_watch_that_ends_are_not_sent() {
     assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. }));
     let Next::Read(PageRead { watcher, .. }) = hub.next(STREAM) else { panic!("history is to be read") };
     let change = Change { revision: Revision(7), events: vec![put("a", 7)] };
-    hub.page(STREAM, watcher, Ok(EventPage { changes: vec![change], ..EventPage::empty(Revision(10), Revision(9)) }));
+    hub.page(
+        STREAM,
+        watcher,
+        Ok(EventPage { changes: vec![change], ..EventPage::empty(Revision(10), Revision(9)) }),
+        Instant(0),
+    );
     hub.forbid(STREAM, &|_| false, Revision(9));
     assert_eq!(drain(&mut hub), [(0, 9, ResponseKind::Forbidden)]);
 }
@@ -179,10 +184,35 @@ fn many_deleted_values_are_read_from_history_with_a_reservation() {
 
     let first = read(&mut hub);
     assert_eq!((first.query.from, first.reserved_bytes), (Revision(11), None));
-    hub.page(STREAM, first.watcher, Ok(EventPage { withheld_bytes: Some(90_000), ..first.postponed() }));
+    hub.page(STREAM, first.watcher, Ok(EventPage { withheld_bytes: Some(90_000), ..first.postponed() }), Instant(0));
     assert_eq!(read(&mut hub), PageRead { reserved_bytes: Some(90_000), ..first.clone() });
-    hub.page(STREAM, first.watcher, Ok(page(vec![change.clone()], 12, 11)));
+    hub.page(STREAM, first.watcher, Ok(page(vec![change.clone()], 12, 11)), Instant(0));
     assert_eq!(drain(&mut hub), [(0, 11, events(&change.events))]);
+}
+
+#[test]
+fn a_postponed_page_delays_only_its_watch_and_the_progress_response() {
+    let mut hub = hub();
+    hub.create(STREAM, &watch("a", "", 3), &at(9));
+    hub.create(STREAM, &watch("b", "", 3), &at(9));
+    for _ in 0..2 {
+        assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Created, .. }));
+    }
+    hub.progress(STREAM, Revision(9));
+    let blocked = read(&mut hub);
+    hub.page(STREAM, blocked.watcher, Ok(blocked.postponed()), Instant(0));
+    let other = read(&mut hub);
+    assert_ne!(other.watcher, blocked.watcher);
+    hub.page(STREAM, other.watcher, Ok(page(Vec::new(), 10, 9)), Instant(0));
+    apply(&mut hub, 10, &["b"]);
+    assert_eq!(drain(&mut hub), [(1, 10, events(&[put("b", 10)]))]);
+
+    let due = hub.next_deadline().expect("the page is requested again");
+    assert!(due < Instant(0) + INTERVAL);
+    hub.tick(due);
+    assert_eq!(read(&mut hub).query, blocked.query);
+    hub.page(STREAM, blocked.watcher, Ok(page(Vec::new(), 11, 10)), due);
+    assert_eq!(drain(&mut hub), [(NO_WATCH, 10, ResponseKind::Progress)]);
 }
 
 #[test]
@@ -195,7 +225,7 @@ fn a_watch_catches_up_from_history_without_a_gap() {
     assert_eq!(hub.next(STREAM), Next::Wait);
     // The engine is ahead of what was handed out: revision 10 is in the page and comes again as a change.
     let changes = vec![Change { revision: Revision(10), events: vec![put("a", 10)] }];
-    hub.page(STREAM, first.watcher, Ok(page(changes, 11, 10)));
+    hub.page(STREAM, first.watcher, Ok(page(changes, 11, 10)), Instant(0));
     assert_eq!(drain(&mut hub), [(0, 10, events(&[put("a", 10)]))]);
     apply(&mut hub, 10, &["a"]);
     apply(&mut hub, 11, &["a"]);
@@ -208,7 +238,7 @@ fn history_that_is_compacted_meanwhile_ends_the_watch() {
     hub.create(STREAM, &watch("a", "", 4), &at(9));
     assert_matches!(hub.next(STREAM), Next::Response(_));
     let first = read(&mut hub);
-    hub.page(STREAM, first.watcher, Err(Revision(6)));
+    hub.page(STREAM, first.watcher, Err(Revision(6)), Instant(0));
     assert_eq!(drain(&mut hub), [(0, 0, ResponseKind::Compacted(Revision(6)))]);
     assert_eq!(hub.counts().slow_watchers, 0);
 }
@@ -226,7 +256,7 @@ fn one_page_is_read_at_a_time_and_cancelled_readers_block_no_other() {
     assert_eq!(hub.next(STREAM), Next::Wait);
     hub.cancel(STREAM, 1, Revision(9));
     drain(&mut hub);
-    hub.page(STREAM, first.watcher, Ok(page(Vec::new(), 10, 9)));
+    hub.page(STREAM, first.watcher, Ok(page(Vec::new(), 10, 9)), Instant(0));
     let third = read(&mut hub);
     assert_ne!(third.watcher, first.watcher, "the third watch has its turn");
 }
@@ -242,11 +272,11 @@ fn a_reader_cancelled_at_its_turn_blocks_no_other() {
     }
     let first = read(&mut hub);
     assert_eq!(hub.next(STREAM), Next::Wait);
-    hub.page(STREAM, first.watcher, Ok(page(Vec::new(), 10, 9)));
+    hub.page(STREAM, first.watcher, Ok(page(Vec::new(), 10, 9)), Instant(0));
     hub.cancel(STREAM, 1, Revision(9));
     assert_matches!(hub.next(STREAM), Next::Response(Response { kind: ResponseKind::Cancelled, .. }));
     let third = read(&mut hub);
-    hub.page(STREAM, third.watcher, Ok(page(Vec::new(), 10, 9)));
+    hub.page(STREAM, third.watcher, Ok(page(Vec::new(), 10, 9)), Instant(0));
     assert_eq!(hub.next(STREAM), Next::Wait);
     assert_eq!(hub.counts().slow_watchers, 0, "everybody has caught up");
 }
@@ -286,7 +316,7 @@ fn progress_is_never_behind_what_was_sent() {
     hub.progress(STREAM, Revision(9));
     // The engine was ahead of the changes.
     let changes = vec![Change { revision: Revision(10), events: vec![put("a", 10)] }];
-    hub.page(STREAM, read.watcher, Ok(page(changes, 11, 10)));
+    hub.page(STREAM, read.watcher, Ok(page(changes, 11, 10)), Instant(0));
     assert_eq!(drain(&mut hub), [(0, 10, events(&[put("a", 10)]))]);
     apply(&mut hub, 10, &["a"]);
     assert_eq!(drain(&mut hub), [(NO_WATCH, 10, ResponseKind::Progress)]);
@@ -361,7 +391,7 @@ fn a_progress_response_is_never_below_an_earlier_notification() {
     apply(&mut hub, 10, &["somebody else's"]);
     hub.tick(Instant(0) + INTERVAL + INTERVAL / 10);
     assert_eq!(drain(&mut hub), [(0, 10, ResponseKind::Progress)]);
-    hub.page(STREAM, read.watcher, Ok(page(vec![], 10, 9)));
+    hub.page(STREAM, read.watcher, Ok(page(vec![], 10, 9)), Instant(0));
     assert_eq!(drain(&mut hub), [(NO_WATCH, 10, ResponseKind::Progress)], "the first watch was told 10 already");
 }
 
@@ -379,7 +409,7 @@ fn a_watch_that_does_not_keep_up_costs_no_more_than_its_cursor() {
     let read = read(&mut hub);
     assert_eq!(read.query.from, Revision(10));
     let old = (10..900).map(|at| Change { revision: Revision(at), events: vec![put("a", at)] }).collect();
-    hub.page(STREAM, read.watcher, Ok(page(old, 900, 1009)));
+    hub.page(STREAM, read.watcher, Ok(page(old, 900, 1009)), Instant(0));
     let sent = drain(&mut hub);
     let count: usize = sent
         .iter()

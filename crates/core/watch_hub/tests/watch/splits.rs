@@ -230,7 +230,11 @@ impl World<Splits> {
         for _ in 0..1000 {
             let has_sent = self.clients.take_all(&mut self.hub, &mut self.reads, seen);
             self.send_queries();
-            if !has_sent && self.reads.is_empty() && self.store.queries.is_empty() {
+            if self.hub.counts().slow_watchers > 0 {
+                // A postponed page waits for its backoff.
+                self.now = self.now + Duration::from_millis(10);
+                self.hub.tick(self.now);
+            } else if !has_sent && self.reads.is_empty() && self.store.queries.is_empty() {
                 self.clients.leave_complete(&mut self.hub);
                 return assert_eq!(self.hub.sources().count(), 0, "no watch is left");
             }

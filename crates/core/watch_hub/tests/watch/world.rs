@@ -135,6 +135,6 @@ impl<S: Store> World<S> {
         let at = self.prng.below(self.reads.len() as u64) as usize;
         let (stream, read) = self.reads.swap_remove(at);
         seen.pages += 1;
-        self.hub.page(stream, read.watcher, self.store.page(&read));
+        self.hub.page(stream, read.watcher, self.store.page(&read), self.now);
     }
 }

@@ -8,7 +8,6 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use api::etcdserverpb as pb;
 use api::etcdserverpb::watch_request::RequestUnion;
@@ -36,8 +35,6 @@ use super::watch_fragments::fragments;
 
 /// The maximum number of rounds in one poll, after which the stream yields to other tasks of the thread.
 const ROUNDS_MAX: usize = 64;
-/// The backoff before a page of history is requested again while its partition is being split.
-const POSTPONED_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The requests of a watch stream.
 pub type WatchRequests = Peekable<Streaming<pb::WatchRequest>>;
@@ -238,9 +235,6 @@ impl WatchStream {
         self.service.state.metrics.watch_history_reads.add(1);
         let reading = self.context.requester.clone().scope(async move {
             let page = service.blocking.read_page(&read, service.page(&read)).await;
-            if matches!(&page, Ok((Ok(page), _)) if *page == read.postponed()) {
-                tokio::time::sleep(POSTPONED_BACKOFF).await;
-            }
             (read.watcher, page)
         });
         self.read = Some(AbortOnDropHandle::new(tokio::spawn(reading)));

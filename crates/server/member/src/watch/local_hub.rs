@@ -273,7 +273,13 @@ impl LocalHub {
 
     /// Delivers a page of history to a lagging watcher, or the revision at which its history was compacted.
     pub fn page(&self, stream: StreamId, watcher: WatcherId, page: Result<EventPage, Revision>) {
-        self.change(|inner| inner.hub.page(stream, watcher, page));
+        self.change(|inner| {
+            let deadline = inner.hub.next_deadline();
+            inner.hub.page(stream, watcher, page, clock::now());
+            if inner.hub.next_deadline() != deadline {
+                self.queue.arrived.notify_one();
+            }
+        });
     }
 
     /// Whether the stream's queue can take more responses.

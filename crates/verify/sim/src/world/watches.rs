@@ -99,7 +99,8 @@ impl World<'_> {
             WatchStep::Read { machine, stream, read, .. } => self.read_watch_page(machine, stream, *read),
             WatchStep::Feed { machine, step, .. } => self.feed_step(machine, step),
             WatchStep::Page { machine, stream, watcher, page, .. } => {
-                self.change_hub(machine, |local| local.hub.page(stream, watcher, *page));
+                let now = self.machines[machine].clock.read(self.now());
+                self.change_hub(machine, |local| local.hub.page(stream, watcher, *page, now));
                 self.pump_soon(machine, stream, 0);
             }
         }

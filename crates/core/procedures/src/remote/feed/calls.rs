@@ -78,8 +78,8 @@ pub async fn fetch(host: &impl FeedHost, fetch: Fetch) -> Fetched {
 }
 
 /// Reads a page of history for the hub with this number, and keeps what was fetched beyond it for the next one. It is
-/// [postponed](PageRead::postponed) if one of its partitions has been split, if an open transaction blocks its keys,
-/// or if it has reserved memory and a holder does not serve it in time.
+/// [postponed](PageRead::postponed) if one of its partitions has been split or is unavailable, if an open
+/// transaction blocks its keys, or if it has reserved memory and a holder does not serve it in time.
 ///
 /// # Errors
 /// If a holder's data is damaged, or one revision is too large for a response.
@@ -127,7 +127,7 @@ pub async fn history(
     let mut backlog = Backlog::new(partitions, query);
     loop {
         match next_page(host, &mut backlog, until, budget, budget, DeletedLimit::None).await? {
-            Ok(page) if page.next <= query.from && page.next <= until => {}
+            Ok(page) if page.next <= query.from && page.next <= until => host.pause(HISTORY_BACKOFF).await,
             page => return Ok(page),
         }
     }
@@ -155,11 +155,10 @@ async fn next_page(
             calls.push(scatter(host, partitions, request, limit));
         }
         let mut responses = Vec::new();
-        let mut has_failed = false;
         for result in join_all(calls).await {
             match result {
                 Ok(received) => responses.extend(received),
-                Err(error) if is_transient(&error) => has_failed = true,
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -175,16 +174,11 @@ async fn next_page(
         if withheld_bytes > reserved_bytes {
             return Ok(Ok(EventPage { withheld_bytes, ..EventPage::empty(backlog.next(), until) }));
         }
-        if reserved_bytes.is_some() && host.now() >= deadline {
+        // Otherwise a partition is unavailable or blocks the keys. The stream's other watches need their turns.
+        if withheld_bytes.is_none() || !backlog.needs_calls(until) || host.now() >= deadline {
             break;
         }
-        if backlog.needs_calls(until) {
-            host.pause(HISTORY_BACKOFF).await;
-            // Its keys are blocked. A stream reads one page at a time, and its other watches need their turns.
-            if !has_failed && withheld_bytes.is_none() {
-                break;
-            }
-        }
+        host.pause(HISTORY_BACKOFF).await;
     }
     Ok(Ok(backlog.take_page(until, budget)))
 }

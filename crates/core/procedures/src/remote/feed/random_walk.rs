@@ -238,6 +238,7 @@ impl Walk {
                 Settlement::Pending => self.queries.push((query, revision)),
             }
         }
+        self.hub.tick(self.cluster.now.get());
         (0..self.watches.len()).for_each(|number| self.drain(number));
     }
 
@@ -247,7 +248,7 @@ impl Walk {
             // If no holder can serve the page, the watch stalls until the next call.
             if let Some(page) = watch.read.as_ref().and_then(|read| page(&self.cluster.host(), 0, read).now_or_never())
             {
-                self.hub.page(stream, watch.read.take().unwrap().watcher, page.unwrap());
+                self.hub.page(stream, watch.read.take().unwrap().watcher, page.unwrap(), self.cluster.now.get());
             }
             match self.hub.next(stream) {
                 Next::Response(response) => match response.kind {
