@@ -178,7 +178,10 @@ impl View for MemView {
         if bounds_cross(&from, &to) {
             return Box::new(std::iter::empty());
         }
-        Box::new(self.0.range::<Bytes, _>((from, to)).map(|(key, value)| Ok((key.clone(), value.clone()))))
+        let rows = self.0.range::<Bytes, _>((from, to));
+        Box::new(rows.map(|(key, value)| {
+            super::scan_limit::charge(key.len() + value.len()).map(|()| (key.clone(), value.clone()))
+        }))
     }
 }
 

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base::Fault;
 
+pub(crate) const BRIEF_BYTES: usize = 1024 * 1024;
+
 /// When the scans of some work are interrupted.
 #[derive(Debug)]
 pub enum ScanLimit {
@@ -34,14 +36,27 @@ thread_local! {
 
 impl ScanLimit {
     /// About a millisecond of work: the limit on a thread that also serves other requests.
-    pub const BRIEF: Self = Self::Bytes(1024 * 1024);
+    pub const BRIEF: Self = Self::Bytes(BRIEF_BYTES);
 
     /// Runs `work` under this limit instead of any outer one. Returns `None` if it was interrupted.
     pub fn apply<T>(self, work: impl FnOnce() -> T) -> Option<T> {
+        self.apply_and_keep(work).map(|(result, _)| result)
+    }
+
+    /// Like [`Self::apply`], and also returns what remains of the limit.
+    fn apply_and_keep<T>(self, work: impl FnOnce() -> T) -> Option<(T, Self)> {
         let outer = ACTIVE.replace(Some(Active { limit: self, is_reached: false }));
         let _restore = DropGuard::new(outer, |outer| ACTIVE.set(outer));
         let result = work();
-        ACTIVE.take().is_some_and(|active| !active.is_reached).then_some(result)
+        ACTIVE.take().filter(|active| !active.is_reached).map(|active| (result, active.limit))
+    }
+}
+
+/// Runs `work` under a limit of `bytes_max`. Returns its result, unless it was interrupted, and the bytes charged.
+pub(crate) fn metered<T>(bytes_max: usize, work: impl FnOnce() -> T) -> (Option<T>, usize) {
+    match ScanLimit::Bytes(bytes_max).apply_and_keep(work) {
+        Some((result, ScanLimit::Bytes(left))) => (Some(result), bytes_max - left),
+        Some((_, ScanLimit::Cancelled(..))) | None => (None, bytes_max),
     }
 }
 

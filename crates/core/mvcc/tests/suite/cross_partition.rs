@@ -91,10 +91,16 @@ impl World {
             self.write_beside(meanwhile.next(), &command);
         }
         let response = build_response(&command, &evaluations, revision).unwrap_or_else(|missing| {
-            self.second_reads += 1;
             let all = mvcc::Joined::new(self.parts.iter().map(Group::view).collect(), Revision(self.revision)).unwrap();
             match mvcc::read_txn(&all, &missing.txn(), usize::MAX).unwrap().result {
-                OutcomeResult::Txn(read) => missing.build_response(&command, read),
+                OutcomeResult::Txn(read) => {
+                    let pairs = |response: &mvcc::OpOutcome| match &response.result {
+                        mvcc::OpResult::Range(range) => range.kvs.len(),
+                        other => panic!("a second read returns {other:?}"),
+                    };
+                    self.second_reads.push(read.responses.iter().map(pairs).sum());
+                    missing.build_response(&command, read)
+                }
                 other => panic!("{missing:?} ends with {other:?}"),
             }
         });
@@ -195,6 +201,21 @@ fn parts_and_evaluations_have_these_bytes() {
 }
 
 #[test]
+fn a_vote_lacks_the_reads_that_scan_much() {
+    let mut store = Group::latest(&std::sync::Arc::default(), 1);
+    let value = "v".repeat(512 * 1024);
+    for (revision, key) in (2..).zip(["a", "b", "c", "d"]) {
+        store.apply_at(revision, put(key, &value));
+    }
+    for (revision, end, has_reads) in [(6, "b", true), (7, "e", false)] {
+        let keys = Op::Range(RangeRequest { keys_only: true, range_end: end.into(), ..get("a") });
+        let (txn, command) = prepare(revision, &part_of(&Command::Txn(success(vec![keys]))));
+        store.apply(&command);
+        assert_eq!(sent_evaluation_of(&store, &txn) != evaluation_of(&store, &txn), has_reads, "up to {end}");
+    }
+}
+
+#[test]
 fn only_values_in_the_response_count_against_the_bound_of_version_6() {
     let mut world = World::at_version(2, ClusterVersion(6));
     let large = "v".repeat(FOUND_BYTES_MAX / 4);
@@ -220,13 +241,13 @@ fn no_vote_is_stored_with_pairs_and_large_ones_are_read_after_the_commit() {
     let puts = (0..10).map(|number| Op::Put(put_of(&format!("b{number}"), &large)));
     world.across(&success(puts.chain([Op::Put(put_of("x", "small"))]).collect()), &[]).unwrap();
     world.across(&success(vec![Op::Range(get("x")), Op::Put(put_of("y", ""))]), &[]).unwrap();
-    assert_eq!(world.second_reads, 0);
+    assert_eq!(world.second_reads, []);
     let failing = Txn { failure: vec![Op::Range(span("b", "c"))], ..success(vec![Op::Put(put_of("y", ""))]) };
     world.across(&Txn { compares: vec![crate::store::never()], ..failing }, &[]).unwrap();
     world
         .across(&success(vec![Op::DeleteRange(mvcc::DeleteRange { prev_kv: true, ..delete_of("b", "c") })]), &[])
         .unwrap();
-    assert_eq!(world.second_reads, 2);
+    assert_eq!(world.second_reads, [10, 10]);
     for record in world.parts.iter().flat_map(|part| mvcc::txn_records(&*part.view()).unwrap().records) {
         assert!(record.vote.as_ref().is_some_and(|vote| vote.evaluation.len() < 12), "{record:?}");
     }
@@ -252,7 +273,8 @@ fn keys_that_a_response_only_counts_are_not_read() {
     }
     let delete = Op::DeleteRange(mvcc::DeleteRange { prev_kv: false, ..delete_of("b", "c") });
     world.across(&success(vec![delete, Op::Put(put_of("cleared", ""))]), &[]).unwrap();
-    assert_eq!(world.second_reads, 0);
+    // Counting so many keys is too slow for a vote, so they are counted after the commit.
+    assert!(world.second_reads.iter().all(|pairs| *pairs <= 5), "{:?}", world.second_reads);
     assert_eq!(world.parts.iter().map(|part| part.machine.state().keys).sum::<u64>(), 1);
 }
 

@@ -75,8 +75,8 @@ pub(crate) struct World {
     pub(crate) revision: i64,
     /// What the one store gets after the transaction that is open.
     pub(crate) later: Vec<(i64, Put)>,
-    /// The transactions whose responses were read after their commits.
-    pub(crate) second_reads: usize,
+    /// The number of pairs that were read after the commit, for each transaction that needed that.
+    pub(crate) second_reads: Vec<usize>,
 }
 
 impl World {
@@ -94,7 +94,7 @@ impl World {
             store.apply(&raise_version);
             store.apply(&Command::LeaseGrant(LeaseGrant { id: LeaseId(7), ttl_s: 60 }));
         }
-        Self { shared, parts, whole, past: Vec::new(), revision: 1, later: Vec::new(), second_reads: 0 }
+        Self { shared, parts, whole, past: Vec::new(), revision: 1, later: Vec::new(), second_reads: Vec::new() }
     }
 
     pub(crate) fn place(&self, key: &[u8]) -> usize {

@@ -33,7 +33,7 @@ use crate::model::response_budget::Budget;
 use crate::store::keys;
 use ordered::Cascade;
 
-/// The bytes of pairs that the votes of one batch report.
+/// The bytes that the votes of one batch scan or report.
 pub(super) const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The records that one entry has advanced. Usually that is its own.

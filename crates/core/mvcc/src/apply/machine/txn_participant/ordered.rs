@@ -37,6 +37,7 @@ use crate::model::span::Span;
 use crate::model::split::SplitState;
 use crate::read::scan;
 use crate::store::rows::deleted_bytes;
+use crate::store::scan_limit;
 use crate::store::state::State;
 
 /// The records that one entry releases. A batch of the engine ends only between entries, so their size is bounded.
@@ -285,7 +286,7 @@ impl Participant<'_> {
         Ok(vote.map(|vote| refusing.unwrap_or(vote)))
     }
 
-    /// Reports a vote with the reads that it lacks, unless they are large. No earlier record may change them.
+    /// Reports a vote with the reads that it lacks, unless they are large or slow. No earlier record may change them.
     fn report_reads(
         &mut self,
         txn: &Txn,
@@ -301,9 +302,11 @@ impl Participant<'_> {
         let mut budget = Budget::new(granted);
         // A sealed store refuses reads, but it is complete for the records that voted before the seal.
         let state = State { split: SplitState::Unused, ..self.state_before(revision) };
-        let reads = Reads::of_partition(&self.store.rows, &state, unread, &mut budget)?;
+        let read = || Reads::of_partition(&self.store.rows, &state, unread, &mut budget);
+        let (reads, scanned) = scan_limit::metered(scan_limit::BRIEF_BYTES.min(*self.read_bytes_left), read);
+        let reads = reads.transpose()?.flatten();
+        *self.read_bytes_left -= scanned.max(granted - budget.left());
         if !Threshold::VoteBytes.record(reads.is_none()) {
-            *self.read_bytes_left -= granted - budget.left();
             cascade.with_reads.insert(txn.id, Evaluation { reads, ..evaluation }.encode());
         }
         Ok(())
