@@ -149,7 +149,6 @@ fn deletes_of_large_values_are_applied_in_small_batches() {
     });
 }
 
-/// A change waits for the prepared transactions before it. Large ones are dropped meanwhile, and read from history.
 #[test]
 fn what_transactions_over_partitions_read_waits_for_memory_and_is_not_stored() {
     run(async {
@@ -172,6 +171,7 @@ fn what_transactions_over_partitions_read_waits_for_memory_and_is_not_stored() {
     });
 }
 
+/// A change waits for the prepared transactions before it. Large ones are dropped meanwhile, and read from history.
 #[test]
 fn a_watch_gets_the_large_values_that_are_written_while_transactions_are_prepared() {
     run(async {

@@ -371,6 +371,9 @@ impl From<Failure> for Error {
             Failure::Incomplete => Uncertainty::Timeout.into(),
             Failure::Contention => overloaded(),
             Failure::Sealed => split_timed_out(),
+            Failure::Unread => {
+                Self::unavailable("sinew: the transaction has written nothing, and its reads have failed: retry")
+            }
             Failure::NoLeader => no_leader(),
             Failure::NoRevision => snapshot_without_revision(),
             Failure::Rejected(reject) => reject.into(),

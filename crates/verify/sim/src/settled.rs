@@ -278,11 +278,14 @@ pub(crate) fn resolve(
     }
     let repeated: Vec<_> = unmatched.values().filter(|positions| positions.len() > 1).cloned().collect();
     groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut unmatched))?;
-    for Committed { command, revision, outcome, at } in transactions.committed()? {
+    for Committed { command, revision, outcome, may_be_reported_as_failed, at } in transactions.committed()? {
         // The history's checkers verify a response that was read after the commit.
         let is_same = |reply: &Outcome| outcome.as_ref().map_or(reply.revision == revision, |it| reply == it);
         let positions = unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, is_same));
         let Some(position) = positions.flatten() else {
+            if may_be_reported_as_failed {
+                continue;
+            }
             return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
         };
         let (operation, known) = &mut history[position];

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base::{GroupId, Revision};
 use bytes::Bytes;
-use mvcc::cross_partition::{Evaluation, build_response, decide};
+use mvcc::cross_partition::{Evaluation, MissingReads, build_response, decide};
 use mvcc::{Command, Outcome, TxnStep};
 use txn::{Entry, Outcome as End, Record, TxnId, Vote, VoteKind};
 
@@ -104,9 +104,13 @@ pub(crate) struct Committed {
     pub(crate) revision: Revision,
     /// `None` if the votes lack pairs: they are too large, or a partition was lost before it could complete its vote.
     pub(crate) outcome: Option<Outcome>,
+    /// It has written nothing, and its response needs a further read.
+    pub(crate) may_be_reported_as_failed: bool,
     /// When its first partition had applied that.
     pub(crate) at: u64,
 }
+
+type Response = Result<Outcome, MissingReads>;
 
 impl Transactions {
     /// Records a client's command and its division into parts.
@@ -183,19 +187,20 @@ impl Transactions {
             let invalid = |reason| format!("{id} is committed at {revision}, but {reason}");
             let is_complete = state.parts.values().all(|part| part.vote.is_some());
             let request = state.request(*revision).map_err(invalid)?;
-            let (command, outcome) = self.outcome(&request, is_complete).map_err(invalid)?;
-            committed.push(Committed { command, revision: *revision, outcome, at: *at });
+            let (command, response) = self.response(&request, is_complete).map_err(invalid)?;
+            let may_be_reported_as_failed = matches!(&response, Some(Err(missing)) if !missing.has_writes());
+            let outcome = response.and_then(Result::ok);
+            committed.push(Committed { command, revision: *revision, outcome, may_be_reported_as_failed, at: *at });
         }
         committed.sort_by_key(|committed| committed.at);
         Ok(committed)
     }
 
-    fn outcome(&self, request: &Request, is_complete: bool) -> Result<(Command, Option<Outcome>), String> {
+    fn response(&self, request: &Request, is_complete: bool) -> Result<(Command, Option<Response>), String> {
         let Request { parts, evaluations, revision } = request;
         let command =
             self.commands.get(parts).ok_or("no client requested it, or not all of its partitions prepared")?;
-        let outcome = if is_complete { build_response(command, evaluations, *revision).ok() } else { None };
-        Ok((command.clone(), outcome))
+        Ok((command.clone(), is_complete.then(|| build_response(command, evaluations, *revision))))
     }
 }
 

@@ -14,6 +14,8 @@ pub enum Failure {
     Contention,
     /// The request was not applied: one of its partitions stayed sealed for too long.
     Sealed,
+    /// The request was not applied: its compares chose a branch without writes, and the reads of that branch failed.
+    Unread,
     /// The read needs a read barrier, and the member knows no leader.
     NoLeader,
     /// A read at the level `snapshot` names no revision.

@@ -21,8 +21,17 @@ pub struct Decision {
 
 /// Reads what the votes of a committed transaction lack for its response.
 pub trait ResponseReader {
-    /// Runs a read-only transaction at past revisions, without a check of permissions. Returns `None` if it fails.
-    fn read(&self, txn: Txn) -> impl Future<Output = Option<TxnResult>>;
+    /// Runs a read-only transaction at past revisions and the level `snapshot`, without a check of permissions.
+    fn read(&self, txn: Txn) -> impl Future<Output = Result<TxnResult, Unread>>;
+}
+
+/// Why a [`ResponseReader`] has no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unread {
+    /// The result exceeds a limit.
+    TooLarge,
+    /// The revision is compacted, or a partition is unavailable.
+    Failed,
 }
 
 /// Whether a step on these local replicas is to be repeated at their current holders: it was not applied, and one of

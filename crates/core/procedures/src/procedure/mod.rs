@@ -50,7 +50,7 @@ mod tests;
 
 pub use authorized_write::{WriteContext, authorize_and_write};
 pub use holder::serve_query;
-pub use host::{Decision, ResponseReader, WriteHost};
+pub use host::{Decision, ResponseReader, Unread, WriteHost};
 pub use leases::{AttachedKeys, attached_keys, authorize_leases, is_about_leases, may_access_all_keys};
 pub use partition_write::serve_write;
 pub use rules::{RuleRefusal, add_rule, decide_proposed_rule};

@@ -225,7 +225,7 @@ impl WriteHost for Member<'_> {
 pub(super) struct Unreadable;
 
 impl super::ResponseReader for Unreadable {
-    async fn read(&self, _: mvcc::Txn) -> Option<mvcc::TxnResult> {
-        None
+    async fn read(&self, _: mvcc::Txn) -> Result<mvcc::TxnResult, super::Unread> {
+        Err(super::Unread::Failed)
     }
 }

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use mvcc::cross_partition::Evaluation;
 use mvcc::{
-    Auth, Command, Compact, CompactResult, LeaseRevoke, Op, Outcome, OutcomeResult, Put, PutResult, Reject, Txn,
+    Auth, Command, Compact, CompactResult, LeaseRevoke, Op, Outcome, OutcomeResult, Put, PutResult, RangeRequest,
+    Reject, Txn,
 };
 use placement::Table;
 
@@ -191,6 +192,15 @@ fn a_committed_transaction_whose_pairs_cannot_be_read_is_not_repeated() {
     let with_previous = Command::Put(Put { key: "key".into(), prev_kv: true, ..Put::default() });
     assert_eq!(run(&with_previous, None, results()), Ok(OutcomeResult::ResponseTooLarge));
     assert_eq!(run(&put(0), None, results()), applied(), "this response needs no pairs");
+}
+
+#[test]
+fn a_transaction_that_writes_nothing_and_cannot_read_is_not_applied() {
+    let success = vec![Op::Range(RangeRequest { key: "key".into(), ..RangeRequest::default() })];
+    let failure = vec![Op::Put(Put { key: "key".into(), ..Put::default() })];
+    let reading = Command::Txn(Txn { success, failure, ..Txn::default() });
+    let results = [rejected(Reject::Conflict), Ok(OutcomeResult::ResponseTooLarge)];
+    assert_eq!(run(&reading, None, results), Err(Failure::Unread.into()));
 }
 
 #[test]

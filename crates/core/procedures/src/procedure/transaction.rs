@@ -10,7 +10,7 @@ use base::{DecodeError, Fault, GroupId};
 use mvcc::cross_partition::{Evaluation, Part, build_response, split};
 use mvcc::{Command, Need, Outcome, OutcomeResult, Reject, Right};
 
-use super::host::{ResponseReader, WriteHost};
+use super::host::{ResponseReader, Unread, WriteHost};
 use super::lease_copies::LeaseCopies;
 use super::query::{Query, Response};
 use super::scatter::{execute, scatter};
@@ -108,11 +108,12 @@ impl<'a, R: ResponseReader> Transaction<'a, R> {
             Err(missing) => missing,
         };
         drop(evaluations);
-        Ok(match Box::pin(self.reader.read(missing.txn())).await {
-            Some(read) => missing.build_response(self.command, read),
+        match Box::pin(self.reader.read(missing.txn())).await {
+            Ok(read) => Ok(missing.build_response(self.command, read)),
+            Err(Unread::Failed) if !missing.has_writes() => Err(Failure::Unread.into()),
             // The command is applied, so this must not become an error after which it is repeated.
-            None => Outcome { revision, result: OutcomeResult::ResponseTooLarge },
-        })
+            Err(Unread::Failed | Unread::TooLarge) => Ok(Outcome { revision, result: OutcomeResult::ResponseTooLarge }),
+        }
     }
 }
 

@@ -8,11 +8,11 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use base::{Ack, GroupId, Index, Revision};
+use base::{Ack, Consistency, GroupId, Index, Revision};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mvcc::{AuthChange, Command, Identity, Need, Outcome, OutcomeResult, Reject, Txn, TxnResult};
-use procedures::procedure::{ResponseReader, WriteContext, authorize_and_write};
+use procedures::procedure::{ResponseReader, Unread, WriteContext, authorize_and_write};
 use procedures::routing::Layout;
 use tracing::debug;
 
@@ -107,14 +107,19 @@ struct ServerWrite<'a> {
 }
 
 impl ResponseReader for ServerWrite<'_> {
-    async fn read(&self, txn: Txn) -> Option<TxnResult> {
-        let read = self.writer.reader.txn(&Context::MEMBER, txn).await;
-        let (_, result, permit) =
-            read.inspect_err(|error| debug!(%error, "cannot read the response to a write")).ok()?;
+    async fn read(&self, txn: Txn) -> Result<TxnResult, Unread> {
+        let context = Context { consistency: Some(Consistency::Snapshot), ..Context::MEMBER };
+        let (_, result, permit) = self.writer.reader.txn(&context, txn).await.map_err(|error| {
+            debug!(%error, "cannot read the response to a write");
+            match error {
+                Error::Denied(Denial::ResponseTooLarge) | Error::Rejected(Reject::TooMuchToRead) => Unread::TooLarge,
+                _ => Unread::Failed,
+            }
+        })?;
         if let (Some(held), Some(permit)) = (&self.context.response_permit, permit) {
             held.take_from(&permit);
         }
-        Some(result)
+        Ok(result)
     }
 }
 

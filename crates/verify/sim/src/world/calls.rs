@@ -94,7 +94,7 @@ async fn serve(host: &SimHost, call: &Call) -> Result<Bytes, Error> {
 async fn reply_to(host: &SimHost, call: &Call) -> Result<Reply, Error> {
     let result = match serve(host, call).await {
         Ok(body) => Ok(body),
-        Err(Error::NotApplied | Error::Procedure(Failure::Sealed | Failure::NoLeader)) => {
+        Err(Error::NotApplied | Error::Procedure(Failure::Sealed | Failure::Unread | Failure::NoLeader)) => {
             Err(HolderError::Unavailable(String::new()))
         }
         Err(Error::Unknown | Error::Procedure(Failure::Incomplete)) => Err(HolderError::Unknown(String::new())),

@@ -151,7 +151,7 @@ impl World<'_> {
         if let Err(
             error @ (Error::NotApplied
             | Error::Unknown
-            | Error::Procedure(Failure::Incomplete | Failure::Sealed | Failure::NoLeader)),
+            | Error::Procedure(Failure::Incomplete | Failure::Sealed | Failure::Unread | Failure::NoLeader)),
         ) = &result
         {
             self.check_failure(machine, ticket, error);

@@ -162,7 +162,7 @@ impl SimHost {
     /// See [`procedures::procedure::ResponseReader`].
     pub(super) async fn read_response(&self, txn: Txn) -> Option<TxnResult> {
         let reading = Reading::Txn(txn);
-        match retry_moved(self, || attempt(self, &reading, None)).await {
+        match retry_moved(self, || attempt(self, &reading, Some(Consistency::Snapshot))).await {
             Ok(ClientReply::Outcome(Outcome { result: OutcomeResult::Txn(result), .. })) => {
                 self.reads.note(Note::Count(Counter::ResponsesRead));
                 Some(result)

@@ -7,7 +7,9 @@ use base::{GroupId, Index};
 use bytes::Bytes;
 use mvcc::{Command, Identity, Need, Outcome, OutcomeResult, Replication, Txn, TxnResult};
 use procedures::host::{Failure, Member as _};
-use procedures::procedure::{ResponseReader, WriteContext, WriteHost as _, authorize_and_write, authorize_leases};
+use procedures::procedure::{
+    ResponseReader, Unread, WriteContext, WriteHost as _, authorize_and_write, authorize_leases,
+};
 use procedures::read;
 use procedures::remote::Caller as _;
 use procedures::routing::Layout;
@@ -54,8 +56,8 @@ impl SimWrite<'_> {
 }
 
 impl ResponseReader for SimWrite<'_> {
-    async fn read(&self, txn: Txn) -> Option<TxnResult> {
-        self.host.read_response(txn).await
+    async fn read(&self, txn: Txn) -> Result<TxnResult, Unread> {
+        self.host.read_response(txn).await.ok_or(Unread::Failed)
     }
 }
 

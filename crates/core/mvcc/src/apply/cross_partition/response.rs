@@ -38,9 +38,10 @@ pub fn build_response(
     if evaluations.iter().any(|evaluation| evaluation.reads.is_none()) {
         let mut ops = Vec::new();
         branch.add_ops(&mut ops);
+        let has_writes = ops.iter().any(|op| !matches!(op, Op::Range(_) | Op::Empty));
         let requests = needed_reads(ops.into_iter());
         if !requests.is_empty() {
-            return Err(MissingReads { chosen, requests, revision });
+            return Err(MissingReads { chosen, requests, revision, has_writes });
         }
     }
     Ok(replay(command, &branch, evaluations.iter().filter_map(|evaluation| evaluation.reads.as_ref()), revision))
@@ -52,9 +53,16 @@ pub struct MissingReads {
     chosen: Chosen,
     requests: Vec<RangeRequest>,
     revision: Revision,
+    has_writes: bool,
 }
 
 impl MissingReads {
+    /// Whether the branch that ran has an operation that writes. Otherwise the command has had no effect.
+    #[must_use]
+    pub const fn has_writes(&self) -> bool {
+        self.has_writes
+    }
+
     /// The read-only transaction that reads it.
     #[must_use]
     pub fn txn(&self) -> Txn {
