@@ -11,7 +11,7 @@
 //! Invariant: each group has one ledger. Commands are numbered from the start of the log, so a number identifies the
 //! same command on every node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use base::{Index, LeaseId, Revision};
 use bytes::Bytes;
@@ -194,14 +194,11 @@ impl Settled {
         self.reached(index, self.effects.len());
     }
 
-    /// Fills in the outcomes of this group's commands, and removes them from the unmatched requests.
-    fn resolve(
-        &self,
-        history: &mut [(Operation, Option<Moment>)],
-        unmatched: &mut BTreeMap<Bytes, Vec<usize>>,
-    ) -> Result<(), String> {
+    /// The effects of clients' commands in this group. Compactions are only removed from the unmatched requests.
+    fn client_effects(&self, unmatched: &mut BTreeMap<Bytes, Vec<usize>>) -> Vec<(&Effect, u64)> {
+        let mut effects = Vec::new();
         let mut moment = 0;
-        for Effect { at, payload, stamp, outcome, .. } in &self.effects {
+        for effect @ Effect { at, payload, stamp, outcome, .. } in &self.effects {
             match Command::decode(payload.clone()) {
                 // Proposed by the operator or the leader, not by a client.
                 Ok(
@@ -238,24 +235,9 @@ impl Settled {
                 // Proposed by the leader itself.
                 continue;
             }
-            let positions = unmatched
-                .get_mut(payload)
-                .map(|positions| take(positions, history, *at, |reply| is_response_of(reply, outcome)));
-            let Some(position) = positions.flatten() else {
-                return Err(format!("a command applied at {at} matches no pending request: {outcome:?}"));
-            };
-            let (operation, known) = &mut history[position];
-            if operation.reply == ClientReply::Unknown {
-                operation.reply = ClientReply::Outcome(outcome.clone());
-                // No read can distinguish the times between the decision and now. But a revision from the oracle may be
-                // older than the decision, and clients may already have seen higher ones.
-                let since = if stamp.is_some() { operation.called_at * 1000 } else { moment };
-                *known = Some((since, moment));
-                // No connection delivered this outcome, so no per-connection guarantee applies.
-                operation.connection = u64::MAX - position as u64;
-            }
+            effects.push((effect, moment));
         }
-        Ok(())
+        effects
     }
 }
 
@@ -277,25 +259,18 @@ pub(crate) fn resolve(
         }
     }
     let repeated: Vec<_> = unmatched.values().filter(|positions| positions.len() > 1).cloned().collect();
-    groups.iter().try_for_each(|(_, settled)| settled.resolve(&mut history, &mut unmatched))?;
-    for Committed { command, revision, outcome, may_be_reported_as_failed, at } in transactions.committed()? {
-        // The history's checkers verify a response that was read after the commit.
-        let is_same = |reply: &Outcome| outcome.as_ref().map_or(reply.revision == revision, |it| reply == it);
-        let positions = unmatched.get_mut(&command.encode()).map(|positions| take(positions, &history, at, is_same));
-        let Some(position) = positions.flatten() else {
-            if may_be_reported_as_failed {
-                continue;
-            }
-            return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
-        };
-        let (operation, known) = &mut history[position];
-        if operation.reply == ClientReply::Unknown
-            && let Some(outcome) = outcome
-        {
-            operation.reply = ClientReply::Outcome(outcome);
-            *known = Some((operation.called_at * 1000, at * 1000));
-            operation.connection = u64::MAX - position as u64;
+    let mut effects: Vec<_> = groups.iter().flat_map(|(_, settled)| settled.client_effects(&mut unmatched)).collect();
+    effects.sort_by_key(|(effect, _)| effect.at);
+    // In the order of time, so that no effect takes the only request that is early enough for another.
+    let mut committed = VecDeque::from(transactions.committed()?);
+    for (effect, moment) in effects {
+        while let Some(earlier) = committed.pop_front_if(|transaction| transaction.at < effect.at) {
+            resolve_transaction(&mut history, &mut unmatched, earlier)?;
         }
+        resolve_command(&mut history, &mut unmatched, effect, moment)?;
+    }
+    for transaction in committed {
+        resolve_transaction(&mut history, &mut unmatched, transaction)?;
     }
     for positions in repeated {
         order_by_revision(&mut history, &positions);
@@ -309,6 +284,56 @@ pub(crate) fn resolve(
         }
     }
     Ok(history)
+}
+
+/// Matches a command of one group with its request, and fills in its outcome if that is unknown.
+fn resolve_command(
+    history: &mut [(Operation, Option<Moment>)],
+    unmatched: &mut BTreeMap<Bytes, Vec<usize>>,
+    Effect { at, payload, stamp, outcome, .. }: &Effect,
+    moment: u64,
+) -> Result<(), String> {
+    let is_same = |reply: &Outcome| is_response_of(reply, outcome);
+    let Some(position) = unmatched.get_mut(payload).and_then(|positions| take(positions, history, *at, is_same)) else {
+        return Err(format!("a command applied at {at} matches no pending request: {outcome:?}"));
+    };
+    let (operation, known) = &mut history[position];
+    if operation.reply == ClientReply::Unknown {
+        operation.reply = ClientReply::Outcome(outcome.clone());
+        // No read can distinguish the times between the decision and now. But a revision from the oracle may be older
+        // than the decision, and clients may already have seen higher ones.
+        let since = if stamp.is_some() { operation.called_at * 1000 } else { moment };
+        *known = Some((since, moment));
+        // No connection delivered this outcome, so no per-connection guarantee applies.
+        operation.connection = u64::MAX - position as u64;
+    }
+    Ok(())
+}
+
+/// Like [`resolve_command`], for a cross-partition transaction.
+fn resolve_transaction(
+    history: &mut [(Operation, Option<Moment>)],
+    unmatched: &mut BTreeMap<Bytes, Vec<usize>>,
+    Committed { command, revision, outcome, may_be_reported_as_failed, at }: Committed,
+) -> Result<(), String> {
+    // The history's checkers verify a response that was read after the commit.
+    let is_same = |reply: &Outcome| outcome.as_ref().map_or(reply.revision == revision, |it| reply == it);
+    let position = unmatched.get_mut(&command.encode()).and_then(|positions| take(positions, history, at, is_same));
+    let Some(position) = position else {
+        if may_be_reported_as_failed {
+            return Ok(());
+        }
+        return Err(format!("a transaction committed at {at} matches no pending request: {outcome:?}"));
+    };
+    let (operation, known) = &mut history[position];
+    if operation.reply == ClientReply::Unknown
+        && let Some(outcome) = outcome
+    {
+        operation.reply = ClientReply::Outcome(outcome);
+        *known = Some((operation.called_at * 1000, at * 1000));
+        operation.connection = u64::MAX - position as u64;
+    }
+    Ok(())
 }
 
 /// Gives the earlier of equal requests without a response the lower revisions. The logs do not show which is which.
