@@ -26,16 +26,18 @@ A scenario takes --binary, --duration and --rounds, whose defaults are its own, 
                        distance: measure only these of etcd, one-partition, six-nodes and nine-nodes,
                        and only these of the tables round-trips, bulk, operations and contention
                        scale-out: measure only these of the rows hashed, automatic, one-directory and factor-all
+                       many-nodes: measure only counts or messages
   --round-trip MS      distance: the round trip between nodes, from 0 to 200 (default: 50)
   --cpu PERCENT        distance, table contention: limit each node to this share of a core
-  --against FILE       scale-out: also measure this Sinew binary; the flag may be repeated
+  --against FILE       scale-out, many-nodes: also measure this Sinew binary; the flag may be repeated
   --output FILE        scale-out: the results file (default: target/bench/scale-out.json)
   --etcd FILE          counts, distance, failover, floods, kubernetes: the etcd binary (default: etcd on the PATH)
   --apiserver FILE     kubernetes: kube-apiserver, with kubectl in the same directory (default: both on the PATH)
   --nodes N            console: the size of the cluster (default: 3)
   --serve FLAGS        console: the flags of its members (default: --partitions=16)
 ";
-/// The flags of the comparisons. `size`, `kubernetes` and `distance` also take the first, and `scale-out` two.
+/// The flags of the comparisons. `size`, `kubernetes` and `distance` also take the first, and `scale-out` and
+/// `many-nodes` two.
 const COMPARISON_FLAGS: [&str; 3] = ["--only", "--against", "--library-load"];
 /// The flags that only scenarios take.
 const SCENARIO_FLAGS: [&str; 5] = ["--data", "--gb", "--apiserver", "--nodes", "--serve"];
@@ -68,7 +70,9 @@ impl Options {
             Some(Scenario { name: name @ ("size" | "kubernetes" | "distance"), .. }) => {
                 (*name, &arguments[1..], &COMPARISON_FLAGS[1..])
             }
-            Some(Scenario { name: name @ "scale-out", .. }) => (*name, &arguments[1..], &COMPARISON_FLAGS[2..]),
+            Some(Scenario { name: name @ ("scale-out" | "many-nodes"), .. }) => {
+                (*name, &arguments[1..], &COMPARISON_FLAGS[2..])
+            }
             Some(scenario) => (scenario.name, &arguments[1..], &COMPARISON_FLAGS[..]),
             None => ("comparison", arguments, &SCENARIO_FLAGS[..]),
         };
@@ -124,7 +128,7 @@ impl Options {
             }
         }
         if scenario.is_none() && options.against.len() > 1 {
-            return Err("only the scenario `scale-out` takes --against more than once".to_owned());
+            return Err("only `scale-out` and `many-nodes` take --against more than once".to_owned());
         }
         Ok(options)
     }
@@ -161,6 +165,7 @@ mod tests {
         assert_eq!(parse("size --gb 0.25 --only page").unwrap().size_bytes, Some(250_000_000));
         assert_eq!(parse("kubernetes --only nodes,calls").unwrap().only, ["nodes", "calls"]);
         assert_eq!(parse("scale-out --only hashed --against old --against older").unwrap().against.len(), 2);
+        assert_eq!(parse("many-nodes --only counts --against old").unwrap().only, ["counts"]);
         assert!(parse("--against old --against older").is_err());
         let options = parse("distance --round-trip 0 --cpu 20").unwrap();
         assert_eq!((options.round_trip, options.cpu_percent), (Some(Duration::ZERO), Some(20)));
