@@ -117,7 +117,7 @@ pub use store::group_prefix::{FIRST_ROW, GroupEngine, Space, kind as row_kind};
 pub use store::history_copies::HistoryCopies;
 pub use store::keys::{
     ATTACHMENT as ATTACHMENT_ROWS, BUCKET as BUCKET_ROWS, CURRENT as CURRENT_ROWS, EVENT as EVENT_ROWS,
-    HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS, STATE as STATE_ROW,
+    HISTORY as HISTORY_ROWS, LEASE as LEASE_ROWS, STATE as STATE_ROW, TRANSACTION as TRANSACTION_ROWS,
 };
 pub use store::overlay::Overlay;
 pub use store::quota;

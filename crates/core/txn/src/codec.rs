@@ -153,9 +153,7 @@ impl Code for Footprint {
     }
 
     fn read(reader: &mut Reader, _: &'static str) -> Result<Self, DecodeError> {
-        let mut spans =
-            |what| (0..reader.varint(what)?).map(|_| Span::read(reader, what)).collect::<Result<Spans, _>>();
-        Ok(Self::new(spans("Footprint.shared")?, spans("Footprint.exclusive")?))
+        Ok(Self::new(Spans::read(reader, "Footprint.shared")?, Spans::read(reader, "Footprint.exclusive")?))
     }
 }
 

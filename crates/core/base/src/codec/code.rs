@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{DecodeError, Reader, put_bytes, put_list, put_varint, put_varint_signed};
 use crate::cluster_version::ClusterVersion;
@@ -253,6 +254,16 @@ pub fn put_slice<T: Code>(out: &mut Vec<u8>, items: &[T]) {
 }
 
 /// A list. Reading accepts any order, and duplicates.
+impl<T: Code, const N: usize> Code for SmallVec<T, N> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_slice(out, self);
+    }
+
+    fn read(reader: &mut Reader, what: &'static str) -> Result<Self, DecodeError> {
+        (0..reader.varint(what)?).map(|_| T::read(reader, what)).collect()
+    }
+}
+
 impl<T: Code + Ord> Code for BTreeSet<T> {
     fn put(&self, out: &mut Vec<u8>) {
         put_list(out, self, |out, item| item.put(out));

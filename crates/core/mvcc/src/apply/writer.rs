@@ -23,6 +23,7 @@ use crate::read::scan;
 use crate::read::usage::Usage;
 use crate::store::engine::View;
 use crate::store::keys::{self, Rank};
+use crate::store::row_buffer;
 use crate::store::rows::{self, Header, deleted_bytes};
 use crate::store::staged::Staged;
 use crate::store::state::State;
@@ -189,7 +190,9 @@ impl<'a> Writer<'a> {
         budget: &mut Budget,
     ) -> Result<Option<KeyValue>, ReadError> {
         // One allocation holds everything that is written, as slices: current row, event row, history key.
-        let mut buffer = Vec::with_capacity(3 * put.key.len() + put.value.len() + 96);
+        let bytes = 3 * put.key.len() + put.value.len() + 96;
+        let has_events = self.events.is_some();
+        let mut buffer = if has_events { Vec::with_capacity(bytes) } else { row_buffer::with_capacity(bytes) };
         keys::write_current(&mut buffer, &put.key);
         let key_end = buffer.len();
         let replaced = self.staged.get(&buffer)?;
@@ -223,14 +226,14 @@ impl<'a> Writer<'a> {
         if let Some((header, _)) = old {
             keys::write_history(&mut buffer, &put.key, header.modified, self.rank(&header));
         }
-        let buffer = Bytes::from(buffer);
+        let buffer = if has_events { Bytes::from(buffer) } else { row_buffer::share(buffer) };
         let row = buffer.slice(key_end..row_end);
 
         let old_lease = old.map_or(LeaseId(0), |(header, _)| header.lease);
-        let prev = old.map(|(header, row)| (header, row.clone()));
+        let prev = old.map(|(header, _)| header).zip(replaced);
         let mut response = None;
         let want_prev = put.prev_kv && budget.is_open();
-        if want_prev || self.events.is_some() {
+        if want_prev || has_events {
             let prev_kv = prev.as_ref().map(|(header, row)| rows::key_value(put.key.clone(), header, row));
             if let Some(events) = &mut self.events {
                 let kv = rows::read_version(put.key.clone(), &row)?;

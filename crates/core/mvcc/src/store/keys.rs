@@ -57,7 +57,7 @@ const MEMBER: u8 = b'n';
 /// First byte of the keys of buckets: few, and read with every write of a new key.
 pub const BUCKET: u8 = b's';
 /// First byte of the keys of rows about transactions over several partitions.
-pub(crate) const TRANSACTION: u8 = b't';
+pub const TRANSACTION: u8 = b't';
 pub(crate) const ROLE: u8 = b'p';
 pub(crate) const USER: u8 = b'u';
 

@@ -4,6 +4,7 @@
 //!
 //! `keys` and `rows` define the layout, and `quota` what a row counts for. `sweep` deletes history after a compaction.
 //! `history_copies` writes the history of a large delete in steps. `scan_limit` interrupts long scans.
+//! `row_buffer` lets small rows share allocations.
 //! `overlay` shows batches on top of a view, without writing them.
 
 pub(crate) mod by_kind;
@@ -15,6 +16,7 @@ pub(crate) mod keys;
 pub mod overlay;
 pub mod quota;
 pub(crate) mod retired;
+pub(crate) mod row_buffer;
 pub(crate) mod rows;
 pub mod scan_limit;
 pub(crate) mod staged;

@@ -6,14 +6,15 @@
 //! A row enters the cache when it is read. A reader must not put an old value in after a concurrent write: each shard
 //! knows the number of the last write to any of its rows, and takes a value only from snapshots that include it.
 //!
-//! History rows are not cached: every put writes two of them, and few are ever read by key.
+//! History rows are not cached: every put writes two of them, and few are ever read by key. Nor are the rows of
+//! transactions, which are read only just before they are rewritten.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use bytes::Bytes;
 use lsm_tree::SeqNo;
-use mvcc::{ATTACHMENT_ROWS, EVENT_ROWS, HISTORY_ROWS, row_kind};
+use mvcc::{ATTACHMENT_ROWS, EVENT_ROWS, HISTORY_ROWS, TRANSACTION_ROWS, row_kind};
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -56,7 +57,10 @@ impl Hasher for Hashed {
 
 /// Whether the row may be cached.
 fn is_kept(key: &[u8]) -> bool {
-    !matches!(key.first().map(|first| row_kind(*first)), Some(HISTORY_ROWS | EVENT_ROWS | ATTACHMENT_ROWS))
+    !matches!(
+        key.first().map(|first| row_kind(*first)),
+        Some(HISTORY_ROWS | EVENT_ROWS | ATTACHMENT_ROWS | TRANSACTION_ROWS)
+    )
 }
 
 /// Of rows with the same hash, only one is cached.

@@ -5,7 +5,7 @@ use base::{Code, DecodeError, Reader, codec, put};
 use bytes::Bytes;
 
 use super::evaluation::{Compared, Evaluation, Refused};
-use super::part::Part;
+use super::part::{Ops, Part};
 use super::reads::{Counted, Reads};
 use crate::model::command::Op;
 
@@ -78,8 +78,9 @@ codec!(struct Reads { counted, pairs, past, omitted });
 codec!(struct Counted { revision, key, range_end });
 
 /// A part has no nested transactions: their operations are in its lists.
-fn read_ops(reader: &mut Reader, what: &'static str) -> Result<Vec<(u32, Op)>, DecodeError> {
-    reader.list(|reader| reader.read_if(what, |(_, op): &(u32, Op)| !matches!(op, Op::Txn(_) | Op::Empty)))
+fn read_ops(reader: &mut Reader, what: &'static str) -> Result<Ops, DecodeError> {
+    let is_flat = |(_, op): &(u32, Op)| !matches!(op, Op::Txn(_) | Op::Empty);
+    (0..reader.varint(what)?).map(|_| reader.read_if(what, is_flat)).collect()
 }
 
 impl Code for Compared {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use base::planted::{Defect, planted};
 use base::{GroupId, Revision};
+use smallvec::SmallVec;
 use txn::{Footprint, SpanIndex};
 
 use super::evaluation::Chosen;
@@ -35,7 +36,7 @@ pub struct Part {
     /// The compares, each with its number and level.
     pub(crate) compares: Vec<(u32, u32, Compare)>,
     /// The operations, each with its list. None of them is a transaction.
-    pub(crate) ops: Vec<(u32, Op)>,
+    pub(crate) ops: Ops,
     /// The response contains only the number of deleted keys. Only cluster version 6 and earlier ones use this.
     pub(crate) counts_only: bool,
     /// Leases that end, with their keys here: in place of operations. See
@@ -165,6 +166,9 @@ pub fn locked(span: Span) -> txn::Span {
         Span::From(from) => txn::Span::Range(from, None),
     }
 }
+
+/// Operations with their lists. Most parts have one.
+pub(super) type Ops = SmallVec<(u32, Op), 1>;
 
 /// The transaction that does what the command does. Anything but a put, a delete or a transaction does nothing.
 pub(super) fn whole(command: &Command) -> Cow<'_, Txn> {

@@ -15,6 +15,7 @@ use txn::{Decision, Progress, Record, TxnId};
 use crate::apply::legacy::rules;
 use crate::store::engine::View;
 use crate::store::keys::{self, TxnRow};
+use crate::store::row_buffer;
 use crate::store::staged::Staged;
 
 /// The slots of a page. It is part of the data format, like the next two.
@@ -138,12 +139,12 @@ impl RecordRows {
                 rows.delete(Bytes::copy_from_slice(&key));
                 continue;
             }
-            let mut buffer = Vec::with_capacity(USUAL_PAGE_BYTES);
+            let mut buffer = row_buffer::with_capacity(USUAL_PAGE_BYTES);
             buffer.extend_from_slice(&key);
             for content in &page {
                 write_slot(&mut buffer, content);
             }
-            let mut row = Bytes::from(buffer);
+            let mut row = row_buffer::share(buffer);
             rows.put(row.split_to(key.len()), row);
         }
     }
