@@ -125,7 +125,7 @@ pub(crate) fn is_internal(payload: &Bytes) -> bool {
     let Ok(Command::Stamped(stamped)) = Command::decode(payload.clone()) else { return false };
     match stamped.command {
         Command::LeaseStep(_) => true,
-        Command::Transaction(entry) => matches!(*entry, Entry::Prepare(part) if is_end(&part.operations)),
+        Command::Transaction(Entry::Prepare(part)) => is_end(&part.operations),
         _ => false,
     }
 }

@@ -361,9 +361,9 @@ fn order_by_revision(history: &mut [(Operation, Option<Moment>)], positions: &[u
 pub(crate) fn unstamped(payload: Bytes) -> (Bytes, Option<Revision>) {
     match Command::decode(payload.clone()) {
         Ok(Command::Stamped(stamped)) => match stamped.command {
-            Command::Transaction(entry) => match *entry {
+            Command::Transaction(entry) => match entry {
                 Entry::Prepare(part) => (part.operations, Some(stamped.revision)),
-                entry => (Command::Transaction(Box::new(entry)).encode(), Some(stamped.revision)),
+                entry => (Command::Transaction(entry).encode(), Some(stamped.revision)),
             },
             command => (command.encode(), Some(stamped.revision)),
         },

@@ -210,7 +210,7 @@ impl Draw {
 }
 
 fn encode(entry: Entry) -> Bytes {
-    Command::Transaction(Box::new(entry)).encode()
+    Command::Transaction(entry).encode()
 }
 
 /// The vote on a prepare whose keys nobody has written.

@@ -69,7 +69,7 @@ pub enum Command {
     /// Adds or decides a partition rule. Only with several partitions.
     Rule(RuleStep),
     /// Advances a cross-partition transaction by one step. Only with several partitions.
-    Transaction(Box<txn::Entry>),
+    Transaction(txn::Entry),
     /// A step of an import. Never stamped.
     Import(Box<Import>),
     /// A step of a split. Never stamped, and conflicts with no transaction.
@@ -336,7 +336,7 @@ impl Command {
             | Self::Split(_)
             | Self::Auth(_)
             | cluster_setting!() => false,
-            Self::Transaction(entry) => matches!(**entry, txn::Entry::Prepare(_)),
+            Self::Transaction(entry) => matches!(entry, txn::Entry::Prepare(_)),
             Self::ByUser(request) => request.command.needs_revision(),
             Self::Stamped(stamped) => stamped.command.needs_revision(),
         }

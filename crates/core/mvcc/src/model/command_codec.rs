@@ -86,7 +86,7 @@ codec!(enum Command {
         out[start..].rotate_right(length_bytes);
     },
 } read(reader) {
-    TRANSACTION => Self::Transaction(Box::new(txn::Entry::decode(reader.bytes("transaction entry")?)?)),
+    TRANSACTION => Self::Transaction(txn::Entry::decode(reader.bytes("transaction entry")?)?),
     // The number of rules matters only once the entry has been stamped.
     ROUTED => {
         reader.read::<u32>("number of rules")?;
@@ -270,9 +270,7 @@ impl Command {
             Self::Put(put) => put.key.len() + put.value.len() + 24,
             Self::DeleteRange(delete) => delete.key.len() + delete.range_end.len() + 24,
             Self::Txn(txn) => txn.size_hint(),
-            Self::Transaction(entry) if let txn::Entry::Prepare(part) = &**entry => {
-                part.operations.len() + part.footprint.bytes(4) + 128
-            }
+            Self::Transaction(txn::Entry::Prepare(part)) => part.operations.len() + part.footprint.bytes(4) + 128,
             Self::Member(_) | Self::Rule(_) | Self::Auth(_) | Self::Transaction(_) => 256,
             Self::Import(_) | Self::Split(_) | Self::Limit(_) | Self::Replication(_) | Self::Journal(_) => 64,
             Self::Topology(change) | Self::Recovery(change, _) => change.topology.len() + 256,

@@ -63,7 +63,7 @@ fn lease_commands_have_these_bytes() {
         let golden = [&[1, 0x10, code], &b"\x02\x0e\xac\x02\x10\x01"[..]].concat();
         check_command(&Command::LeaseStep(step(vec![one, two])), &golden);
     }
-    check_command(&Command::Transaction(Box::new(txn::Entry::Forget(vec![]))), b"\x01\x11\x03\x01\x06\0");
+    check_command(&Command::Transaction(txn::Entry::Forget(vec![])), b"\x01\x11\x03\x01\x06\0");
     let alarm = Alarm { member: NodeId(300), kind: AlarmKind::NoSpace };
     check_command(&Command::Alarm(AlarmChange { alarm, raise: true }), b"\x01\x0a\x01\x01\xac\x02");
     check_command(&Command::Alarm(AlarmChange { alarm, raise: false }), b"\x01\x0a\0\x01\xac\x02");

@@ -10,7 +10,7 @@ use crate::group::{Group, stamped};
 pub(crate) const ORDERED: Isolation = Isolation::Ordered { fails_early: false };
 
 pub(crate) fn entry(entry: Entry) -> Command {
-    Command::Transaction(Box::new(entry))
+    Command::Transaction(entry)
 }
 
 /// The part that does all of a command in one partition.

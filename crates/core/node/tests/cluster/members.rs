@@ -84,7 +84,7 @@ fn a_learner_gets_bookkeeping_with_the_next_heartbeat_unless_it_waits_for_it() {
     assert_eq!(cluster.change(Reconfiguration::AddLearner(learner)), Response::Done);
     cluster.run_for(Duration::from_secs(1));
     let leader = cluster.leads();
-    let payload = Command::Transaction(Box::new(txn::Entry::Forget(Vec::new()))).encode();
+    let payload = Command::Transaction(txn::Entry::Forget(Vec::new())).encode();
     let forget = || Request::Propose { group: GROUP, payload: payload.clone() };
     // No time passes, so there is no heartbeat.
     let lag = |cluster: &mut Cluster, on, request| {

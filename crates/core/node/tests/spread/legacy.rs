@@ -50,7 +50,7 @@ fn locking(txn: &Txn, key: &str) -> Entry {
 
 /// Puts an entry into a log as a plain command, which no participant admits.
 fn append(cluster: &mut Cluster, group: GroupId, entry: Entry) {
-    let ticket = cluster.propose(LEADER, group, &Command::Transaction(Box::new(entry)));
+    let ticket = cluster.propose(LEADER, group, &Command::Transaction(entry));
     assert_matches!(cluster.wait_for(ticket), Completion::Applied(_));
 }
 

@@ -79,7 +79,7 @@ fn the_leader_resumes_the_records_that_one_outcome_releases_and_cannot_execute()
     cluster.run_until("the outcome", |cluster| !cluster.all_keys().is_empty());
     assert_eq!(cluster.open_transactions(), 0, "a record waits for a timer");
     assert_eq!(written(cluster, 1), revisions);
-    let resume = Command::Transaction(Box::new(Entry::Resume)).encode();
+    let resume = Command::Transaction(Entry::Resume).encode();
     let has_resume = |message: &&PeerMessage| match message {
         PeerMessage::Group(kernel::Message { body: Body::Append { entries, .. }, .. }) => {
             entries.iter().any(|entry| entry.payload == resume)

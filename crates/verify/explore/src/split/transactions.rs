@@ -98,7 +98,7 @@ impl Cluster {
             let prepare =
                 Prepare { txn: txn.clone(), footprint: part.footprint(), operations: part.encode(), isolation };
             self.revision = Revision(revision.0 - 1);
-            self.apply(source, Command::Transaction(Box::new(Entry::Prepare(prepare))))?;
+            self.apply(source, Command::Transaction(Entry::Prepare(prepare)))?;
             let record = self.record_in(source, &txn).ok_or("P4: a prepare leaves no record")?;
             if record.outcome().is_some() {
                 self.covered.add_if(!has_record, Situation::PrepareRefused);
@@ -157,7 +157,7 @@ impl Cluster {
             self.covered.add_if(is_sealed, Situation::CommitAfterSeal);
             self.covered.add_if(!keys.is_empty(), Situation::CommitInBothSources);
         }
-        let finish = Command::Transaction(Box::new(Entry::Finish(txn.clone(), outcome.clone())));
+        let finish = Command::Transaction(Entry::Finish(txn.clone(), outcome.clone()));
         let (_, _, steps) = self.store_mut(source).execute(&finish)?;
         for released in steps.iter().flat_map(|step| &step.advanced).filter(|record| record.txn != txn) {
             let is_refused = released.vote.as_ref().is_some_and(|vote| vote.kind == VoteKind::Abort);

@@ -97,11 +97,11 @@ fn check_refound(state: &mut State, replica: &Replica, have_leases_ended: bool) 
     store.refound(&cluster, revision)?;
     for record in replica.open() {
         let outcome = &state.history.outcomes[&record.txn.id];
-        store.apply(&Command::Transaction(Box::new(Entry::Finish(record.txn.clone(), outcome.clone()))))?;
+        store.apply(&Command::Transaction(Entry::Finish(record.txn.clone(), outcome.clone())))?;
     }
     // The leader resumes a paused queue, and each such entry executes at least one record.
     for _ in replica.open() {
-        store.apply(&Command::Transaction(Box::new(Entry::Resume)))?;
+        store.apply(&Command::Transaction(Entry::Resume))?;
     }
     for record in mvcc::txn_records(&*store.view()).map_err(fault)?.records {
         let before = &replica.known.records[&record.txn.id];

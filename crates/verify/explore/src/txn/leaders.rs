@@ -101,12 +101,12 @@ impl Leader {
     }
 
     pub(super) fn append_entry(&mut self, entry: Entry) {
-        self.append(&Command::Transaction(Box::new(entry)));
+        self.append(&Command::Transaction(entry));
     }
 
     pub(super) fn append_prepare(&mut self, part: Prepare, revision: Revision) {
         let stamp = Some((revision, request_of(part.txn.id)));
-        self.log.push_back(Logged { payload: Command::Transaction(Box::new(Entry::Prepare(part))).encode(), stamp });
+        self.log.push_back(Logged { payload: Command::Transaction(Entry::Prepare(part)).encode(), stamp });
     }
 
     fn veto(&mut self, part: Prepare) {

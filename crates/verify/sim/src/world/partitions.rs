@@ -122,7 +122,6 @@ impl World<'_> {
 /// The transaction of a command that is an ordered prepare.
 fn ordered_transaction(payload: &Bytes) -> Option<Txn> {
     let Ok(Command::Stamped(stamped)) = Command::decode(payload.clone()) else { return None };
-    let Command::Transaction(entry) = stamped.command else { return None };
-    let Entry::Prepare(part) = *entry else { return None };
+    let Command::Transaction(Entry::Prepare(part)) = stamped.command else { return None };
     part.is_ordered().then_some(part.txn)
 }

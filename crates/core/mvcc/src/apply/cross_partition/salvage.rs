@@ -82,7 +82,7 @@ fn after(shared: &Arc<dyn View>, space: Space, entries: impl Iterator<Item = Ent
     let mut machine = Machine::of_view(&*space.part_of(shared), space)?;
     let mut apply = machine.begin(space.part_of(shared))?;
     for entry in entries {
-        apply.execute(&Command::Transaction(Box::new(entry)), false)?;
+        apply.execute(&Command::Transaction(entry), false)?;
     }
     apply.drain_queue()?;
     Ok(Box::new(Staged::with(space.part_of(shared), apply.finish(Bytes::new()).0)))

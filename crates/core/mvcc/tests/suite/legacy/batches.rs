@@ -45,7 +45,7 @@ impl World {
             };
             self.revision += 1;
             let store = &mut self.parts[group.0 as usize - 1];
-            store.apply_at(self.revision, Command::Transaction(Box::new(Entry::Prepare(prepare))));
+            store.apply_at(self.revision, Command::Transaction(Entry::Prepare(prepare)));
             votes.push(txn_records(&*store.view()).unwrap().records.pop().unwrap().vote.unwrap());
         }
         (txn, votes)
@@ -57,7 +57,7 @@ impl World {
         let first = Revision(self.revision);
         let outcome = txn::Outcome::Committed { revision: first, branch: decide(votes.iter()).unwrap() };
         for group in txn.participants() {
-            let finish = Command::Transaction(Box::new(Entry::Finish(txn.clone(), outcome.clone())));
+            let finish = Command::Transaction(Entry::Finish(txn.clone(), outcome.clone()));
             self.parts[group.0 as usize - 1].apply(&finish);
         }
         let replayed = replay(votes.iter().map(|vote| &vote.evaluation), first).unwrap();

@@ -280,7 +280,7 @@ fn an_entry_releases_a_bounded_size_of_records_and_later_ones_resume() {
     }
     for written_to in [22, 25, 27] {
         assert_eq!(mvcc::state(&*queue.0.view()).unwrap().revision, Revision(written_to));
-        queue.0.apply(&Command::Transaction(Box::new(Entry::Resume)));
+        queue.0.apply(&Command::Transaction(Entry::Resume));
     }
 }
 

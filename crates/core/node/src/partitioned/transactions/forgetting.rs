@@ -61,7 +61,7 @@ impl Transactions {
             let Some(group) = turn.groups.touch(id) else { continue };
             for over in batches(&over) {
                 // If the kernel refuses it, the records expire again.
-                group.propose(turn.now, Command::Transaction(Box::new(Entry::Forget(over))).encode());
+                group.propose(turn.now, Command::Transaction(Entry::Forget(over)).encode());
             }
         }
         for (group, txns) in queries {

@@ -328,7 +328,7 @@ impl Transactions {
             if site.participant.blocked().is_empty() {
                 site.must_resume = false;
             } else if let Some(group) = turn.groups.get_mut(*id)
-                && group.propose(turn.now, Command::Transaction(Box::new(Entry::Resume)).encode()).is_some()
+                && group.propose(turn.now, Command::Transaction(Entry::Resume).encode()).is_some()
             {
                 turn.groups.mark_dirty(*id);
                 site.must_resume = false;
@@ -382,7 +382,7 @@ impl Transactions {
     /// Appends a step that needs no revision.
     pub(super) fn append(&mut self, turn: &mut Turn, id: GroupId, entry: Entry) {
         let (Some(site), Some(group)) = (self.sites.get_mut(&id), turn.groups.touch(id)) else { return };
-        site.unapplied.propose_once(turn.now, group, Command::Transaction(Box::new(entry)).encode());
+        site.unapplied.propose_once(turn.now, group, Command::Transaction(entry).encode());
     }
 
     /// Appends a prepare that has received its revision, or withdraws it if the kernel refuses it.
@@ -394,7 +394,7 @@ impl Transactions {
             site.step(turn.now, part.txn.id, |steps| &mut steps.stamped);
         }
         self.finishes = Finishes::Due;
-        let payload = Command::Transaction(Box::new(Entry::Prepare(part.clone()))).encode();
+        let payload = Command::Transaction(Entry::Prepare(part.clone())).encode();
         if turn.groups.touch(id).and_then(|group| group.propose(turn.now, mvcc::stamp(&payload, revision))).is_none() {
             self.withdraw(id, &part);
         }

@@ -203,7 +203,7 @@ impl Cluster {
     fn toggle_transaction(&self) {
         if let Some((group, txn, revision)) = self.open.take() {
             let outcome = txn::Outcome::Committed { revision, branch: choose_branches([]).unwrap().encode() };
-            return self.apply(group, &Command::Transaction(Box::new(Entry::Finish(txn, outcome))).encode());
+            return self.apply(group, &Command::Transaction(Entry::Finish(txn, outcome)).encode());
         }
         let put = Put { key: format!("{}t", self.below(6)).into(), ..Put::default() };
         let group = self.group_of(&put.key);
@@ -217,7 +217,7 @@ impl Cluster {
             operations: part.encode(),
             isolation: txn::Isolation::Locking,
         };
-        self.stamp(group, &Command::Transaction(Box::new(Entry::Prepare(prepare))));
+        self.stamp(group, &Command::Transaction(Entry::Prepare(prepare)));
         self.open.replace(Some((group, txn, self.revision.get())));
     }
 

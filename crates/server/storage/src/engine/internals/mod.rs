@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
+use byteview::ByteView;
 use lsm_tree::table::{Block as RawBlock, DataBlock};
 use lsm_tree::{AbstractTree, CompressionType, InternalValue, SeqNo, Slice, Table, Tree, ValueType};
 
@@ -39,11 +40,19 @@ pub(super) use writer::{Format, TableWriter};
 /// A data block ends with the row with which its keys and values reach this size.
 const BLOCK_BYTES: u32 = 4096;
 
+/// The key and the value of a row up to this size share an allocation. A table's writer keeps the last key of each
+/// block, and with it that value.
+const FUSED_BYTES_MAX: usize = 512;
+
 /// A version of a row, or its deletion, as a table stores it.
 pub(super) type Row = InternalValue;
 
 pub(super) fn tree_row((key, seqno, value): (&[u8], SeqNo, Option<&[u8]>)) -> Row {
     match value {
+        Some(value) if key.len() + value.len() <= FUSED_BYTES_MAX => {
+            let row = ByteView::fused(key, value);
+            Row::from_components(row.slice(..key.len()), row.slice(key.len()..), seqno, ValueType::Value)
+        }
         Some(value) => Row::from_components(Slice::new(key), Slice::new(value), seqno, ValueType::Value),
         None => Row::new_tombstone(Slice::new(key), seqno),
     }
