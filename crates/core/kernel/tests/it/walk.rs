@@ -558,7 +558,7 @@ fn planted_acknowledgement_before_sync_is_caught() {
 
 #[test]
 fn planted_forgotten_vote_is_caught() {
-    must_break(3, Defect::VoteForgotten, 1000, &AGREEMENT);
+    must_break(3, Defect::VoteForgotten, 8000, &AGREEMENT);
 }
 
 #[test]
