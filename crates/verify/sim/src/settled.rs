@@ -189,8 +189,11 @@ impl Settled {
         self.counts.insert(index, number);
     }
 
-    /// The group is founded again at `index`. Commands that it has lost are no longer expected of it.
-    pub(crate) fn restart_at(&mut self, index: Index) {
+    /// The group is founded again at `index`. Commands that it has lost are no longer expected of it. Its first
+    /// state has `records`, which may have written in entries that only the recovery has applied.
+    pub(crate) fn restart_at(&mut self, index: Index, records: &[txn::Record]) {
+        let has_written = |record: &&txn::Record| matches!(record.outcome(), Some(txn::Outcome::Committed { .. }));
+        self.committed.extend(records.iter().filter(has_written).map(|record| record.txn.id));
         self.reached(index, self.effects.len());
     }
 

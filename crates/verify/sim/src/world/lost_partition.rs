@@ -64,10 +64,10 @@ impl World<'_> {
         self.counters.get(Counter::PartitionsRecovered) > 0
     }
 
-    /// A machine has written the first state of a partition that is founded again.
-    pub(super) fn restart_ledgers(&mut self, partition: GroupId, mark: &Mark) {
+    /// A machine has written the first state of a partition that is founded again, which has these records.
+    pub(super) fn restart_ledgers(&mut self, partition: GroupId, mark: &Mark, records: &[txn::Record]) {
         self.counters.count(Counter::PartitionsRecovered);
         self.checkers[partition] = AgreementChecker::starting_at(mark);
-        self.settled[partition].restart_at(mark.position.index);
+        self.settled[partition].restart_at(mark.position.index, records);
     }
 }

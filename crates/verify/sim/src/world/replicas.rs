@@ -220,8 +220,9 @@ impl World<'_> {
                 let member = Member { replica, node: state.id };
                 let refounding = Refounding { member, index, revision: recovery.revision };
                 let mark = state.refound(self.config, &self.plan.shape, group, refounding)?;
+                let records = mvcc::txn_records(&*state.view(group))?.records;
                 self.close_replica(machine, group);
-                self.restart_ledgers(group, &mark);
+                self.restart_ledgers(group, &mark, &records);
                 Stage::RestartLog(mark)
             }
             (Stage::Drain, ReplicaChange::Found(_)) => {
