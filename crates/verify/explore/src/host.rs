@@ -516,7 +516,9 @@ impl Turn<'_> {
         let replica = &self.transition.host.replica;
         let by = replica.status().ballot;
         let is_by_leader = replica.is_leader();
-        let decided_under = if is_by_leader { replica.membership() } else { membership }.clone();
+        // A leader steps down as soon as it has committed its own removal.
+        let is_own_ballot = by.node == self.transition.host.node;
+        let decided_under = if is_own_ballot { replica.membership() } else { membership }.clone();
         let situations = &mut self.transition.situations;
         situations.add(Situation::Committed);
         situations.add_if(is_by_leader && entry.origin < by, Situation::OldCommitted);
