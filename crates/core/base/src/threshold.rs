@@ -139,10 +139,14 @@ impl Thresholds {
     /// Restores the production values of the thresholds that reject requests, for clients that expect every request to
     /// be accepted.
     #[must_use]
-    pub fn without_refusals(mut self) -> Self {
-        for limit in [Threshold::PastPairs, Threshold::FoundBytes] {
-            self.0[limit as usize] = limit.production();
-        }
+    pub fn without_refusals(self) -> Self {
+        self.with_production(Threshold::PastPairs).with_production(Threshold::FoundBytes)
+    }
+
+    /// Restores the production value of one threshold.
+    #[must_use]
+    pub fn with_production(mut self, threshold: Threshold) -> Self {
+        self.0[threshold as usize] = threshold.production();
         self
     }
 

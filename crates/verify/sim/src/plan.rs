@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::threshold::Thresholds;
-use base::{GroupId, NodeId, Prng};
+use base::{GroupId, NodeId, Prng, Threshold};
 use node::revision_oracle::WINDOW;
 
 use crate::config::{Config, Profile, Releases};
@@ -110,7 +110,9 @@ fn draw_thresholds(config: &Config) -> Thresholds {
     if config.has_wide_bursts() && config.profile != Profile::Calm {
         return Thresholds::production();
     }
-    if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() }
+    let drawn = if percent(prng, 50) { Thresholds::small(prng).without_refusals() } else { Thresholds::production() };
+    // Divided among so many partitions, a small value would leave every vote without its reads.
+    if config.partitions.get() > 64 { drawn.with_production(Threshold::VoteBytes) } else { drawn }
 }
 
 fn draw_shape(prng: &mut Prng) -> Shape {
