@@ -114,12 +114,33 @@ async fn compacted(watch: &mut Stream) -> i64 {
     }
 }
 
-/// A partition, its survivor, and two other voters without which group 0 keeps its majority.
-async fn choose_loss(cluster: &Cluster) -> (u32, usize, [usize; 2]) {
-    // All initial members vote until the planner demotes some, which may be after the partitions have settled.
+/// All initial members vote until the planner demotes some, which may be after the partitions have settled.
+async fn settled_with_learners(cluster: &Cluster) -> ListNodesResponse {
     let has_learners = |listed: &ListNodesResponse| listed.nodes.iter().any(|node| node.role() == Role::NonVoter);
     cluster.wait_placement("group 0 has learners", has_learners).await;
-    let listed = cluster.settled().await;
+    cluster.settled().await
+}
+
+/// Like [`choose_loss`], but the survivor leads the partition, and group 0 keeps its leader too.
+async fn choose_followers(cluster: &Cluster) -> (u32, usize, [usize; 2]) {
+    let listed = settled_with_learners(cluster).await;
+    let has_role = |id: u64, role: Role| listed.nodes.iter().any(|node| node.id == id && node.role() == role);
+    let chosen = listed.partitions.iter().find_map(|partition| {
+        let followers: Vec<_> = partition.voters.iter().copied().filter(|id| *id != partition.leader).collect();
+        let followers = <[u64; 2]>::try_from(followers).ok()?;
+        followers.iter().any(|id| has_role(*id, Role::NonVoter)).then_some((partition, followers))
+    });
+    let (partition, followers) = chosen.expect("a follower that does not vote in group 0");
+    if let Some(leader) = followers.into_iter().find(|id| has_role(*id, Role::Leader)) {
+        let successor = listed.nodes.iter().find(|node| node.role() == Role::Voter).expect("three voters");
+        cluster.succeeds(position(cluster, &listed, leader), &["move-leader", &format!("{:x}", successor.id)]).await;
+    }
+    (partition.number, position(cluster, &listed, partition.leader), followers.map(|id| position(cluster, &listed, id)))
+}
+
+/// A partition, its survivor, and two other voters without which group 0 keeps its majority.
+async fn choose_loss(cluster: &Cluster) -> (u32, usize, [usize; 2]) {
+    let listed = settled_with_learners(cluster).await;
     let votes = |id: &u64| listed.nodes.iter().any(|node| node.id == *id && node.role() != Role::NonVoter);
     let partition = listed.partitions.iter().find(|partition| !partition.voters.iter().all(votes));
     let partition = partition.expect("a partition on a node that does not vote in group 0");
@@ -162,38 +183,29 @@ async fn kill_during_commits(cluster: &mut Cluster, pairs: &[[String; 2]], kille
     acknowledged
 }
 
-/// Pauses two nodes amid transactions with the partition `lost`. Returns the directory of a partition that still has a
-/// majority, and in which the keys under `txn` are blocked.
-async fn block_transactions(
+/// Pauses the followers of the partition `lost`, and starts a transaction that its leader prepares but cannot commit.
+/// Returns the directory of a partition that still has a majority, and in which the keys under `txn` are blocked.
+async fn block_transaction(
     cluster: &Cluster,
-    client: &Client,
     directories: &BTreeMap<u32, String>,
-    lost: u32,
-    paused: [usize; 2],
-) -> String {
+    (lost, survivor, paused): (u32, usize, [usize; 2]),
+) -> Option<String> {
     let listed = cluster.settled().await;
     let is_paused = |id: &&u64| paused.contains(&position(cluster, &listed, **id));
-    let healthy = listed.partitions.iter().find(|partition| partition.voters.iter().filter(is_paused).count() < 2);
+    let healthy = listed.partitions.iter().filter(|partition| partition.voters.iter().filter(is_paused).count() < 2);
+    let healthy = healthy.min_by_key(|partition| is_paused(&&partition.leader));
     let directory = &directories[&healthy.expect("a partition that keeps its majority").number];
-    for _ in 0..5 {
-        let write = |number: usize| {
-            let (client, pair) =
-                (client.clone(), [&directories[&lost], directory].map(|it| format!("{it}txn{number}")));
-            tokio::spawn(async move { while client.txn(put_both(&pair, 1)).await.is_ok() {} })
-        };
-        let before = committed(cluster);
-        let writers: Vec<_> = (0..64).map(write).collect();
-        eventually("commits", || async { (committed(cluster) > before + 200).ok_or("too few".to_owned()) }).await;
-        paused.iter().for_each(|at| cluster.pause(*at));
-        put(client, &format!("{directory}elected")).await;
-        writers.iter().for_each(tokio::task::JoinHandle::abort);
-        let brief = client.with_timeout(Duration::from_secs(3));
-        if brief.range(prefix_request(&format!("{directory}txn"))).await.is_err() {
-            return directory.clone();
-        }
-        paused.iter().for_each(|at| cluster.resume(*at));
-    }
-    panic!("no transaction was in flight");
+    let client = cluster.client(survivor);
+    let pair = [&directories[&lost], directory].map(|it| format!("{it}txn"));
+    client.txn(put_both(&pair, 1)).await.expect("a transaction");
+    // The read waits until it has finished. A leader with an uncommitted entry would hold back the next prepare.
+    keys(&client, "d").await;
+
+    paused.iter().for_each(|at| cluster.pause(*at));
+    let brief = client.with_timeout(Duration::from_secs(2));
+    assert!(brief.txn(put_both(&pair, 2)).await.is_err(), "a transaction has committed without a majority");
+    put(&client, &format!("{directory}elected")).await;
+    brief.range(prefix_request(&pair[1])).await.is_err().then(|| directory.clone())
 }
 
 fn mod_revision(event: &api::mvccpb::Event) -> i64 {
@@ -380,10 +392,18 @@ mod slow {
     fn a_blocked_transaction_stops_only_the_watches_of_its_keys() {
         run(async {
             let cluster = Cluster::start_with(5, &THREE_REPLICAS).await;
-            let (lost, survivor, paused) = choose_loss(&cluster).await;
+            let directories = directories(&cluster.client(0)).await;
+            // A leader may change at any time.
+            let (directory, survivor, paused) = eventually("a blocked transaction", || async {
+                let loss @ (_, survivor, paused) = choose_followers(&cluster).await;
+                let Some(directory) = block_transaction(&cluster, &directories, loss).await else {
+                    paused.iter().for_each(|at| cluster.resume(*at));
+                    return Err("it was not prepared".to_owned());
+                };
+                Ok((directory, survivor, paused))
+            })
+            .await;
             let client = cluster.client(survivor);
-            let directories = directories(&client).await;
-            let directory = block_transactions(&cluster, &client, &directories, lost, paused).await;
             let [free, blocked] = ["free", "txn"].map(|name| format!("{directory}{name}"));
 
             let mut stream = Stream::open(&client).await;
