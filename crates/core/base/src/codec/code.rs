@@ -253,7 +253,6 @@ pub fn put_slice<T: Code>(out: &mut Vec<u8>, items: &[T]) {
     }
 }
 
-/// A list. Reading accepts any order, and duplicates.
 impl<T: Code, const N: usize> Code for SmallVec<T, N> {
     fn put(&self, out: &mut Vec<u8>) {
         put_slice(out, self);
@@ -264,6 +263,7 @@ impl<T: Code, const N: usize> Code for SmallVec<T, N> {
     }
 }
 
+/// A list. Reading accepts any order, and duplicates.
 impl<T: Code + Ord> Code for BTreeSet<T> {
     fn put(&self, out: &mut Vec<u8>) {
         put_list(out, self, |out, item| item.put(out));
