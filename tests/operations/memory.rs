@@ -435,6 +435,26 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn large_transactions_of_all_members_on_the_same_keys_stay_within_the_limit() {
+        run(async {
+            let cluster = Cluster::start_with(3, &[LIMITED]).await;
+            cluster.succeeds(0, &["partition", "split", "--at", "m"]).await;
+            let clients: Vec<_> = cluster.clients().into_iter().map(|client| client.with_timeout(TIMEOUT)).collect();
+            let success = vec![put_op("a", vec![7; 700_000]), put_op("z", vec![7; 700_000])];
+            let write = async |number: usize| {
+                for _ in 0..2 {
+                    let txn = TxnRequest { success: success.clone(), ..Default::default() };
+                    clients[number % 3].txn(txn).await.expect("a transaction");
+                }
+            };
+            join_all((0..90).map(write)).await;
+            let peaks = [0, 1, 2].map(|at| cluster.peak_resident_bytes(at) >> 20);
+            assert!(peaks.iter().all(|peak| *peak < 256), "{peaks:?} MiB");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn slow_streams_and_lists_delay_no_other_list_of_their_address() {
         run(async {
             let cluster = Cluster::start_with(1, &["--max-request-bytes=10MiB"]).await;

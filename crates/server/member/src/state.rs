@@ -101,7 +101,7 @@ impl MemberState {
     pub fn read_error(&self, error: Error) -> Error {
         match error {
             Error::Fault(_) if self.damage.is_intact() => error,
-            Error::Fault(_) if self.member_list.members().len() > 1 => Error::unavailable(
+            Error::Fault(_) if self.member_list.count() > 1 => Error::unavailable(
                 "sinew: the data of this member is damaged; use another member, or see `sinew status`",
             ),
             Error::Fault(_) => Error::from(Fault::corrupt(

@@ -31,6 +31,7 @@ mod referral;
 pub mod remote;
 mod renewal;
 pub mod seed;
+mod send_queue;
 pub mod socket;
 mod support_window;
 pub mod survey;

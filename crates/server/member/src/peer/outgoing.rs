@@ -1,4 +1,4 @@
-//! The send queue for one peer, and the choice of the connection that drains it.
+//! The choice of the connection that drains the send queue for one peer.
 //!
 //! Invariant: only one connection at a time drains the queue. The outbound connection is preferred. If the peer has
 //! moved and is unreachable at its known address, messages are sent on the inbound connection that the peer opened.
@@ -7,15 +7,15 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use base::{NodeId, limits};
+use base::NodeId;
 use node::{Event, PeerMessage};
 use tokio::io::AsyncWrite;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::metrics::Counter;
-use crate::peer::frame;
 use crate::peer::inbox::Inbox;
+use crate::peer::send_queue::SendQueue;
 use crate::peer::socket;
 
 /// The buffers are freed when no write of this size has needed them for [`LARGE_BUFFER_TIMEOUT`]. Freeing them at once
@@ -30,8 +30,7 @@ pub(crate) struct Outgoing {
     inbox: Rc<Inbox>,
     /// The member was removed: nothing more is sent to it.
     gone: Cell<bool>,
-    /// Frames not yet taken by the connection.
-    queue: RefCell<Vec<u8>>,
+    queue: RefCell<SendQueue>,
     /// The number of the connection that sends from the queue; 0 if there is none.
     sender: Cell<u64>,
     senders: Cell<u64>,
@@ -75,12 +74,7 @@ impl Outgoing {
         if self.sender.get() == 0 {
             return true;
         }
-        let mut queue = self.queue.borrow_mut();
-        let has_capacity = queue.len() <= limits::PEER_QUEUE_BYTES_MAX;
-        if has_capacity {
-            frame::put(&mut queue, |out| message.encode(out));
-        }
-        has_capacity
+        self.queue.borrow_mut().push(message)
     }
 
     /// Wakes the connection to send the queued messages.
@@ -173,13 +167,13 @@ impl SendPermit<'_> {
             if outgoing.sender.get() != number {
                 return Ok(());
             }
-            std::mem::swap(&mut *outgoing.queue.borrow_mut(), &mut buffer);
+            outgoing.queue.borrow_mut().take_frames(&mut buffer);
             if buffer.is_empty() {
                 let ready = outgoing.ready.notified();
                 if let Some(deadline) = free_at {
                     if timeout_at(deadline, ready).await.is_err() {
                         (buffer, free_at) = (Vec::new(), None);
-                        outgoing.queue.borrow_mut().shrink_to_fit();
+                        outgoing.queue.borrow_mut().shrink();
                     }
                 } else {
                     ready.await;
@@ -191,7 +185,6 @@ impl SendPermit<'_> {
             if buffer.len() >= LARGE_WRITE_BYTES {
                 free_at = Some(Instant::now() + LARGE_BUFFER_TIMEOUT);
             }
-            buffer.clear();
         }
     }
 }

@@ -143,7 +143,7 @@ impl Shared {
         Self {
             admission: Arc::default(),
             blocking: Arc::new(BlockingReads::new(state)),
-            writes: throttle::write_queue(),
+            writes: throttle::write_queue(Arc::clone(&state.member_list)),
             lease_ids: Arc::new(LeaseIds::new(random())),
             last_stored: Arc::default(),
             ack_links: Arc::default(),

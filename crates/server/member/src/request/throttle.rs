@@ -18,6 +18,7 @@ use crate::memory;
 use crate::metrics::refusals::Reason;
 use crate::shared::call_timing::{self, Stage};
 use crate::shared::fair_queue::{Capacity, FairQueue, Permit};
+use crate::shared::member_list::MemberList;
 use crate::state::MemberState;
 
 /// How long a request may wait for a rate limit.
@@ -27,6 +28,8 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 const WRITES_PER_CLIENT_MAX: usize = 2048;
 /// The same for all clients. It is below the bounds at which a group refuses writes.
 const WRITES_MAX: usize = 6 * WRITES_PER_CLIENT_MAX;
+/// The same under any memory limit, so that a member of a large cluster still batches small writes.
+const WRITES_MIN: usize = 256;
 /// Beyond this, a connection may have only one waiting write. It bounds their memory to 256 MiB.
 const WRITES_WAITING_MAX: usize = 65_536;
 
@@ -38,12 +41,17 @@ pub(super) struct Throttle {
 }
 
 /// The queue of a member's writes.
-pub(super) fn write_queue() -> FairQueue {
-    FairQueue::following(|| {
+///
+/// The writes of all members may go to the same keys, whose replicas then hold them all, as log entries or as open
+/// records. So the members divide one budget among them. A leader that refused prepares instead would have to drop
+/// those that other partitions have already queued.
+pub(super) fn write_queue(members: Arc<MemberList>) -> FairQueue {
+    FairQueue::following(move || {
         let units_max = memory::requests_bytes_max() / ADMISSION_UNIT_BYTES;
+        let own_units = (units_max / members.count().max(1)).max(WRITES_MIN);
         Capacity {
-            units: WRITES_MAX.min(units_max),
-            share: WRITES_PER_CLIENT_MAX.min(units_max / 2),
+            units: WRITES_MAX.min(own_units),
+            share: WRITES_PER_CLIENT_MAX.min(own_units / 2),
             waiting_max: WRITES_WAITING_MAX.min(units_max),
         }
     })

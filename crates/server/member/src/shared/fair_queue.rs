@@ -4,6 +4,7 @@
 //! A request that is cancelled leaves the queue at once.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Bound;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ pub struct Permit {
 struct State {
     capacity: Capacity,
     /// Computes the capacity, if that can change.
-    current_capacity: Option<fn() -> Capacity>,
+    current_capacity: Option<CurrentCapacity>,
     /// The units of all permits. They can exceed a capacity that has shrunk.
     used: usize,
     held: BTreeMap<Client, usize>,
@@ -67,6 +68,14 @@ struct State {
     waiting_units: usize,
     last_served: Client,
     arrivals: u64,
+}
+
+struct CurrentCapacity(Box<dyn Fn() -> Capacity + Send>);
+
+impl fmt::Debug for CurrentCapacity {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0().fmt(formatter)
+    }
 }
 
 /// The requests of one client. There is at least one.
@@ -84,8 +93,10 @@ impl FairQueue {
     }
 
     /// A queue that computes its capacity for each request. Permits keep their units when it shrinks.
-    pub(crate) fn following(capacity: fn() -> Capacity) -> Self {
-        Self(Arc::new(Mutex::new(State { capacity: capacity(), current_capacity: Some(capacity), ..State::default() })))
+    pub(crate) fn following(current: impl Fn() -> Capacity + Send + 'static) -> Self {
+        let capacity = current();
+        let current_capacity = Some(CurrentCapacity(Box::new(current)));
+        Self(Arc::new(Mutex::new(State { capacity, current_capacity, ..State::default() })))
     }
 
     /// Waits for `units`, or for a client's whole share if that is less. Returns `None` if too much is waiting, or if
@@ -203,7 +214,7 @@ impl Drop for Permit {
 
 impl State {
     fn maybe_resize(&mut self) {
-        let capacity = self.current_capacity.map_or(self.capacity, |current| current());
+        let capacity = self.current_capacity.as_ref().map_or(self.capacity, |current| current.0());
         if capacity != self.capacity {
             self.capacity = capacity;
             self.grant();
@@ -362,11 +373,11 @@ mod tests {
         let queue = FairQueue::new(8, 8);
         let [client, other] = requesters([1, 2]);
         let [first, second, third] = [6, 6, 1].map(|units| enqueue(&queue, &client, units));
-        queue.0.lock().current_capacity = Some(|| Capacity::new(2, 1));
+        queue.0.lock().current_capacity = Some(CurrentCapacity(Box::new(|| Capacity::new(2, 1))));
         assert!(queue.try_acquire(&other, 1).is_none());
         drop(first);
         assert_eq!([&second, &third].map(is_granted), [true, false]);
-        queue.0.lock().current_capacity = Some(|| Capacity::new(16, 8));
+        queue.0.lock().current_capacity = Some(CurrentCapacity(Box::new(|| Capacity::new(16, 8))));
         assert_eq!(queue.try_acquire(&other, 9).map(|permit| permit.units()), Some(8));
         assert!(is_granted(&third));
         drop((second, third));

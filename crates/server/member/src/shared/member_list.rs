@@ -273,6 +273,11 @@ impl MemberList {
         known.members.values().map(|member| known.named(member)).collect()
     }
 
+    /// The number of members.
+    pub(crate) fn count(&self) -> usize {
+        self.known.lock().members.len()
+    }
+
     /// The member with this ID, if there is one.
     pub fn member(&self, id: NodeId) -> Option<Member> {
         let known = self.known.lock();
