@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # release.sh TAG [FLAG...]: builds the files of a release for this machine's architecture in target/release-files, and
-# publishes nothing. The flags go to `cargo xtask dist`. Needs Podman, and on amd64 also Helm and Python with venv.
+# publishes nothing. The flags go to `cargo xtask dist`. Needs Podman and Python with venv, and on amd64 also Helm.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -35,11 +35,19 @@ trap 'rm -rf "$scratch"' EXIT
 rm -rf "$output"
 mkdir -p "$output"
 
-# The chart and the wheel serve all architectures, and a release can have only one file of each name.
+# Zig links the wheel against an old C library, so that it is portable.
+python3 -m venv "$scratch/python"
+"$scratch/python/bin/pip" install --quiet --constraint python/tests/requirements.txt maturin ziglang==0.17.1
+maturin() {
+  PATH="$scratch/python/bin:$PATH" command maturin "$@" --manifest-path python/Cargo.toml --out "$output"
+}
+cargo xtask wheel-licences
+maturin build --release --strip --zig --compatibility manylinux2014
+
+# These serve all architectures, and a release can have only one file of each name.
 if [ "$architecture" = amd64 ]; then
   helm package deploy/helm/sinew --destination "$output"
-  python3 -m venv "$scratch/python"
-  "$scratch/python/bin/pip" wheel --quiet --no-deps --wheel-dir "$output" ./python
+  maturin sdist
 fi
 
 cargo xtask dist "${@:2}"

@@ -1,12 +1,13 @@
 """Clusters of real processes, and their faults."""
 
+import json
 import os
 import signal
 import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Self
@@ -14,6 +15,7 @@ from typing import Any, Self
 import sinew
 
 PACKAGE = Path(__file__).parents[1]
+INSTALLATION = Path(sinew.__file__).parents[1]
 BINARY = os.environ.get("SINEW_TEST_BINARY", str(PACKAGE.parent / "target/debug/sinew"))
 SERVE_UNPARTITIONED = [BINARY, "serve", "--unsafe-no-fsync", "--bcrypt-cost=4"]
 SERVE = [*SERVE_UNPARTITIONED, "--partitions=4"]
@@ -90,16 +92,32 @@ class Cluster:
             self._kill(member)
 
     def connect(self, **settings: Any) -> sinew.Client:
-        """By default, the client does not mistake an overloaded machine for a frozen member."""
-        defaults: dict[str, Any] = {**self.settings, "failover": TIMEOUT_SECONDS}
+        """By default, the client uses the first member, and does not mistake an overloaded one for a frozen one."""
+        defaults: dict[str, Any] = {**self.settings, "failover": TIMEOUT_SECONDS, "spread": False}
         return sinew.connect(**defaults | settings)
 
     def environment(self, **settings: str) -> dict[str, str]:
         variables = {f"SINEW_{name.upper()}": value for name, value in (self.settings | settings).items()}
-        return {**os.environ, "PYTHONPATH": str(PACKAGE / "src"), **variables}
+        return {**os.environ, "PYTHONPATH": str(INSTALLATION), **variables}
 
     def cli(self, *arguments: str, **options: Any) -> str:
         return run(BINARY, *arguments, env=self.environment(command_timeout="30s", dial_timeout="30s"), **options)
+
+    def post(self, path: str, **request: object) -> Any:
+        """Calls the JSON gateway of the first member."""
+        with closing(HTTPConnection(self.endpoints[0], timeout=TIMEOUT_SECONDS)) as connection:
+            connection.request("POST", path, json.dumps(request))
+            response = connection.getresponse()
+            assert response.status == 200, response.read()
+            return json.load(response)
+
+    def started_calls(self, *methods: str) -> int:
+        """How many calls of these gRPC methods the first member has received."""
+        with closing(HTTPConnection(self.monitors[0], timeout=TIMEOUT_SECONDS)) as connection:
+            connection.request("GET", "/metrics")
+            lines = connection.getresponse().read().decode().splitlines()
+        started = [line for line in lines if line.startswith("grpc_server_started_total")]
+        return sum(int(line.split()[-1]) for line in started for name in methods if f'grpc_method="{name}"' in line)
 
     def identity(self, member: int) -> list[str]:
         """The flags that `serve` and `snapshot restore` share."""

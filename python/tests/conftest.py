@@ -37,6 +37,13 @@ def db(server: Cluster) -> Iterator[sinew.Client]:
 
 
 @pytest.fixture
+def peer(server: Cluster) -> Iterator[sinew.Client]:
+    """Another connection, which neither the transactions nor the locks of `db` affect."""
+    with server.connect() as client:
+        yield client
+
+
+@pytest.fixture
 def relay(server: Cluster) -> Iterator[Relay]:
     with closing(Relay(server.endpoints[0])) as started:
         yield started

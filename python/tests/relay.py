@@ -38,6 +38,7 @@ class Relay:
         self.refused: bytes | None = None
         # The limit of each connection, for both directions together.
         self.bytes_per_second: int | None = None
+        self.forwarded_bytes = 0
         # Each applies to the next request that contains its key.
         self.faults: dict[bytes, Fault] = {}
         threading.Thread(target=self._accept, daemon=True).start()
@@ -96,4 +97,5 @@ class Relay:
                         if source is client and marker in data:
                             forward = partial(_forward_pending, client, server, bytearray(data))
                             return self.faults.pop(marker)(forward, client.close)
+                    self.forwarded_bytes += len(data)
                     (server if source is client else client).sendall(data)

@@ -11,7 +11,7 @@ from cluster import TIMEOUT_SECONDS, Cluster, wait_until
 from relay import Relay
 
 import sinew
-from sinew import AsyncTransaction, Client, Transaction, _threads
+from sinew import AsyncTransaction, Client, Transaction, _pool
 
 P = ParamSpec("P")
 
@@ -34,17 +34,11 @@ async def cancel(task: asyncio.Task[Any]) -> None:
     assert task.cancelled()
 
 
-def threads() -> set[threading.Thread]:
-    """All but those of pools, and the one that grpcio shares between streams."""
-    shared = ("sinew aio", "asyncio", "channel_spin")
-    return {thread for thread in threading.enumerate() if not any(name in thread.name for name in shared)}
-
-
 @pytest.fixture(autouse=True)
 def small_pool(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_threads, "_pools", {})
-    monkeypatch.setattr(_threads, "REQUEST_THREADS_MAX", 2)
-    monkeypatch.setattr(_threads, "CLEANUP_SECONDS_MAX", TIMEOUT_SECONDS)
+    monkeypatch.setattr(_pool, "_pools", {})
+    monkeypatch.setattr(_pool, "THREADS_MAX", 2)
+    monkeypatch.setattr("sinew._awaiting.CLEANUP_SECONDS_MAX", TIMEOUT_SECONDS)
 
 
 @sinew.transactional
@@ -62,8 +56,7 @@ def double(tx: Transaction, key: str) -> int:
 
 
 @in_loop
-async def test_keys(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sinew._aio.PAGE_KEYS_MAX", 2)
+async def test_keys(db: Client) -> None:
     revisions = [await db.aio.put(f"aio/keys/{name}", name) for name in "abc"]
     assert await db.aio.entry("aio/keys/a") == db.entry("aio/keys/a")
     assert await db.aio.get("aio/keys/b", revision=revisions[0]) is None
@@ -98,8 +91,9 @@ async def test_misused_transactions_are_reported(db: Client) -> None:
     async def nested(_: AsyncTransaction) -> None:
         await add(db.aio, "aio/nested")
 
-    with pytest.warns(RuntimeWarning, match="commits alone"):
+    with pytest.raises(RuntimeError, match="nested"):
         await db.aio.transact(nested)
+    assert db.get("aio/nested") is None
     with pytest.raises(TypeError, match="async def"):
         await db.aio.transact(lambda tx: nested(tx))
     with pytest.raises(RuntimeError, match="StopIteration"):
@@ -132,7 +126,7 @@ async def test_cancelled_function_writes_nothing(db: Client) -> None:
     await until(started.is_set)
     await cancel(task)
     resume.set()
-    _threads._pools.popitem()[1].shutdown()
+    _pool._pools.popitem()[1].shutdown()
     assert db.get("aio/aborted") is None
 
 
@@ -145,8 +139,7 @@ async def test_cancelled_commit_is_applied_once(db: Client, relay: Relay, relaye
     relay.lose_response(b"aio/in-flight", task.done)
     await until(lambda: db.get("aio/committing"))
     await cancel(task)
-    _threads._pools.popitem()[1].shutdown()
-    assert db.get("aio/committing") == b"1"
+    assert relayed.get("aio/committing") == b"1"
 
 
 @in_loop
@@ -176,7 +169,6 @@ async def test_waiters_starve_nothing_and_leave_nothing(server: Cluster, db: Cli
         await add(tx, "aio/busy")
         await asyncio.Event().wait()
 
-    before = threads()
     async with db.aio.lock("aio/queue", ttl=600) as held:
         waits = [wait for _ in range(4) for wait in (db.aio.lock("aio/queue"), follow(), db.aio.transact(linger))]
         tasks = [asyncio.create_task(wait) for wait in waits]
@@ -187,18 +179,15 @@ async def test_waiters_starve_nothing_and_leave_nothing(server: Cluster, db: Cli
         await asyncio.gather(*map(cancel, tasks))
         assert [entry.key for entry in db.list("aio/queue/")] == [held.key]
     assert leases.isdisjoint(server.cli("lease", "list").split())
-    await until(lambda: threads() <= before)
 
 
 @pytest.mark.parametrize("cancellations", [1, 2])
 @in_loop
 async def test_lock_acquired_during_cancellation_is_released(db: Client, cancellations: int) -> None:
-    before = threads()
     task = asyncio.create_task(db.aio.lock("aio/raced", ttl=600))
     await asyncio.sleep(0)
     # This blocks the loop, so that the task cannot receive its lock.
-    wait_until(lambda: not any(thread.name == "sinew wait" for thread in threads() - before))
-    assert db.leader("aio/raced")
+    wait_until(lambda: db.leader("aio/raced"))
     for _ in range(cancellations):
         task.cancel()
         await asyncio.sleep(0)
@@ -208,17 +197,19 @@ async def test_lock_acquired_during_cancellation_is_released(db: Client, cancell
 
 
 @in_loop
-async def test_loop_runs_while_calls_fill_the_pool(server: Cluster, db: Client) -> None:
-    with server.frozen(0):
-        reads = [asyncio.create_task(db.aio.get("aio/queued")) for _ in range(2)]
-        write = asyncio.create_task(db.aio.put("aio/queued", ""))
-        await asyncio.sleep(0)
-        with pytest.raises(sinew.Unavailable, match="could not start") as raised:
-            await db.aio.options(timeout=0.05).put("aio/queued", "")
-        assert raised.value.outcome is sinew.Outcome.NOT_APPLIED
-        await cancel(write)
-    await asyncio.gather(*reads)
-    _threads._pools.popitem()[1].shutdown()
+async def test_loop_runs_while_blocking_functions_fill_the_pool(db: Client) -> None:
+    resume = threading.Event()
+    busy = [asyncio.create_task(db.aio.transact(lambda _: resume.wait(TIMEOUT_SECONDS))) for _ in range(2)]
+    write = asyncio.create_task(db.aio.transact(Transaction.put, "aio/queued", ""))
+    await asyncio.sleep(0)
+    with pytest.raises(sinew.Unavailable, match="could not start") as raised:
+        await db.aio.options(timeout=0.05).transact(Transaction.put, "aio/queued", "")
+    assert raised.value.outcome is sinew.Outcome.NOT_APPLIED
+    assert await add(db.aio, "aio/beside") == 1
+    await cancel(write)
+    resume.set()
+    await asyncio.gather(*busy)
+    _pool._pools.popitem()[1].shutdown()
     assert db.get("aio/queued") is None
 
 
@@ -228,7 +219,7 @@ async def test_cancelled_wait_loses_no_event(db: Client) -> None:
         waiting = asyncio.create_task(watch.poll(None))
         assert await watch.poll(0.01) is None
         revision = db.put("aio/news/a", "1")
-        wait_until(watch._watch._follower.is_ready)
+        assert watch._core.ready().wait(TIMEOUT_SECONDS)
         await cancel(waiting)
         assert await anext(watch) == (b"aio/news/a", b"1", revision)
     assert [event async for event in watch] == []
@@ -236,10 +227,10 @@ async def test_cancelled_wait_loses_no_event(db: Client) -> None:
 
 @in_loop
 async def test_break_closes_a_watch(db: Client) -> None:
-    before = threads()
-    async for _ in db.aio.watch("aio/break", start_revision=db.put("aio/break", "")):
+    opening = db.aio.watch("aio/break", start_revision=db.put("aio/break", ""))
+    async for _ in opening:
         break
-    await until(lambda: threads() <= before)
+    await until(lambda: not opening._resource._core.is_open())
 
 
 @in_loop

@@ -1,8 +1,9 @@
 """What transactions transfer and guard, and those that outlast their snapshot or their timeout."""
 
 import shutil
+import time
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from cluster import BINARY, Cluster, run
@@ -17,32 +18,14 @@ def fill(tx: Transaction, prefix: str, numbers: range) -> None:
         tx[f"{prefix}{number:06}"] = ""
 
 
-def record_reads(db: Client, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """The responses to all further reads."""
-    responses = []
-    call = db._connection.call
-
-    def recording(method: str, *args: Any, **kwargs: Any) -> Any:
-        response = call(method, *args, **kwargs)
-        if method == "KV/Range" or (method == "KV/Txn" and args[0].success[0].HasField("request_range")):
-            responses.append(response)
-        return response
-
-    monkeypatch.setattr(db._connection, "call", recording)
-    return responses
-
-
-def test_long_queue_is_taken_from_and_cleared(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_queue_is_taken_from_and_cleared(tmp_path: Path) -> None:
     def take(tx: Transaction, reverse: bool) -> bytes:
         (entry,) = tx.list("q/", limit=1, reverse=reverse)
         del tx[entry.key]
-        gap = (entry.key, b"q0") if reverse else (b"q/", entry.key)
-        assert [(guard.key, guard.range_end) for guard in tx._request().compare] == [(entry.key, b""), gap]
         return entry.key
 
     def clear(tx: Transaction) -> None:
         tx.delete("q/00", prefix=True)
-        assert len(tx._request().success) == 1 and not tx._request().compare
         assert [entry.key for entry in tx.list("q/", limit=1)] == [b"q/010000"]
 
     with Cluster(tmp_path) as server, server.connect() as db:
@@ -50,11 +33,12 @@ def test_long_queue_is_taken_from_and_cleared(tmp_path: Path, monkeypatch: pytes
             db.transact(fill, "q/", range(start, start + 5000))
         with pytest.raises(sinew.Error, match=r"needs 1700\d guards .* pass a limit"):
             db.transact(lambda tx: tx.delete(tx.range("q/", "q/017000")[0].key))
-        reads = record_reads(db, monkeypatch)
-        assert (db.transact(take, False), db.transact(take, True)) == (b"q/000000", b"q/099999")
-        db.transact(clear)
+        with closing(Relay(server.endpoints[0])) as relay, server.connect(endpoints=relay.endpoint) as relayed:
+            assert (relayed.transact(take, False), relayed.transact(take, True)) == (b"q/000000", b"q/099999")
+            relayed.transact(clear)
+            # One page of keys is larger.
+            assert relay.forwarded_bytes < 10_000
         assert db.count("q/") == 89_999
-        assert [len(response.kvs) for response in reads if response.kvs] == [1, 1, 1]
         found = db.range("q/", "q/020000", limit=1500, reverse=True)
         assert [int(entry.key[2:]) for entry in found] == list(range(19_999, 18_499, -1))
         assert not list(db.range("q/010000", "")) and not list(db.list("q/", limit=0))
@@ -62,11 +46,13 @@ def test_long_queue_is_taken_from_and_cleared(tmp_path: Path, monkeypatch: pytes
             db.list("q/", limit=-1)
 
 
-def test_many_keys_are_read_in_one_request(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    db.put("batch-7/", "1")
-    reads = record_reads(db, monkeypatch)
-    values = db.transact(Transaction.get_many, (f"batch-{number}/" for number in range(1000)))
-    assert values == [b"1" if number == 7 else None for number in range(1000)] and len(reads) == 1
+def test_many_keys_are_read_in_one_request(tmp_path: Path) -> None:
+    with Cluster(tmp_path) as server, server.connect() as db:
+        db.put("batch-7/", "1")
+        before = server.started_calls("Range", "Txn")
+        values = db.transact(Transaction.get_many, (f"batch-{number}/" for number in range(1000)))
+        assert values == [b"1" if number == 7 else None for number in range(1000)]
+        assert server.started_calls("Range", "Txn") == before + 1
 
 
 def test_task_replaces_a_prefix_within_its_limits(db: Client) -> None:
@@ -144,12 +130,14 @@ def test_transaction_that_spans_a_new_history_runs_again(tmp_path: Path, is_rest
             assert (seen[0].mod_revision == seen[1].mod_revision) != is_restored
 
 
-def test_lost_commit_is_unavailable_after_the_timeout(
-    relayed: Client, relay: Relay, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lost_commit_is_unavailable_after_the_timeout(relayed: Client, relay: Relay) -> None:
+    def write_late(tx: Transaction) -> None:
+        tx["silent"] = "never-arrives"
+        # The time for further attempts is then over, while each request has its full timeout.
+        time.sleep(timeout)
+
+    timeout = 5
     relay.faults[b"never-arrives"] = lambda *_: None
-    # The time for further attempts is over at once, while each request has its full timeout.
-    monkeypatch.setattr("sinew._transaction.after", lambda seconds: 0)
     with pytest.raises(sinew.Unavailable) as raised:
-        relayed.transact(Transaction.put, "silent", "never-arrives")
-    assert isinstance(raised.value, sinew.Conflict) and raised.value.outcome is sinew.Outcome.NOT_APPLIED
+        relayed.options(timeout=timeout).transact(write_late)
+    assert raised.value.outcome is sinew.Outcome.NOT_APPLIED

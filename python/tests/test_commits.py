@@ -111,7 +111,7 @@ def test_only_explicit_records_use_up_a_quota(ranges: Cluster) -> None:
         try:
             write(db.options(records="shop/quota/txn/"), "shop/quota/n")
         except sinew.Error as error:
-            assert "(limit small;" in str(error) and "record under b'shop/quota/txn/'" in str(error)
+            assert "(limit small;" in str(error) and "record under shop/quota/txn/" in str(error)
             return True
         return False
 

@@ -46,17 +46,8 @@ def test_methods_are_bound(db: Client) -> None:
 
     Shop().write("1")
     assert Shop().read(db) == Shop.read(Shop(), db) == b"1"
-    # Release 0.5 required this order of parameters.
-    old = type("Old", (Shop,), {"read": db.transactional()(lambda tx, self: tx[self.key])})
-    assert old().read() == b"1"
 
 
 def test_decorator_needs_no_parentheses(db: Client) -> None:
     db.transactional(Transaction.put)("bare", "1")
     assert db.get("bare") == b"1"
-
-
-def test_nested_transact_warns_and_commits(db: Client) -> None:
-    with pytest.warns(RuntimeWarning, match="commits alone") as caught:
-        db.transact(lambda _: db.transact(Transaction.put, "warned", "1"))
-    assert caught[0].filename == __file__ and db.get("warned") == b"1"

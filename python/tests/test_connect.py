@@ -16,7 +16,7 @@ def test_wrong_settings_fail_with_their_cause(cluster: Cluster, tmp_path: Path) 
     run(BINARY, "cert", tmp_path / "other")
     cases: list[tuple[dict[str, object], type[Exception], str]] = [
         ({"endpoints": next(ADDRESSES)}, sinew.Unavailable, "Connection refused"),
-        ({"endpoints": "127.0.0.1"}, ValueError, "HOST:PORT"),
+        ({"endpoints": "127.0.0.1"}, ValueError, "host:port"),
         ({"cacert": tmp_path / "other/ca.crt"}, sinew.Unavailable, "CERTIFICATE_VERIFY_FAILED"),
         ({"cacert": tmp_path / "missing"}, FileNotFoundError, "missing"),
         ({"cert": None, "key": None}, sinew.Unavailable, "a certificate"),
@@ -45,8 +45,8 @@ def test_timeout_that_prevents_failover_is_explained(server: Cluster) -> None:
 
 
 def test_dead_endpoint_proxy_and_needless_user_are_ignored(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("grpc_proxy", f"http://{next(ADDRESSES)}")
-    monkeypatch.setenv("no_grpc_proxy", "none")
+    monkeypatch.setenv("http_proxy", f"http://{next(ADDRESSES)}")
+    monkeypatch.setenv("no_proxy", "none")
     with server.connect(endpoints=[next(ADDRESSES), f"http://{server.endpoints[0]}"], user=USER) as db:
         assert db.get("missing") is None
 

@@ -1,7 +1,6 @@
 """When a client changes its connection, and what it keeps. test_scenarios.py has the cases that Rust shares."""
 
 import shutil
-import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -43,13 +42,11 @@ def test_series_of_short_timeouts_changes_the_member(server: Cluster, other: Clu
         wait_until(is_served)
 
 
-def test_certificate_is_checked_against_the_name(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    port = cluster.endpoints[0].partition(":")[2]
-    found = socket.getaddrinfo("127.0.0.1", None)
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-    cluster.connect(endpoints=f"localhost:{port}").close()
-    with pytest.raises(sinew.Unavailable, match="(?i)hostname verification|not in peer certificate"):
-        cluster.connect(endpoints=f"other.localhost:{port}")
+def test_certificate_is_checked_against_the_name(cluster: Cluster) -> None:
+    cluster.connect(endpoints=f"localhost:{cluster.endpoints[0].partition(':')[2]}").close()
+    relay = Relay(cluster.endpoints[0], "127.0.0.9:0")
+    with closing(relay), pytest.raises(sinew.Unavailable, match="not for 127.0.0.9"):
+        cluster.connect(endpoints=relay.endpoint)
 
 
 def test_removed_certificate_stays_in_use(cluster: Cluster, tmp_path: Path) -> None:
@@ -69,32 +66,25 @@ def test_large_write_outlasts_the_failover_time(server: Cluster, relay: Relay) -
         db.put("slow-link", bytes(600_000))
 
 
-def test_cache_notices_a_disk_that_is_reverted_before_its_watch_begins(
-    other: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cache_notices_a_reverted_disk(other: Cluster, tmp_path: Path) -> None:
     with other.killed(0):
         shutil.copytree(tmp_path / "m0", tmp_path / "disk")
-    with other.connect() as db:
+    with closing(Relay(other.endpoints[0])) as relay, other.connect(endpoints=relay.endpoint) as db:
         db.put("flag", "bad")
-        with monkeypatch.context() as delayed:
-            delayed.setattr("sinew._watch.Follower.resume", lambda _: None)
-            cache = db.cache("flag")
+        cache = db.cache("flag")
+        relay.cut()
         with other.killed(0):
             shutil.rmtree(tmp_path / "m0")
             shutil.move(tmp_path / "disk", tmp_path / "m0")
+        # The revision catches up before the client can notice.
         other.cli("put", "flag", "fixed")
+        relay.is_cut = False
         assert db.get("flag") == b"fixed"
         cache.wait_for(db.put("flag too", ""))
         assert cache["flag"] == b"fixed"
 
 
-@pytest.mark.parametrize("has_private_state", [True, False])
-def test_restore_ends_the_locks_and_leases_that_it_brings_back(
-    other: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_private_state: bool
-) -> None:
-    if not has_private_state:
-        monkeypatch.setattr("sinew._endpoint._core_of", lambda _: None)
-        monkeypatch.setattr("sinew._dialer.IDLE_SECONDS", 0)
+def test_restore_ends_the_locks_and_leases_that_it_brings_back(other: Cluster, tmp_path: Path) -> None:
     with other.connect() as db, db.lock("restored", ttl=600) as held, db.lease(600) as lease:
         other.cli("snapshot", "save", str(tmp_path / "snapshot"))
         with other.killed(0):

@@ -10,8 +10,6 @@ from relay import Relay
 
 import sinew
 from sinew import Client
-from sinew._connection import after
-from sinew._proto import pb
 
 
 def test_put_get_and_delete(db: Client) -> None:
@@ -23,14 +21,16 @@ def test_put_get_and_delete(db: Client) -> None:
         db.put("keys/ä", None)  # type: ignore[arg-type]
 
 
-def test_pages_have_one_revision(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sinew._keys.PAGE_KEYS_MAX", 2)
-    keys = [b"page\xff" + bytes([byte]) for byte in (0, 1, 2, 3, 255)]
-    for key in [*keys, b"pagf"]:
-        db.put(key, "")
+def test_pages_have_one_revision(db: Client) -> None:
+    def fill(tx: sinew.Transaction) -> None:
+        for key in [*keys, b"pagf"]:
+            tx[key] = ""
+
+    keys = [b"page\xff" + number.to_bytes(2) for number in (*range(1003), 0xFFFF)]
+    db.transact(fill)
     listed = db.list(b"page\xff")
     assert next(listed).key == keys[0]
-    db.delete(keys[4])
+    db.delete(keys[-1])
     assert [entry.key for entry in listed] == keys[1:]
 
 
@@ -55,11 +55,9 @@ def test_options_reach_the_server(db: Client) -> None:
 def follow_briefly(source: Cluster, standby: Cluster) -> None:
     """Copies until the standby has recorded the history ID of its source."""
     command = [BINARY, "migrate", "--from", source.endpoints[0]]
-    request = pb.ReplicationStatusRequest()
-    deadline = after(TIMEOUT_SECONDS)
-    with standby.connect() as db, subprocess.Popen(command, env=standby.environment()) as copying:
+    with subprocess.Popen(command, env=standby.environment()) as copying:
         try:
-            wait_until(lambda: db._connection.call("Replication/Status", request, deadline).source_history_id)
+            wait_until(lambda: standby.post("/v3/sinew/replication/status").get("source_history_id"))
         finally:
             copying.kill()
 

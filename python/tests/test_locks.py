@@ -1,11 +1,11 @@
 """Locks, elections and fences."""
 
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from time import monotonic
 
 import pytest
-from cluster import TIMEOUT_SECONDS, Cluster, wait_until
+from cluster import BINARY, SERVE_UNPARTITIONED, TIMEOUT_SECONDS, Cluster, run, wait_until
 from relay import Relay
 
 import sinew
@@ -53,33 +53,34 @@ def test_contender_without_a_lease_is_reported(db: Client, caplog: pytest.LogCap
     db.put("crowded/1", "")
     with pytest.raises(sinew.Timeout, match="crowded/1.* has no lease"):
         db.lock("crowded", timeout=0)
-    assert "has no lease" in caplog.text
+    wait_until(lambda: "has no lease" in caplog.text)
 
 
 def test_wait_that_ends_in_an_outage_is_unavailable(
-    db: Client, relayed: Client, relay: Relay, monkeypatch: pytest.MonkeyPatch
+    db: Client, relayed: Client, relay: Relay, pool: ThreadPoolExecutor
 ) -> None:
-    def time_out(contender: object, *_: object) -> bool:
-        relay.is_cut = is_outage
-        monkeypatch.setattr(contender, "_request_deadline", lambda: monotonic() + request_seconds)
-        return False
-
-    monkeypatch.setattr("sinew._lock.Contender._wait_for_change", time_out)
     with db.lock("outage"):
-        for is_outage in False, True:
-            request_seconds = 0.2 if is_outage else TIMEOUT_SECONDS
-            with pytest.raises(sinew.Timeout) as raised:
-                relayed.lock("outage", timeout=TIMEOUT_SECONDS)
-            assert isinstance(raised.value, sinew.Unavailable) == is_outage
+        with pytest.raises(sinew.Timeout):
+            relayed.lock("outage", timeout=3)
+        waiter = pool.submit(relayed.lock, "outage", timeout=5, ttl=600)
+        wait_until(lambda: db.count("outage/") == 2 or waiter.done())
+        relay.cut()
+        assert isinstance(waiter.exception(TIMEOUT_SECONDS), sinew.Unavailable)
 
 
-def test_close_in_a_new_history_frees_only_its_own_lock(db: Client) -> None:
-    with db.lock("restored", ttl=300), db.lock("reused", ttl=300) as reused:
-        db.delete(reused.key)
-        db.put(reused.key, "another client", lease=reused._lease.id)
-        db._connection._update(lambda history: history._replace(epoch=history.epoch + 1))
-    assert db.leader("restored") is None
-    assert db.get(reused.key) == b"another client"
+def test_close_in_a_new_history_frees_only_its_own_lock(tmp_path: Path) -> None:
+    with Cluster(tmp_path, command=SERVE_UNPARTITIONED) as server, server.connect() as db:
+        with db.lock("restored", ttl=300), db.lock("reused", ttl=300) as reused:
+            server.cli("snapshot", "save", str(tmp_path / "snapshot"))
+            with server.killed(0):
+                shutil.rmtree(tmp_path / "m0")
+                run(BINARY, "snapshot", "restore", tmp_path / "snapshot", *server.identity(0))
+            with server.connect() as another:
+                [restored] = another.list("reused/")
+                another.delete(reused.key)
+                another.put(reused.key, "another client", lease=restored.lease)
+        assert db.leader("restored") is None
+        assert db.get(reused.key) == b"another client"
 
 
 def test_lost_response_keeps_the_token(db: Client, relayed: Client, relay: Relay) -> None:

@@ -6,12 +6,10 @@ from collections.abc import Callable
 
 import pytest
 from cluster import TIMEOUT_SECONDS, Cluster, wait_until
-from grpc import StatusCode
 from relay import Relay
 
 import sinew
 from sinew import Client, Outcome, Transaction
-from sinew._errors import classify
 
 
 def append(tx: Transaction, key: str) -> None:
@@ -80,20 +78,3 @@ def test_settled_commit_is_not_reported_as_confirmed_by_all(db: Client, relayed:
     with pytest.raises(sinew.Error) as raised:
         relayed.options(ack="all").transact(append, "unconfirmed")
     assert (raised.value.outcome, raised.value.code) == (Outcome.APPLIED, "unconfirmed")
-
-
-@pytest.mark.parametrize(
-    ("status", "text", "code", "outcome"),
-    [
-        (StatusCode.UNAVAILABLE, "etcdserver: no leader", None, Outcome.NOT_APPLIED),
-        (StatusCode.UNAVAILABLE, "etcdserver: request timed out", None, Outcome.UNKNOWN),
-        (StatusCode.UNAVAILABLE, "Socket closed", None, Outcome.UNKNOWN),
-        (StatusCode.INTERNAL, "sinew: anything", None, Outcome.UNKNOWN),
-        (StatusCode.INTERNAL, "anything", "unconfirmed", Outcome.APPLIED),
-        (StatusCode.OUT_OF_RANGE, "the request was executed at revision 5", None, Outcome.APPLIED),
-        (StatusCode.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded", None, Outcome.NOT_APPLIED),
-        (StatusCode.RESOURCE_EXHAUSTED, "Received RST_STREAM with error code 11", None, Outcome.UNKNOWN),
-    ],
-)
-def test_classification(status: StatusCode, text: str, code: str | None, outcome: Outcome) -> None:
-    assert classify(status, text, code)[1] is outcome

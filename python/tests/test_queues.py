@@ -41,7 +41,7 @@ def check_refused(db: Client, queue: Queue, kind: type[sinew.Error], text: str, 
 
 
 @pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
-def test_only_the_attempt_that_commits_adds_its_task(db: Client, isolation: Any) -> None:
+def test_only_the_attempt_that_commits_adds_its_task(db: Client, peer: Client, isolation: Any) -> None:
     def order(tx: Transaction, aborts: bool) -> Transaction:
         tasks.append(queue.add(tx, str(len(tasks))))
         tx[queue.name] = tx.get(queue.name) or ""
@@ -49,7 +49,7 @@ def test_only_the_attempt_that_commits_adds_its_task(db: Client, isolation: Any)
         if aborts:
             raise LookupError
         if len(tasks) == 2:
-            db.put(queue.name, "conflict")
+            peer.put(queue.name, "conflict")
         return tx
 
     tasks: list[QueuedTask] = []
@@ -229,7 +229,7 @@ def test_server_without_queues_applies_nothing(tmp_path: Path) -> None:
     etcd = os.environ.get("SINEW_TEST_ETCD") or pytest.skip("SINEW_TEST_ETCD is not set")
     with Cluster(tmp_path, command=[etcd]) as server, server.connect() as db:
         # As if it had been opened at another endpoint.
-        queue = Queue(db._transactions, db._options, "mail", sinew.BYTES)
+        queue = Queue(db._handle, "mail", sinew.BYTES)
         check_refused(db, queue, sinew.Unsupported, "queues need Sinew 0.6")
         for call in lambda: db.queue("mail"), queue.task("id").result:
             with pytest.raises(sinew.Unsupported, match="queues need Sinew 0.6"):

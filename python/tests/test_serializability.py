@@ -1,7 +1,6 @@
 """Random transactions against a model, each with a concurrent write. tests/library/serializability.rs is the same."""
 
 import os
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -11,10 +10,7 @@ import pytest
 from cluster import Cluster
 
 from sinew import Client, Transaction
-from sinew._connection import after
-from sinew._proto import pb
-from sinew._snapshot import Reads
-from sinew._spans import Spans
+from sinew._reader import Reader
 
 KEYS = [f"model-{directory}/{name}".encode() for directory in "ab" for name in ("", "1", "1\0", "2")]
 ROUNDS = 200
@@ -104,7 +100,7 @@ def reset(tx: Transaction, state: dict[bytes, bytes]) -> None:
             del tx[key]
 
 
-def check_round(db: Client, random: Random) -> None:
+def check_round(server: Cluster, db: Client, peer: Client, random: Random) -> None:
     state = {key: b"stored" for key in KEYS if random.random() < 0.6}
     steps = [random_step(random) for _ in range(random.randint(1, 7))]
     changed = random.choice(KEYS)
@@ -121,9 +117,9 @@ def check_round(db: Client, random: Random) -> None:
         results = []
         for number, step in enumerate(steps):
             if number == changes_at and len(attempts) == 1:
-                assert db.delete(changed) if deletes else db.put(changed, "concurrent")
+                assert peer.delete(changed) if deletes else peer.put(changed, "concurrent")
                 if compacts:
-                    db._connection.call("KV/Compact", pb.CompactionRequest(revision=db.revision), after(60))
+                    server.post("/v3/kv/compaction", revision=peer.revision)
             results.append(execute(tx, step))
         return results
 
@@ -153,42 +149,26 @@ def check_round(db: Client, random: Random) -> None:
         assert changed in allowed or (compacts and changed in early.observed), f"a needless conflict: {case}"
 
 
-def check(db: Client, rounds: int) -> None:
+def check(server: Cluster, rounds: int) -> None:
     random = Random(os.environ.get("SINEW_TEST_SEED", "1"))
-    for _ in range(rounds):
-        check_round(db, random)
+    with server.connect() as db, server.connect() as peer:
+        for _ in range(rounds):
+            check_round(server, db, peer, random)
 
 
-@pytest.fixture(autouse=True)
-def short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sinew._keys.PAGE_KEYS_MAX", 2)
-
-
-def test_random_transactions_are_serializable(db: Client) -> None:
-    check(db, ROUNDS)
+def test_random_transactions_are_serializable(server: Cluster) -> None:
+    check(server, ROUNDS)
 
 
 def test_random_transactions_are_serializable_in_etcd(tmp_path: Path) -> None:
     etcd = os.environ.get("SINEW_TEST_ETCD") or pytest.skip("SINEW_TEST_ETCD is not set")
     with Cluster(tmp_path, command=[etcd, "--unsafe-no-fsync"]) as server, server.connect() as db:
-        check(db, ROUNDS // 3)
+        check(server, ROUNDS // 3)
         # etcd accepts 128 operations in a request.
         assert db.transact(Transaction.get_many, [f"absent/{number}" for number in range(300)]) == [None] * 300
 
 
-def test_check_finds_unguarded_ranges(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    guards = Reads.guards
-
-    def guards_of_keys(reads: Reads, revision: int) -> Iterator[object]:
-        reads.spans = Spans()
-        return guards(reads, revision)
-
-    monkeypatch.setattr(Reads, "guards", guards_of_keys)
+def test_check_finds_unguarded_ranges(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Transaction, "_scan", lambda tx, selection: Reader._scan(tx.snapshot, selection))
     with pytest.raises(AssertionError, match="not serializable|a conflict was missed"):
-        check(db, 10 * ROUNDS)
-
-
-def test_check_finds_a_snapshot_that_moves_unchecked(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sinew._snapshot._revisions", lambda entries: {})
-    with pytest.raises(AssertionError, match="not serializable|no single revision"):
-        check(db, 10 * ROUNDS)
+        check(server, 10 * ROUNDS)

@@ -8,8 +8,6 @@ import pytest
 from cluster import BINARY, SERVE_UNPARTITIONED, TIMEOUT_SECONDS, Cluster, run, wait_until
 
 import sinew
-from sinew._connection import Kind, after
-from sinew._proto import pb
 
 
 @pytest.fixture
@@ -78,6 +76,6 @@ def test_fence_without_a_commit_sends_no_client_to_the_standby(sites: tuple[Clus
     old, new = sites
     with old.connect(endpoints=[*old.endpoints, *new.endpoints]) as db:
         db.put("k", "not copied")
-        db._connection.call("Replication/Fence", pb.FenceRequest(standby=7), after(TIMEOUT_SECONDS), kind=Kind.WRITE)
+        old.post("/v3/sinew/replication/fence", standby=7)
         assert is_fenced(lambda: db.put("k", ""))
         assert db.get("k") == b"not copied"

@@ -74,13 +74,13 @@ def test_each_commit_protocol_commits_atomically(db: Client) -> None:
         assert [entry.value for entry in db.list("protocol")] == [protocol.encode()] * 8
 
 
-def test_compacted_snapshot_is_retried_even_if_the_error_is_caught(db: Client, server: Cluster) -> None:
+def test_compacted_snapshot_is_retried_even_if_the_error_is_caught(db: Client, peer: Client, server: Cluster) -> None:
     attempts = []
 
     def function(tx: Transaction) -> int:
         attempts.append(tx.get("first"))
         if len(attempts) == 1:
-            server.cli("compaction", str(db.put("first", "changed")))
+            server.cli("compaction", str(peer.put("first", "changed")))
         with suppress(sinew.Error):
             tx.get("second")
         return len(attempts)
@@ -88,10 +88,10 @@ def test_compacted_snapshot_is_retried_even_if_the_error_is_caught(db: Client, s
     assert db.transact(function) == 2
 
 
-def test_endless_conflict_times_out(db: Client) -> None:
+def test_endless_conflict_times_out(db: Client, peer: Client) -> None:
     def function(tx: Transaction) -> None:
         tx["contended"] = tx.get("contended") or b""
-        db.put("contended", "other")
+        peer.put("contended", "other")
 
     with pytest.raises(sinew.Conflict):
         db.options(timeout=2).transact(function)
@@ -107,7 +107,7 @@ def test_ids_are_shared_with_the_command_line(db: Client, server: Cluster) -> No
             db.transact(Transaction.set_id, id)
         assert raised.value.revision == db.outcome(id)
     assert db.outcome("order-3") is None
-    with pytest.raises(sinew.Error, match="use a new ID"):
+    with pytest.raises(sinew.Error, match="use another"):
         db.transact(Transaction.set_id, "order-3")
 
 
@@ -143,15 +143,16 @@ def test_counter_does_not_conflict(db: Client, server: Cluster, pool: ThreadPool
     assert len(attempts) < 1.1 * 320
 
 
-def test_counter_merges_the_keys_of_exited_writers(
-    db: Client, server: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("sinew._counter.KEYS_MAX", 4)
+def test_counter_merges_the_keys_of_exited_writers(db: Client, server: Cluster) -> None:
     counter = sinew.Counter("folded/")
-    for amount in range(-2, 10):
+    db.transact(fill, "folded/{:016x}", 200, "1")
+    writers = 0
+    while db.count("folded/") >= 200:
+        assert writers < 200
+        writers += 1
         with server.connect() as client:
-            client.transact(counter.add, amount)
-    assert counter.value(db) == 42 and len(list(db.list("folded/"))) <= 4
+            client.transact(counter.add, -2)
+    assert counter.value(db) == 200 - 2 * writers
 
 
 def fill(tx: Transaction, pattern: str, count: int, value: str) -> None:

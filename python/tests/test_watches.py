@@ -23,10 +23,9 @@ def test_watch_resumes_without_gaps_or_duplicates(db: Client, relayed: Client, r
     assert list(watch) == []
 
 
-def test_slow_reader_misses_nothing(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sinew._watch.BUFFERED_EVENTS_MAX", 2)
+def test_slow_reader_misses_nothing(db: Client) -> None:
     with db.watch("backlog") as watch:
-        revisions = [db.put("backlog", "") for _ in range(20)]
+        revisions = [db.put("backlog", "") for _ in range(600)]
         assert [next(watch).revision for _ in revisions] == revisions
 
 

@@ -3,6 +3,7 @@
 mod check;
 mod demo;
 mod etcd_tools;
+mod lock;
 mod nested_json;
 mod settings;
 mod sim;

@@ -79,7 +79,7 @@ fn a_write_to_a_silent_member_names_the_setting() {
         cluster.pause(0);
         let error = db.put("key", "").await.expect_err("no response");
         // On a busy machine, a ping can time out before the write is sent.
-        assert!(error.outcome() == Outcome::NotApplied || error.to_string().contains("Builder::failover"), "{error}");
+        assert!(error.outcome() == Outcome::NotApplied || error.to_string().contains("`failover`"), "{error}");
     });
 }
 

@@ -2,6 +2,7 @@
 
 mod commands;
 mod commits;
+mod defaults;
 mod examples;
 mod failover;
 mod features;

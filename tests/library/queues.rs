@@ -58,7 +58,7 @@ async fn add_many(db: &Client, queue: &Queue, count: usize) -> Result<Vec<Queued
     db.transact(async |tx| Ok((0..count).map(|_| queue.add_in(tx, Addition::new(""))).collect())).await
 }
 
-async fn only_the_committed_attempt_adds_a_task(db: &Client) -> Result<(), Error> {
+async fn only_the_committed_attempt_adds_a_task(db: &Client, peer: &Client) -> Result<(), Error> {
     let queue = open(db, "attempts", QueueSettings::default()).await;
     let aborted = db.transact(async |tx| {
         queue.add_in(tx, Addition::new("").id("aborted"));
@@ -73,7 +73,7 @@ async fn only_the_committed_attempt_adds_a_task(db: &Client) -> Result<(), Error
         attempts.set(attempts.get() + 1);
         let price = tx.get("price").await?;
         if price.is_none() {
-            db.put("price", "7").await?;
+            peer.put("price", "7").await?;
         }
         let task = queue.add_in(tx, Addition::new(price.unwrap_or_default()).delay(HOUR));
         assert!(tx.snapshot().get(format!("sinew-jobs/attempts:0/add/{}", task.id())).await?.is_none());
@@ -228,7 +228,7 @@ fn a_task_exists_exactly_if_its_transaction_commits() {
     run(async {
         let mut cluster = Cluster::start_with(1, &SIXTEEN).await;
         let db = connect(&cluster.endpoints()).await;
-        only_the_committed_attempt_adds_a_task(&db).await.expect("attempts");
+        only_the_committed_attempt_adds_a_task(&db, &connect(&cluster.endpoints()).await).await.expect("attempts");
         every_kind_of_commit_adds_once(&db, &cluster.endpoints()[0]).await.expect("commits");
         a_refused_addition_fails_its_transaction(&db).await.expect("refusals");
         a_result_is_awaited_across_a_restart(&mut cluster, &db).await.expect("a restart");

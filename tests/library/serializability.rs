@@ -124,7 +124,7 @@ impl Round {
     }
 
     /// Returns the violation, if there is one.
-    async fn run(&self, cluster: &Cluster, db: &Client) -> Result<Option<&'static str>, Error> {
+    async fn run(&self, cluster: &Cluster, db: &Client, peer: &Client) -> Result<Option<&'static str>, Error> {
         let reset = db.transact(async |tx| {
             for key in KEYS {
                 match self.state.get(key) {
@@ -144,7 +144,7 @@ impl Round {
             let mut results = Vec::new();
             for (number, step) in self.steps.iter().enumerate() {
                 if number == self.changes_at && attempts.get() == 1 {
-                    self.disturb(cluster, db).await?;
+                    self.disturb(cluster, peer).await?;
                 }
                 results.push(self.execute(tx, *step).await?);
             }
@@ -258,10 +258,11 @@ fn random_step(prng: &mut Prng) -> Step {
 async fn check(rounds: usize, has_defect: bool) -> Option<String> {
     let cluster = Cluster::start_with(1, &["--partitions=4", "--unsafe-no-fsync"]).await;
     let db = connect(&cluster.endpoints()).await;
+    let peer = connect(&cluster.endpoints()).await;
     let mut prng = seed(0);
     for _ in 0..rounds {
         let round = Round::random(&mut prng, has_defect);
-        let violation = round.run(&cluster, &db).await.unwrap_or_else(|error| panic!("{error}: {round:?}"));
+        let violation = round.run(&cluster, &db, &peer).await.unwrap_or_else(|error| panic!("{error}: {round:?}"));
         if let Some(violation) = violation {
             return Some(format!("{violation}: {round:?}"));
         }

@@ -46,14 +46,15 @@ fn a_body_runs_again_after_conflicts_and_compaction_but_not_after_its_own_error(
     run(async {
         let cluster = Cluster::start_with(1, &SIXTEEN).await;
         let db = connect(&cluster.endpoints()).await.with_commit_protocol(CommitProtocol::TwoPhase);
-        let insert = async || write(&db, "read/new", "1").await.expect("a commit");
+        let peer = connect(&cluster.endpoints()).await;
+        let insert = async || write(&peer, "read/new", "1").await.expect("a commit");
         assert_eq!(attempts(&db, async || ()).await, 1);
         assert_eq!(attempts(&db, insert).await, 2);
         assert_eq!(attempts(&db.with_isolation(Isolation::Snapshot), insert).await, 1);
-        assert_eq!(attempts(&db, async || assert!(db.delete("read/new").await.expect("a delete"))).await, 2);
-        let compaction = async || compact(&cluster.client(0), db.put("unrelated", "1").await.expect("a put")).await;
+        assert_eq!(attempts(&db, async || assert!(peer.delete("read/new").await.expect("a delete"))).await, 2);
+        let compaction = async || compact(&cluster.client(0), peer.put("unrelated", "1").await.expect("a put")).await;
         assert_eq!(attempts(&db, compaction).await, 1);
-        let change = async || compact(&cluster.client(0), db.put("read/new", "2").await.expect("a put")).await;
+        let change = async || compact(&cluster.client(0), peer.put("read/new", "2").await.expect("a put")).await;
         assert_eq!(attempts(&db.with_isolation(Isolation::Snapshot), change).await, 2);
         let aborted = db.transact(async |tx| {
             tx.put("aborted", "1");
@@ -62,7 +63,7 @@ fn a_body_runs_again_after_conflicts_and_compaction_but_not_after_its_own_error(
         assert_eq!(aborted.await.expect_err("aborted").to_string(), "sold out");
         assert_eq!(db.get("aborted").await.expect("a read"), None);
 
-        let overtaken = order(&db, "17", async || order(&db, "17", async || ()).await.expect("a commit")).await;
+        let overtaken = order(&db, "17", async || order(&peer, "17", async || ()).await.expect("a commit")).await;
         let revision = db.outcome("17").await.expect("an outcome").expect("a record");
         assert!(overtaken.as_ref().is_err_and(|error| error.outcome() == Outcome::Applied));
         assert_eq!(kind(overtaken), Some(ErrorKind::AlreadyCommitted { revision }));

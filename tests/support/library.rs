@@ -10,7 +10,13 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::support::scenario::{TIMEOUT, eventually};
 
 pub(crate) async fn connect(endpoints: &[String]) -> Client {
-    Client::builder(endpoints).connect_timeout(TIMEOUT).timeout(TIMEOUT).connect().await.expect("a connection")
+    Client::builder(endpoints)
+        .spread(false)
+        .connect_timeout(TIMEOUT)
+        .timeout(TIMEOUT)
+        .connect()
+        .await
+        .expect("a connection")
 }
 
 pub(crate) fn kind<T>(result: Result<T, Error>) -> Option<ErrorKind> {

@@ -306,7 +306,7 @@ mod slow {
                 (&["begin"][..], "put a 3\n", "nothing was written"),
                 (&["begin"], "put a 3\nput b \"4\ncommit\n", "a quote is not closed"),
                 (&["begin"], &format!("{many}commit\n"), "writes 16385 keys, which exceeds the server's limit"),
-                (&["outcome", "never"], "", "not committed in the last ten minutes"),
+                (&["outcome", "never"], "", "not committed"),
                 (&["begin"], "put \"\" 3\ncommit\n", "key is not provided"),
             ] {
                 let Ended { status, output } = typed(words, text);

@@ -9,8 +9,7 @@ use api::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, TxnRequest,
     TxnResponse,
 };
-use bytes::Bytes;
-use sinew_client::raw::records::{CommitError, Purpose, RECORDS, Records, Store};
+use sinew_client::raw::records::{CommitError, Purpose, RECORDS, Record, Records, Store};
 use sinew_client::raw::server_error::is_not_applied;
 use sinew_client::raw::txn::Txn;
 use sinew_client::raw::{AttemptError, CallError};
@@ -96,8 +95,8 @@ fn a_lost_response_never_makes_a_transaction_run_twice() {
             let mut txn = Txn::begin(&store, Isolation::Serializable).await.expect("a snapshot");
             txn.get("app/key".into()).await.expect("a read");
             txn.put(put_request("app/key".to_owned()));
-            let record = id.map(|id| Bytes::from(format!("{RECORDS}{id}")));
-            let result = txn.commit(&records, record.as_slice()).await;
+            let record = id.map(|id| Record { key: format!("{RECORDS}{id}").into(), retention: Some(10 * TIMEOUT) });
+            let result = txn.commit(&records, record.as_ref()).await;
             (result, plain.get("app/key").await.expect("a read").kvs.first().map_or(0, |kv| kv.version))
         };
         use CommitError::{IdClosed, IdUsed, Lost, NotDone, Unknown};
@@ -196,7 +195,7 @@ fn snapshot_isolation_sees_that_a_written_key_was_deleted() {
                     tx.put("old", "2");
                     tx.put("new", "2");
                     if attempts.replace(attempts.get() + 1) == 0 && is_deleted {
-                        db.delete("old").await?;
+                        cluster.client(0).delete("old").await.expect("a delete");
                     }
                     Ok::<_, Error>(())
                 });
@@ -219,7 +218,7 @@ fn a_range_needs_a_guard_and_so_does_each_of_its_keys() {
             for key in keys {
                 txn.put(put_request(format!("many/{key}")));
             }
-            txn.commit(&Records::default(), &[]).await
+            txn.commit(&Records::default(), None).await
         };
         assert_matches!(add(0..127, Isolation::Serializable).await, Ok(_));
         assert_matches!(add(127..128, Isolation::Serializable).await, Ok(_));

@@ -1,5 +1,5 @@
-//! `cargo xtask codegen`: generates `crates/client/sinew_api/src/gen/`, the descriptors of the Python package and the
-//! reference of Sinew's own API from `proto/**`.
+//! `cargo xtask codegen`: generates `crates/client/sinew_api/src/gen/` and the reference of Sinew's own API from
+//! `proto/**`.
 //!
 //! The output is committed, so that building Sinew needs neither protoc nor a generator. Invariant: the committed files
 //! are exactly what the generator would write; a test checks this.
@@ -42,19 +42,6 @@ const PROTOS: [&str; 22] = [
 /// The file name of the committed descriptor set, next to the generated modules.
 const DESCRIPTOR_FILE: &str = "descriptor.bin";
 
-/// The descriptor set that the Python package loads, and the files that it has, besides their imports.
-const PYTHON_DESCRIPTORS: &str = "python/src/sinew/descriptor.bin";
-const PYTHON_PROTOS: [&str; 8] = [
-    "etcdserverpb/auth.proto",
-    "etcdserverpb/kv.proto",
-    "etcdserverpb/lease.proto",
-    "etcdserverpb/watch.proto",
-    "sinew/commits.proto",
-    "sinew/jobs.proto",
-    "sinew/queues.proto",
-    "sinew/replication.proto",
-];
-
 /// Field names that would come out garbled in Rust (`peer_ur_ls`). Only the generator sees the new name: the wire knows
 /// numbers, and the committed descriptor set (reflection, JSON) keeps the original.
 const RENAMED_FIELDS: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientURLs", "client_urls")];
@@ -66,18 +53,14 @@ const RENAMED_FIELDS: [(&str, &str); 2] = [("peerURLs", "peer_urls"), ("clientUR
 pub fn run(check: bool) -> Result<(), String> {
     let directory = root().join("crates/client/sinew_api/src/gen");
     let descriptors = compile(&PROTOS)?;
-    let others = [
-        (root().join(reference::PAGE), reference::render(&descriptors).into_bytes()),
-        (root().join(PYTHON_DESCRIPTORS), without_comments(compile(&PYTHON_PROTOS)?).encode_to_vec()),
-    ];
+    let page = root().join(reference::PAGE);
+    let text = reference::render(&descriptors).into_bytes();
     let wanted = generate(descriptors)?;
     if check {
         compare(&directory, &wanted)?;
-        return others.iter().try_for_each(|(path, content)| compare_file(path, content));
+        return compare_file(&page, &text);
     }
-    for (path, content) in others {
-        std::fs::write(&path, content).map_err(|error| at(&path, &error))?;
-    }
+    std::fs::write(&page, text).map_err(|error| at(&page, &error))?;
     std::fs::create_dir_all(&directory).map_err(|error| at(&directory, &error))?;
     for stale in names_in(&directory)? {
         if !wanted.contains_key(&stale) {

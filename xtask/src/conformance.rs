@@ -15,7 +15,7 @@ mod guide;
 mod helm;
 mod limits;
 mod parallel;
-mod python;
+pub(crate) mod python;
 mod s3;
 mod scenarios;
 mod security;

@@ -62,7 +62,7 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     }
     // These come first, so that they cannot fail after a long build.
     let (seconds, date) = commit_time(root)?;
-    let licences = licences::of_libraries(root)?;
+    let licences = licences::of_libraries(root, "sinew")?;
     let documentation = documentation::collect(root)?;
     let binary = build(root, &program)?;
     let suffix = if program == Program::Debug { "~debug" } else { "" };
@@ -85,6 +85,16 @@ pub fn run(root: &Path, arguments: &[&str]) -> Result<(), String> {
     write(&folder.join(format!("{stem}.tar.gz")), &tar_gz(&items, release.seconds)?)?;
     let symbols = [Item::file(elf::SYMBOLS, symbols)];
     write(&folder.join(format!("{stem}-symbols.tar.gz")), &tar_gz(&symbols, release.seconds)?)
+}
+
+/// Writes the licences of the Python package's libraries to a file that its wheel then includes.
+///
+/// # Errors
+/// Cargo has failed, or a file cannot be read or written.
+pub fn write_wheel_licences(root: &Path) -> Result<(), String> {
+    let path = root.join("python/LICENSES-OF-LIBRARIES");
+    fs::write(&path, licences::of_libraries(root, "sinew-python")?)
+        .map_err(|cause| format!("{}: {cause}", path.display()))
 }
 
 fn build(root: &Path, program: &Program) -> Result<PathBuf, String> {

@@ -27,6 +27,7 @@ const USAGE: &str = "usage: cargo xtask TASK
                       build a Debian package, a tarball and debug symbols in target/dist, from a build with
                       profile-guided optimization, one without it, one with an earlier profile, a debug build,
                       or an existing binary; with --install, install that binary as `cargo install` would instead
+  wheel-licences      collect the licences that must accompany a wheel of the Python package
   book                build the manual as a searchable site in target/book/html (needs mdBook)
   bench [--help]      measure local clusters side by side with etcd, or with another Sinew binary
   bench SCENARIO      measure scale-out, moves, growth, a large store, an edge or the console; see --help
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         ["upgrade"] => release::test_upgrades(&root, false),
         ["upgrade", "--all"] => release::test_upgrades(&root, true),
         ["dist", arguments @ ..] => dist::run(&root, arguments),
+        ["wheel-licences"] => dist::write_wheel_licences(&root),
         ["book"] => book::run(&root, "mdbook".as_ref()),
         ["bench", arguments @ ..] => bench::run(&root, arguments),
         ["charts"] => charts::run(&root.join("docs/benchmarks")),

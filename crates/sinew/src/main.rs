@@ -31,11 +31,16 @@ const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
+    let args: Vec<_> = std::env::args_os().collect();
+    if let [program, arguments @ ..] = &args[..]
+        && program == ctl::guardian::NAME
+    {
+        return exit(ctl::guardian::run(arguments));
+    }
     if let Err(error) = allocator::start_purging() {
         return exit(Err(Failure::Request(format!("cannot start a thread: {error}"))));
     }
     member::metrics::process::report_allocations(allocator::allocations);
-    let args = std::env::args_os().collect();
     let invocation = cli::parse(args, &|name| std::env::var_os(name));
     if matches!(invocation, Ok(Invocation::Client(..) | Invocation::Check(..))) {
         // These commands run programs of the user, which would inherit the allocator's setting.

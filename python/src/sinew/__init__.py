@@ -1,6 +1,6 @@
 """The client for Sinew. Start with `connect`; the manual is docs/python.md in Sinew's repository."""
 
-from ._aio import AsyncClient, AsyncHeld, AsyncWatch
+from ._aio import AsyncClient, AsyncHeld
 from ._aio_transaction import AsyncTransaction
 from ._cache import Cache
 from ._changes import Changes
@@ -37,7 +37,7 @@ from ._queues import Backlog, Queue, QueueSettings
 from ._registration import Registration
 from ._task import PermanentFailure, Task
 from ._transaction import Transaction
-from ._watch import Event, Watch
+from ._watch import AsyncWatch, Event, Watch
 
 __all__ = [
     "AlreadyCommitted",

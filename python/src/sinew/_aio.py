@@ -1,156 +1,147 @@
-"""The client for asyncio. It has no rules of its own: each method calls that of `Client` through `_threads`."""
+"""The client for asyncio. It makes the same calls as `Client`, and awaits them."""
 
-import asyncio
-import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Self, SupportsInt, TypeVar
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Self, SupportsInt, TypeVar
 
-from ._aio_transaction import AsyncTransaction, AsyncTransactor, run
+from . import _aio_transaction, _core, _registration
+from ._aio_transaction import AsyncTransaction, AsyncTransactor
+from ._awaiting import Opening, complete, completion, release
 from ._cache import Cache
+from ._connection import Handle
 from ._errors import Closed
-from ._keys import PAGE_KEYS_MAX, Data, KeyValue
-from ._lock import POLL_INTERVAL_SECONDS
+from ._keys import Data, KeyValue, Selection, encode, key_value, key_values
+from ._lock import Lock
 from ._observer import Observer
 from ._registration import Registration
-from ._threads import Opening, release, request
-from ._transaction import warn_if_nested
-from ._watch import Event, Watch
-
-if TYPE_CHECKING:
-    from ._client import Client, Held
+from ._watch import AsyncWatch
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 
 class AsyncClient(AsyncTransactor):
     """`Client.aio`, whose methods are like those of `Client`. A cancelled write has an unknown outcome."""
 
-    def __init__(self, client: "Client") -> None:
-        self._client = client
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
 
     def options(self, **options: Any) -> "AsyncClient":
-        return AsyncClient(self._client.options(**options))
+        return AsyncClient(self._handle.with_options(**options))
 
     async def get(self, key: Data, *, revision: int = 0) -> bytes | None:
-        return await self._request(lambda: self._client.get(key, revision=revision))
+        return await complete(self._handle.core.get(key, revision))
 
     async def entry(self, key: Data, *, revision: int = 0) -> KeyValue | None:
-        return await self._request(lambda: self._client.entry(key, revision=revision))
+        return key_value(await complete(self._handle.core.entry(key, revision)))
 
     def list(
         self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
     ) -> AsyncIterator[KeyValue]:
-        return self._iterate(self._client.list(prefix, revision=revision, limit=limit, reverse=reverse))
+        return self._iterate((prefix, None, limit, reverse), revision)
 
     def range(
         self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
     ) -> AsyncIterator[KeyValue]:
-        return self._iterate(self._client.range(start, end, revision=revision, limit=limit, reverse=reverse))
+        return self._iterate((start, encode(end), limit, reverse), revision)
 
     async def count(self, prefix: Data, *, revision: int = 0) -> int:
-        return await self._request(lambda: self._client.count(prefix, revision=revision))
+        return await complete(self._handle.core.count(prefix, revision))
 
     async def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> int:
-        return await self._request(lambda: self._client.put(key, value, lease=lease))
+        return await complete(self._handle.for_write().put(key, value, int(lease)))
 
     async def delete(self, key: Data, *, prefix: bool = False) -> int:
-        return await self._request(lambda: self._client.delete(key, prefix=prefix))
+        return await complete(self._handle.for_write().delete(key, bool(prefix)))
 
-    async def outcome(self, id: Data) -> int | None:
-        return await self._request(lambda: self._client.outcome(id))
+    async def outcome(self, id: Data, *, retention: float | None = None) -> int | None:
+        return await complete(self._handle.core.outcome(id, retention))
 
     async def leader(self, name: Data) -> KeyValue | None:
-        return await self._request(lambda: self._client.leader(name))
+        return key_value(await complete(self._handle.core.leader(name)))
 
     def lock(
         self, name: Data, *, value: Data = b"", ttl: int = 15, timeout: float | None = None
     ) -> Opening["AsyncHeld"]:
         """Waits for a lock. If the task is cancelled, it leaves the queue."""
-        return Opening(lambda cancelled: self._client._lock(name, value, ttl, timeout, cancelled), AsyncHeld)
+        return _opening(
+            lambda: _core.Lease.acquire(self._handle.core, name, value, ttl, timeout),
+            lambda lease: AsyncHeld(Lock(self._handle, name, lease)),
+        )
 
-    def watch(self, key: Data, *, prefix: bool = False, start_revision: int = 0) -> Opening["AsyncWatch"]:
-        return Opening(lambda _: self._client.watch(key, prefix=prefix, start_revision=start_revision), AsyncWatch)
+    def watch(self, key: Data, *, prefix: bool = False, start_revision: int = 0) -> Opening[AsyncWatch]:
+        return _opening(lambda: _core.Watch.open(self._handle.core, key, bool(prefix), start_revision), AsyncWatch)
 
     def cache(self, prefix: Data) -> Opening[Cache]:
-        return Opening(lambda _: self._client.cache(prefix), lambda cache: cache)
+        return _opening(lambda: _core.Cache.open(self._handle.core, prefix), Cache)
 
     def observe(self, name: Data) -> Opening[Observer]:
-        return Opening(lambda _: self._client.observe(name), lambda observer: observer)
+        return _opening(
+            lambda: _core.Cache.open(self._handle.core, encode(name) + b"/"), lambda core: Observer(Cache(core), name)
+        )
 
     def register(self, key: Data, value: Data, *, ttl: int = 15) -> Opening[Registration]:
-        return Opening(lambda _: self._client.register(key, value, ttl=ttl), lambda registration: registration)
+        return _opening(
+            lambda: _registration.start(self._handle, key, value, ttl), lambda core: Registration(core, key)
+        )
 
     async def _transact(self, function: Callable[[AsyncTransaction], Coroutine[Any, Any, T]]) -> T:
-        warn_if_nested(stacklevel=4)
-        return await run(self._client._transactions, function, self._client._options)
+        return await _aio_transaction.run(self._handle, function)
 
-    async def _request(self, function: Callable[[], T]) -> T:
-        return await request(function, self._client._options.timeout)
+    def _iterate(self, selection: Selection, revision: int) -> AsyncIterator[KeyValue]:
+        async def entries() -> AsyncIterator[KeyValue]:
+            has_more = True
+            while has_more:
+                page, has_more = await complete(pages.next())
+                for entry in key_values(page):
+                    yield entry
 
-    async def _iterate(self, entries: Iterator[KeyValue]) -> AsyncIterator[KeyValue]:
-        while page := await self._request(lambda: tuple(islice(entries, PAGE_KEYS_MAX))):
-            for entry in page:
-                yield entry
+        pages = self._handle.core.pages(selection, revision)
+        return entries()
 
 
 class AsyncHeld(AsyncClient):
     """Like `Held`: an async client whose writes are applied only while it holds a lock."""
 
-    def __init__(self, held: "Held") -> None:
-        self.key: bytes = held.key
-        self.token: int = held.token
-        self.lost = Loss(held.lost)
-        self._held = held
-        super().__init__(held)
+    def __init__(self, lock: Lock) -> None:
+        super().__init__(lock.handle)
+        self.key: bytes = lock.key
+        self.token: int = lock.token
+        self.lost = Loss(lock.lease._core)
+        self._lock = lock
 
     async def proclaim(self, value: Data) -> None:
-        await self._request(lambda: self._held.proclaim(value))
+        await self.put(self.key, value, lease=self._lock.lease)
 
     async def aclose(self) -> None:
         """Releases the lock, even if the task is cancelled meanwhile."""
-        await release(self._held.close)
+        await release(self._lock.lease._start_release())
+
+    async def __aenter__(self) -> Self:
+        self._lock.enter()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self._lock.leave()
+        await self._lock.lease.__aexit__(*error)
 
 
 class Loss:
     """Like an `asyncio.Event` that is set once a lock may be lost."""
 
-    def __init__(self, lost: threading.Event) -> None:
-        self._lost = lost
+    def __init__(self, lease: _core.Lease) -> None:
+        self._lease = lease
 
     def is_set(self) -> bool:
-        return self._lost.is_set()
+        return self._lease.has_ended()
 
     async def wait(self) -> None:
-        # The event also depends on the clock, which notifies nobody.
-        while not self._lost.is_set():
-            await asyncio.sleep(POLL_INTERVAL_SECONDS)
+        with suppress(Closed):
+            await completion(self._lease.ended())
 
 
-class AsyncWatch:
-    """Like a `Watch`, for `async for`. A cancelled wait loses no event."""
+def _opening(start: Callable[[], _core.Call[T]], wrap: Callable[[T], R]) -> Opening[R]:
+    async def steps() -> R:
+        return wrap(await complete(start()))
 
-    def __init__(self, watch: Watch) -> None:
-        self._watch = watch
-
-    async def poll(self, timeout: float | None) -> Event | None:
-        """The next event, or None if there is none within `timeout` seconds."""
-        buffer = self._watch._follower
-        buffer.resume()
-        await buffer._changed.until(buffer.is_ready, timeout)
-        return buffer.poll(0)
-
-    def close(self) -> None:
-        """Ends the watch, and wakes the tasks that wait for it."""
-        self._watch.close()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> Event:
-        try:
-            while True:
-                if event := await self.poll(None):
-                    return event
-        except Closed:
-            raise StopAsyncIteration from None
+    return Opening(steps())

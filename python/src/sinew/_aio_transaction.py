@@ -1,25 +1,18 @@
-"""Transactions for asyncio. `Transactions.attempts` decides what is retried; this module performs its steps.
+"""Transactions for asyncio."""
 
-Invariant: only one thread at a time reads or writes through a `Transaction`, even after a cancelled read.
-"""
-
-import asyncio
-import builtins
 import inspect
-import threading
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Concatenate, ParamSpec, SupportsInt, TypeVar, overload
 
-from ._errors import Closed, Error
-from ._keys import Data, KeyValue, encode
-from ._options import Options
-from ._reader import Reader
-from ._threads import request
-from ._transaction import Transaction, Transactions, running
+from . import _core
+from ._awaiting import complete
+from ._connection import Handle
+from ._keys import Data
+from ._pool import call_in_thread
+from ._reader import AsyncReader
+from ._transaction import Attempt, Transaction
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,61 +49,36 @@ class AsyncTransactor(ABC):
 
         if _is_async(function):
             return await self._transact(lambda tx: function(tx, *args, **kwargs))
-        return await self._transact(lambda tx: tx._queue.call(lambda: call_blocking(tx._blocking)))
+        return await self._transact(lambda tx: call_in_thread(lambda: call_blocking(tx._blocking), tx._timeout))
 
     @abstractmethod
     async def _transact(self, function: Callable[["AsyncTransaction"], Coroutine[Any, Any, T]]) -> T: ...
-
-
-class AsyncReader:
-    """The reads of a `Transaction` or of its `snapshot`, as coroutines."""
-
-    def __init__(self, reader: Reader, queue: "_Operations") -> None:
-        self._reader = reader
-        self._queue = queue
-
-    async def entry(self, key: Data) -> KeyValue | None:
-        return await self._queue.call(lambda: self._reader.entry(key))
-
-    async def get(self, key: Data) -> bytes | None:
-        return await self._queue.call(lambda: self._reader.get(key))
-
-    async def get_many(self, keys: Iterable[Data]) -> builtins.list[bytes | None]:
-        return await self._queue.call(lambda: self._reader.get_many(keys))
-
-    async def list(self, prefix: Data, *, limit: int | None = None, reverse: bool = False) -> Sequence[KeyValue]:
-        return await self._queue.call(lambda: self._reader.list(prefix, limit=limit, reverse=reverse))
-
-    async def range(
-        self, start: Data, end: Data, *, limit: int | None = None, reverse: bool = False
-    ) -> Sequence[KeyValue]:
-        return await self._queue.call(lambda: self._reader.range(start, end, limit=limit, reverse=reverse))
 
 
 class AsyncTransaction(AsyncReader, AsyncTransactor):
     """Like a `Transaction`, but reads and `set_id` are awaited. Writes are buffered, and are not."""
 
     def __init__(self, blocking: Transaction, timeout: float) -> None:
+        super().__init__(blocking._core, is_guarded=True)
         self._blocking = blocking
-        self._is_open = True
-        super().__init__(blocking, _Operations(timeout))
+        self._timeout = timeout
 
     @property
     def snapshot(self) -> AsyncReader:
-        return AsyncReader(self._blocking.snapshot, self._queue)
+        return AsyncReader(self._core, is_guarded=False)
 
     @property
     def committed_revision(self) -> int:
         return self._blocking.committed_revision
 
     def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> None:
-        self._write(partial(self._blocking.put, encode(key), encode(value), lease=int(lease)))
+        self._blocking.put(key, value, lease=lease)
 
     def delete(self, key: Data, *, prefix: bool = False) -> None:
-        self._write(partial(self._blocking.delete, encode(key), prefix=prefix))
+        self._blocking.delete(key, prefix=prefix)
 
-    async def set_id(self, id: Data) -> None:
-        await self._queue.call(lambda: self._blocking.set_id(id))
+    async def set_id(self, id: Data, *, retention: float | None = None) -> None:
+        await complete(self._core.set_id(id, retention))
 
     def __setitem__(self, key: Data, value: Data) -> None:
         self.put(key, value)
@@ -121,61 +89,17 @@ class AsyncTransaction(AsyncReader, AsyncTransactor):
     async def _transact(self, function: Callable[["AsyncTransaction"], Coroutine[Any, Any, T]]) -> T:
         return await function(self)
 
-    def _write(self, write: Callable[[], None]) -> None:
-        if not self._is_open:
-            raise Closed("the transaction has ended: write only inside its function")
-        self._queue.writes.append(write)
 
-
-async def run(
-    transactions: Transactions, function: Callable[[AsyncTransaction], Coroutine[Any, Any, T]], options: Options
-) -> T:
-    """Like `Transactions.run`. Only the step that commits sends requests."""
-    steps = transactions.attempts(options)
-    try:
-        step = next(steps, None)
-        while step is not None:
-            if not isinstance(step, Transaction):
-                await asyncio.sleep(step)
-                step = next(steps)
-                continue
-            tx = AsyncTransaction(step, options.timeout)
-            outer = running.set(step)
-            try:
-                result = await function(tx)
-            except Error as error:
-                step = steps.throw(error)
-                continue
-            finally:
-                tx._is_open = False
-                running.reset(outer)
-            step = await tx._queue.call(lambda: next(steps, None))
-        return result
-    finally:
-        # A cancelled commit is still executing the generator, which is then closed when it is dropped.
-        with suppress(ValueError):
-            steps.close()
-
-
-class _Operations:
-    """Runs the operations of one attempt in turn. A write waits for the next call, because a read may be running."""
-
-    def __init__(self, timeout: float) -> None:
-        self.writes: deque[Callable[[], None]] = deque()
-        self._timeout = timeout
-        # Tasks wait for the first lock without a thread. A cancelled call still holds the second.
-        self._turn = asyncio.Lock()
-        self._executing = threading.Lock()
-
-    async def call(self, function: Callable[[], T]) -> T:
-        async with self._turn:
-            return await request(lambda: self._execute(function), self._timeout)
-
-    def _execute(self, function: Callable[[], T]) -> T:
-        with self._executing:
-            while self.writes:
-                self.writes.popleft()()
-            return function()
+async def run(handle: Handle, function: Callable[[AsyncTransaction], Coroutine[Any, Any, T]]) -> T:
+    """Awaits the function until its transaction commits."""
+    attempts = _core.Attempts(handle.for_write())
+    while True:
+        tx = Transaction(attempts.begin())
+        with Attempt(handle, tx):
+            result = await function(AsyncTransaction(tx, handle.options.timeout))
+        tx._committed_revision = await complete(attempts.finish(tx._core))
+        if tx._committed_revision is not None:
+            return result
 
 
 def _is_async(function: Callable[..., Any]) -> bool:

@@ -2,26 +2,25 @@
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
 from typing import Any, Concatenate, ParamSpec, Self, SupportsInt, TypeVar, Unpack, overload
 
+from . import _core, _registration, _transaction
 from ._aio import AsyncClient
+from ._blocking import finish
 from ._cache import Cache
 from ._codecs import BYTES, Codec
-from ._connection import Kind, after
+from ._connection import Handle
 from ._decorators import ClientDecorator
-from ._errors import HistoryChanged
 from ._jobs import Job, JobSettings, NewTask
-from ._keys import Data, KeyValue, between, check_limit, encode, key_value, pages, span
+from ._keys import Data, KeyValue, Selection, encode, key_value, key_values
 from ._lease import Lease
-from ._lock import Contender, first
+from ._lock import Lock
 from ._observer import Observer
-from ._options import Ack, CommitProtocol, Isolation, Options
-from ._proto import Message, pb
+from ._options import Ack, CommitProtocol, Isolation
 from ._queues import Queue, QueueSettings
 from ._registration import Registration
 from ._task import Handler
-from ._transaction import Transaction, Transactions, warn_if_nested
+from ._transaction import Transaction
 from ._watch import Watch
 from ._worker import Worker
 
@@ -33,8 +32,8 @@ T = TypeVar("T")
 class Client:
     """A thread-safe client, created by `connect`. Durations are in seconds."""
 
-    def __init__(self, transactions: Transactions, options: Options) -> None:
-        self._connection, self._transactions, self._options = transactions.connection, transactions, options
+    def __init__(self, handle: Handle) -> None:
+        self._handle = handle
 
     def options(
         self,
@@ -49,67 +48,63 @@ class Client:
         fence: tuple[Data, int] | None = None,
     ) -> "Client":
         """A client with other options, on the same connection. A fence is added to the existing ones."""
-        given: dict[str, Any] = dict(
-            timeout=timeout, consistency=consistency, commit=commit, ack=ack, isolation=isolation, settle=settle
+        handle = self._handle.with_options(
+            timeout=timeout,
+            consistency=consistency,
+            commit=commit,
+            ack=ack,
+            isolation=isolation,
+            records=records,
+            settle=settle,
+            fence=fence,
         )
-        if records is not None:
-            given["records"] = encode(records)
-            given["has_explicit_records"] = True
-        if fence:
-            given["fences"] = (*self._options.fences, (encode(fence[0]), fence[1]))
-        changes = {name: value for name, value in given.items() if value is not None}
-        return Client(self._transactions, replace(self._options, **changes))
+        return Client(handle)
 
     @property
     def aio(self) -> AsyncClient:
         """This client for asyncio, with the same connection and options."""
-        return AsyncClient(self)
+        return AsyncClient(self._handle)
 
     @property
     def revision(self) -> int:
         """The highest revision that this connection has read or written."""
-        return self._connection.revision
+        return self._handle.connection.core.revision
 
     def get(self, key: Data, *, revision: int = 0) -> bytes | None:
         """The value of a key, or None."""
-        found = self._range(pb.RangeRequest(key=encode(key), revision=revision)).kvs
-        return found[0].value if found else None
+        return finish(self._handle.core.get(key, revision))
 
     def entry(self, key: Data, *, revision: int = 0) -> KeyValue | None:
         """A key with its lease and revisions, or None."""
-        return next(map(key_value, self._range(pb.RangeRequest(key=encode(key), revision=revision)).kvs), None)
+        return key_value(finish(self._handle.core.entry(key, revision)))
 
     def list(
         self, prefix: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
     ) -> Iterator[KeyValue]:
         """The keys with a prefix, in order and at one revision. Pages are read as the iterator advances."""
-        return self.range(*span(prefix).values(), revision=revision, limit=limit, reverse=reverse)
+        return self._iterate((prefix, None, limit, reverse), revision)
 
     def range(
         self, start: Data, end: Data, *, revision: int = 0, limit: int | None = None, reverse: bool = False
     ) -> Iterator[KeyValue]:
         """Like `list`, from one key up to, but excluding, another. A zero byte as the end means no upper bound."""
-        check_limit(limit)
-        responses = pages(self._page_reader(), between(start, end).fields(), revision, limit=limit, reverse=reverse)
-        return (key_value(kv) for page in responses for kv in page.kvs)
+        return self._iterate((start, encode(end), limit, reverse), revision)
 
     def count(self, prefix: Data, *, revision: int = 0) -> int:
         """The number of keys with a prefix. They are not transferred."""
-        return int(self._range(pb.RangeRequest(**span(prefix), revision=revision, count_only=True)).count)
+        return finish(self._handle.core.count(prefix, revision))
 
     def put(self, key: Data, value: Data, *, lease: SupportsInt = 0) -> int:
         """Writes a key, and returns the revision."""
-        request = pb.PutRequest(key=encode(key), value=encode(value), lease=int(lease))
-        return int(self._write("KV/Put", request).header.revision)
+        return finish(self._handle.for_write().put(key, value, int(lease)))
 
     def delete(self, key: Data, *, prefix: bool = False) -> int:
         """Deletes a key, or all keys with this prefix. Returns their number."""
-        return int(self._write("KV/DeleteRange", pb.DeleteRangeRequest(**span(key, prefix))).deleted)
+        return finish(self._handle.for_write().delete(key, bool(prefix)))
 
     def transact(self, function: Callable[Concatenate[Transaction, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls `function(tx, ...)` until its transaction commits. An exception aborts it, and propagates."""
-        warn_if_nested()
-        return self._transactions.run(lambda tx: tx.transact(function, *args, **kwargs), self._options)
+        return _transaction.run(self._handle, lambda tx: tx.transact(function, *args, **kwargs))
 
     @overload
     def transactional(self, function: Callable[Concatenate[Transaction, P], T], /) -> Callable[P, T]: ...
@@ -128,42 +123,41 @@ class Client:
         decorator = ClientDecorator(self.options(commit=commit, timeout=timeout))
         return decorator if function is None else decorator(function)
 
-    def outcome(self, id: Data) -> int | None:
-        """The revision at which this ID was committed. None means not in the last ten minutes, and closes the ID."""
-        return self._transactions.records.outcome(self._options.records + encode(id), after(self._options.timeout))
+    def outcome(self, id: Data, *, retention: float | None = None) -> int | None:
+        """The revision at which this ID was committed. None leaves a record that prevents a later commit.
+
+        That is kept until it is deleted, or for at least `retention` seconds.
+        """
+        return finish(self._handle.core.outcome(id, retention))
 
     def watch(self, key: Data, *, prefix: bool = False, start_revision: int = 0) -> Watch:
         """Watches a key or a prefix, from a revision or from now on."""
-        keys = span(key, prefix)
-        if not start_revision:
-            request = pb.RangeRequest(key=keys["key"], count_only=True)
-            now = self._connection.call("KV/Range", request, after(self._options.timeout))
-            start_revision = now.header.revision + 1
-        return Watch(self._connection, keys, start_revision - 1)
+        return Watch(finish(_core.Watch.open(self._handle.core, key, bool(prefix), start_revision)))
 
     def cache(self, prefix: Data) -> Cache:
         """Copies a prefix, and keeps the copy current."""
-        return Cache(self._connection, prefix, self._options.timeout)
+        return Cache(finish(_core.Cache.open(self._handle.core, prefix)))
 
     def lease(self, ttl: int = 15) -> Lease:
         """Grants a lease, and renews it in the background."""
-        return Lease(self._connection, ttl, self._options.timeout)
+        return Lease(finish(_core.Lease.grant(self._handle.core, ttl)))
 
     def register(self, key: Data, value: Data, *, ttl: int = 15) -> Registration:
         """Writes a key that expires with this process, and returns after an outage, a restore or a deletion."""
-        return Registration(self._connection, self._options, encode(key), encode(value), ttl)
+        return Registration(finish(_registration.start(self._handle, key, value, ttl)), key)
 
     def lock(self, name: Data, *, value: Data = b"", ttl: int = 15, timeout: float | None = None) -> "Held":
         """Waits for a lock, or campaigns in an election. With a timeout of 0, it only takes a free lock."""
-        return self._lock(name, value, ttl, timeout, threading.Event())
+        lease = finish(_core.Lease.acquire(self._handle.core, name, value, ttl, timeout))
+        return Held(Lock(self._handle, name, lease))
 
     def leader(self, name: Data) -> KeyValue | None:
         """The key and value of a lock's holder, or None."""
-        return next(map(key_value, self._range(first(name)).kvs), None)
+        return key_value(finish(self._handle.core.leader(name)))
 
     def observe(self, name: Data) -> Observer:
         """Yields the result of `leader` now, and whenever it changes."""
-        return Observer(self.cache(encode(name) + b"/"))
+        return Observer(self.cache(encode(name) + b"/"), name)
 
     def submit(self, name: str, tasks: Iterable[Data | NewTask], **settings: Unpack[JobSettings]) -> Job:
         """Creates a job. Repeating the call with the same arguments adds nothing."""
@@ -173,7 +167,7 @@ class Client:
 
     def job(self, name: str) -> Job:
         """Refers to an existing job."""
-        return Job(self._connection, name, self._options.timeout)
+        return Job(self._handle, name)
 
     def work(
         self,
@@ -188,17 +182,17 @@ class Client:
 
         With `follow` and the name of a schedule, it waits for further jobs until the schedule is removed.
         """
-        Worker(self._transactions, self._options, job, handler, parallel, stop or threading.Event()).work(follow)
+        Worker(self._handle, handler, parallel, stop or threading.Event(), None).work(job, follows=bool(follow))
 
     def queue(self, name: str, *, codec: Codec = BYTES, **settings: Unpack[QueueSettings]) -> Queue:
         """Creates a queue unless it exists, and applies the given settings. `codec` converts payloads and results."""
-        queue = Queue(self._transactions, self._options, name, codec)
+        queue = Queue(self._handle, name, codec)
         queue._open(settings)
         return queue
 
     def close(self) -> None:
         """Closes the connection, for all clients that share it. Its leases and locks are left to expire."""
-        self._connection.close()
+        self._handle.connection.core.close()
 
     def __enter__(self) -> Self:
         return self
@@ -206,63 +200,42 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _page_reader(self) -> Callable[[Message], Message]:
-        """Reads all pages of a list in the history of the first."""
-        epoch: int | None = None
+    def _iterate(self, selection: Selection, revision: int) -> Iterator[KeyValue]:
+        def entries() -> Iterator[KeyValue]:
+            has_more = True
+            while has_more:
+                page, has_more = finish(pages.next())
+                yield from key_values(page)
 
-        def read(request: Message) -> Message:
-            nonlocal epoch
-            if epoch is not None:
-                return self._range(request, epoch)
-            while epoch != self._connection.epoch:
-                epoch = self._connection.epoch
-                first_page = self._range(request)
-            return first_page
-
-        return read
-
-    def _lock(self, name: Data, value: Data, ttl: int, timeout: float | None, stop: threading.Event) -> "Held":
-        contender = Contender(self._connection, name, self._options.timeout, timeout, stop)
-        contender.acquire(value, ttl)
-        return Held(self, contender)
-
-    def _range(self, request: Message, epoch: int | None = None) -> Message:
-        def read() -> Message:
-            metadata = self._options.for_read(self._connection.revision)
-            return self._connection.call("KV/Range", request, deadline, metadata, epoch=epoch)
-
-        deadline = after(self._options.timeout)
-        try:
-            return read()
-        except HistoryChanged:
-            if request.revision:
-                raise
-        # The session has started again.
-        return read()
-
-    def _write(self, method: str, request: Message) -> Message:
-        return self._connection.call(method, request, after(self._options.timeout), self._options.for_write, Kind.WRITE)
+        pages = self._handle.core.pages(selection, revision)
+        return entries()
 
 
 class Held(Client):
-    """A client whose writes are applied only while it holds a lock. `lost` is set once it may no longer hold it."""
+    """A client whose writes are applied only while it holds a lock. `lost` is set once it may no longer hold it.
 
-    def __init__(self, client: Client, contender: Contender) -> None:
-        self.key: bytes = contender.key
-        self.token: int = contender.token
-        self.lost: threading.Event = contender.lease.lost
-        self._lease = contender.lease
-        fenced = client.options(fence=(self.key, self.token))._options
-        acquisitions = (*fenced.acquisitions, contender.bind(self))
-        super().__init__(client._transactions, replace(fenced, acquisitions=acquisitions))
+    Its `with` block also fences the other writes of that thread through the same connection.
+    """
+
+    def __init__(self, lock: Lock) -> None:
+        super().__init__(lock.handle)
+        self.key: bytes = lock.key
+        self.token: int = lock.token
+        self.lost: threading.Event = lock.lease.lost
+        self._lock = lock
 
     def proclaim(self, value: Data) -> None:
         """Replaces the value that `leader` returns."""
-        self.put(self.key, value, lease=self._lease)
+        self.put(self.key, value, lease=self._lock.lease)
 
     def close(self) -> None:
         """Releases the lock. The connection stays open."""
-        self._lease.revoke()
+        self._lock.lease.revoke()
+
+    def __enter__(self) -> Self:
+        self._lock.enter()
+        return self
 
     def __exit__(self, *_: object) -> None:
-        self._lease.__exit__()
+        self._lock.leave()
+        self._lock.lease.__exit__()

@@ -3,15 +3,11 @@
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from urllib.parse import quote
 
+from ._blocking import finish
 from ._client import Client
-from ._connection import Connection, after
-from ._dialer import Dialer
-from ._endpoint import Certificates, Target
-from ._errors import Denied, Unavailable
+from ._connection import Connection, Handle, Settings
 from ._options import Options
-from ._transaction import Transactions
 
 
 def connect(
@@ -24,70 +20,47 @@ def connect(
     password: str | None = None,
     timeout: float = 30,
     failover: float = 3,
+    spread: bool = True,
 ) -> Client:
-    """Connects to the first reachable endpoint, and authenticates.
+    """Connects to a reachable endpoint, and authenticates.
 
     Omitted arguments come from SINEW_ENDPOINTS, SINEW_CACERT and so on. `timeout` limits each call with its retries. A
-    member that is silent for `failover` seconds is abandoned.
+    member that is silent for `failover` seconds is abandoned. Without `spread`, the endpoints are used in their order.
     """
-    options = Options(timeout, fences=_fences())
+    options = Options(timeout)
     if endpoints is None:
-        endpoints = _variable("ENDPOINTS") or "127.0.0.1:2379"
-    urls = [url.strip() for url in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
-    if not urls:
-        raise ValueError("at least one endpoint is required")
-    files = [cacert or _variable("CACERT"), key or _variable("KEY"), cert or _variable("CERT")]
-    if bool(files[1]) != bool(files[2]):
-        raise ValueError("cert and key must be given together")
-    tls = Certificates(files)
-    targets = [_parse(url, any(files)) for url in urls]
-    credentials = _credentials(user or _variable("USER"), password)
-    members = [Target(address, tls if is_secure else None) for address, is_secure in targets]
-    connection = Connection(Dialer(members, failover), credentials)
+        endpoints = _variable("ENDPOINTS")
+    elif not isinstance(endpoints, str):
+        endpoints = ",".join(endpoints)
+    user = user or _variable("USER")
+    if password is None:
+        password = _variable("PASSWORD")
+    given = {
+        "ENDPOINTS": endpoints,
+        "CACERT": _file(cacert or _variable("CACERT")),
+        "CERT": _file(cert or _variable("CERT")),
+        "KEY": _file(key or _variable("KEY")),
+        "USER": user,
+        "PASSWORD": password if user else None,
+        "FENCE": _variable("FENCE"),
+    }
+    variables = {name: value for name, value in given.items() if value is not None}
+    connection = Connection(Settings(variables, timeout, failover, spread))
     try:
-        connection.open(after(timeout))
-    except BaseException as error:
-        connection.close()
-        if isinstance(error, Unavailable) and len(members) > 1 and timeout <= failover:
-            error.message += f"; to skip an unresponsive member, set failover ({failover} s) below timeout"
-        if isinstance(error, Denied) and any(text.endswith(("\r", "\n")) for text in credentials or ()):
-            error.message += "; the user name or password ends with a line break"
+        finish(connection.core.establish())
+    except BaseException:
+        connection.core.close()
         raise
-    return Client(Transactions(connection), options)
+    return Client(Handle(connection, options))
 
 
 def _variable(name: str) -> str | None:
-    return os.environ.get(f"SINEW_{name}") or os.environ.get(f"ETCDCTL_{name}")
+    return os.environ.get(f"SINEW_{name}") or os.environ.get(f"ETCDCTL_{name}") or None
 
 
-def _parse(url: str, has_certificates: bool) -> tuple[str, bool]:
-    """The address of an endpoint, and whether it uses TLS."""
-    scheme, _, path = url.partition(":")
-    if scheme in ("unix", "unixs") and (path := path.removeprefix("//")):
-        return f"unix:{quote(path)}", scheme == "unixs"
-    scheme, _, address = url.removesuffix("/").rpartition("://")
-    host, _, port = address.rpartition(":")
-    if scheme not in ("", "http", "https") or not host or not port.isdecimal():
-        raise ValueError(f"invalid endpoint {url!r}: expected [http[s]://]HOST:PORT or unix[s]://PATH")
-    return address, scheme == "https" or (has_certificates and not scheme)
-
-
-def _credentials(user: str | None, password: str | None) -> tuple[str, str] | None:
-    if not user:
+def _file(path: str | Path | None) -> str | None:
+    """Each new connection reads the file again, perhaps after a change of the directory."""
+    if path is None:
         return None
-    if (password := _variable("PASSWORD") if password is None else password) is not None:
-        return user, password
-    name, separator, password = user.partition(":")
-    if not separator:
-        raise ValueError(f"the user {user!r} needs a password")
-    return name, password
-
-
-def _fences() -> tuple[tuple[bytes, int], ...]:
-    """The fence that `sinew lock` and `sinew job work` set for their commands."""
-    if not (fence := _variable("FENCE")):
-        return ()
-    key, _, token = fence.rpartition("=")
-    if not key or not token.isdecimal():
-        raise ValueError(f"invalid SINEW_FENCE {fence!r}: expected KEY=TOKEN")
-    return ((os.fsencode(key), int(token)),)
+    with open(path, "rb"):
+        return os.path.abspath(path)

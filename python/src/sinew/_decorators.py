@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, overload
 
 from ._aio_transaction import AsyncTransaction, AsyncTransactor
-from ._transaction import Transaction, is_nested
+from ._transaction import Transaction
 
 P = ParamSpec("P")
 R = TypeVar("R", covariant=True)
@@ -84,15 +84,13 @@ class ClientDecorator:
 
         @functools.wraps(function)
         def run(*args: Any, **kwargs: Any) -> Any:
-            if is_nested():
-                raise RuntimeError("a nested transaction would commit alone: use @sinew.transactional, and pass tx")
             return self._client.transact(functools.partial(function, *args[:position]), *args[position:], **kwargs)
 
         return run
 
 
 def _position_of_tx(function: Callable[..., Any]) -> int:
-    """A method is recognized by its first parameter, so that one with the order `(tx, self)` works too."""
+    """A method is recognized by its first parameter."""
     if getattr(Transaction, getattr(function, "__name__", ""), None) is function:
         return 0
     try:

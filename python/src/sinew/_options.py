@@ -1,13 +1,10 @@
-"""The options of a client, and the metadata that they become."""
+"""The options of a client. The extension module reads their attributes, and checks their values."""
 
 import math
-from dataclasses import dataclass
-from functools import cached_property
-from typing import Literal, TypeAlias, get_args
+from dataclasses import dataclass, replace
+from typing import Literal, Self, TypeAlias
 
-from ._connection import REQUIRE_LEADER
-from ._endpoint import ACK, COMMIT, CONSISTENCY, FENCE, Metadata
-from ._history import Acquisition
+from ._keys import Data
 
 CommitProtocol: TypeAlias = Literal["parallel", "two-phase", "three-phase"]
 Ack: TypeAlias = Literal["majority", "all"]
@@ -21,36 +18,21 @@ class Options:
     commit: CommitProtocol | None = None
     ack: Ack = "majority"
     isolation: Isolation = "serializable"
-    records: bytes = b"sinew-txn/"
-    has_explicit_records: bool = False
+    records: Data | None = None
     settle: bool = True
     fences: tuple[tuple[bytes, int], ...] = ()
-    acquisitions: tuple[Acquisition, ...] = ()
+    lock_epoch: int | None = None
+    """The epoch in which the oldest of this connection's locks among the fences was acquired."""
+    is_nested: bool = False
+    """Whether the caller is inside the function of a transaction."""
 
     def __post_init__(self) -> None:
         if not 0 < self.timeout < math.inf:
             raise ValueError(f"the timeout must be a positive number of seconds, not {self.timeout}")
-        if self.isolation not in get_args(Isolation):
-            raise ValueError(f"the isolation level must be serializable or snapshot, not {self.isolation!r}")
 
-    def for_read(self, session_revision: int) -> Metadata:
-        if self.consistency == "strong":
-            return REQUIRE_LEADER
-        level, _, given = self.consistency.partition("=")
-        if level == "session":
-            return [(CONSISTENCY, f"session={max(session_revision, int(given or 1))}")]
-        return [(CONSISTENCY, self.consistency)]
-
-    @cached_property
-    def for_write(self) -> Metadata:
-        metadata = [*REQUIRE_LEADER, *((FENCE, b"%b=%d" % fence) for fence in self.fences)]
-        if self.commit:
-            metadata.append((COMMIT, self.commit))
-        if self.ack != "majority":
-            metadata.append((ACK, self.ack))
-        return metadata
-
-    @cached_property
-    def for_commit(self) -> Metadata:
-        # This option needs no probe: a server that ignores it rejects a large transaction.
-        return [*self.for_write, ("sinew-large-txn", "true")]
+    def locked(self, key: bytes, token: int, epoch: int) -> Self:
+        """Adds the fence of a lock that this connection has acquired."""
+        if (key, token) in self.fences:
+            return self
+        oldest = epoch if self.lock_epoch is None else min(epoch, self.lock_epoch)
+        return replace(self, fences=(*self.fences, (key, token)), lock_epoch=oldest)

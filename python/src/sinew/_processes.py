@@ -1,6 +1,6 @@
 """A child process that runs one task at a time. It reads through its own connection, and its parent sends the reports.
 
-Children are spawned, because gRPC does not support a fork beside an open stream. Pickled data passes only through the
+Children are spawned, because a fork could copy a lock that another thread holds. Pickled data passes only through the
 pipe between the two processes. Invariant: a child outlives neither its parent nor a run that was stopped.
 """
 
@@ -16,15 +16,14 @@ from contextlib import closing, suppress
 from multiprocessing.connection import Connection as Pipe
 from time import monotonic
 from types import FrameType
-from typing import Any
+from typing import Any, cast
 
+from . import _core
+from ._blocking import after
 from ._codecs import Codec
-from ._connection import Connection, after
-from ._dialer import Dialer
-from ._options import Options
-from ._proto import Message, pb
-from ._task import QueueHandler, Task, handle
-from ._transaction import Transaction, Transactions
+from ._connection import Connection, Handle
+from ._task import Done, Failed, QueueHandler, Task, handle
+from ._transaction import Transaction
 
 POLL_INTERVAL_SECONDS = 0.1
 # How long an idle child may take to flush its files and exit.
@@ -53,12 +52,12 @@ class Child:
         """Waits until the child has imported the handler. Returns False if it has exited, or if the wait is stopped."""
         return self._call(self._setup, is_stopped) is not None
 
-    def run(self, task: Task) -> Message | None:
+    def run(self, task: Task) -> Done | Failed | None:
         """The report, or None if the child has exited or the run was stopped."""
         fields = (task.id, task.number, task.token, task.attempt, task.payload, task.target)
-        report = self._call(pickle.dumps((fields, task.tx._writer)), task.stop.is_set)
+        report = self._call(pickle.dumps((fields, task.tx._core.writer_id)), task.stop.is_set)
         if report is not None:
-            return pb.WorkRequest.FromString(report)
+            return cast(Done | Failed, pickle.loads(report))
         # Subprocesses must not run beside the next attempt, even if the child has exited.
         if self._process.pid:
             _kill_group(self._process.pid)
@@ -143,40 +142,32 @@ def catch_signal(number: int, handler: Callable[[int, FrameType | None], None]) 
     signal.signal(number, on_signal)
 
 
-def pack_setup(transactions: Transactions, options: Options, handler: QueueHandler, codec: Codec) -> bytes:
+def pack_setup(client: Handle, handler: QueueHandler, codec: Codec) -> bytes:
     """What a child needs for all tasks. If the handler holds this client or its queues, they get the child's."""
 
     class Pickler(pickle.Pickler):
         def persistent_id(self, value: object) -> str | None:
-            return names.get(id(value))
+            return "connection" if value is client.connection else None
 
-    connection = transactions.connection
-    names = {id(value): name for name, value in _per_process(transactions).items()}
     setup = io.BytesIO()
-    pickle.dump((connection._dialer.targets, connection.failover_seconds, connection._credentials), setup)
+    pickle.dump(client.connection.settings, setup)
     try:
-        Pickler(setup).dump((options, handler, codec))
+        Pickler(setup).dump((client, handler, codec))
     except (pickle.PicklingError, AttributeError, TypeError) as error:
         advice = "define them at the top level of a module"
         raise TypeError(f"the handler and the codec cannot be sent to a process ({error}): {advice}") from error
     return setup.getvalue()
 
 
-def _unpack_setup(packed: bytes) -> tuple[Transactions, Options, QueueHandler, Codec]:
+def _unpack_setup(packed: bytes) -> tuple[Handle, QueueHandler, Codec]:
     class Unpickler(pickle.Unpickler):
         def persistent_load(self, name: Any) -> object:
-            return _per_process(transactions)[name]
+            return connection
 
     setup = io.BytesIO(packed)
-    targets, failover_seconds, credentials = pickle.load(setup)
-    # It connects at its first use.
-    transactions = Transactions(Connection(Dialer(targets, failover_seconds), credentials))
-    options, handler, codec = Unpickler(setup).load()
-    return transactions, options, handler, codec
-
-
-def _per_process(transactions: Transactions) -> dict[str, object]:
-    return {"transactions": transactions, "connection": transactions.connection}
+    connection = Connection(pickle.load(setup))
+    client, handler, codec = Unpickler(setup).load()
+    return client, handler, codec
 
 
 def _serve(pipe: Pipe) -> None:
@@ -185,19 +176,19 @@ def _serve(pipe: Pipe) -> None:
     # would be inherited by subprocesses.
     for ignored in signal.SIGTERM, signal.SIGINT:
         catch_signal(ignored, lambda *_: None)
-    if sys.platform != "win32":
-        os.setsid()
+    os.setsid()
     _exit_with_parent()
     if (setup := _next_request(pipe, None)) is None:
         return
-    transactions, options, handler, codec = _unpack_setup(setup)
+    client, handler, codec = _unpack_setup(setup)
     response = b""
-    with closing(transactions.connection):
+    with closing(client.connection.core):
         while request := _next_request(pipe, response):
-            (task_id, number, token, attempt, payload, target), writer = pickle.loads(request)
-            # The parent reserves the writer's name until the outcome of the report is known.
-            task = Task(task_id, number, token, attempt, payload, target, Transaction(transactions, options, writer))
-            response = handle(task, handler, codec).SerializeToString()
+            (task_id, number, token, attempt, payload, target), writer_id = pickle.loads(request)
+            # The parent reserves the writer's ID until the outcome of the report is known.
+            tx = Transaction(_core.Transaction.of_task(client.core, writer_id))
+            task = Task(task_id, number, token, attempt, payload, target, tx)
+            response = pickle.dumps(handle(task, handler, codec))
 
 
 def _next_request(pipe: Pipe, response: bytes | None) -> bytes | None:
@@ -231,7 +222,6 @@ def _exit_with_parent() -> None:
 
 
 def _kill_group(pid: int) -> None:
-    if sys.platform != "win32":
-        # A child that is starting has no group yet, and macOS refuses to signal one that is exiting.
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(pid, signal.SIGKILL)
+    # A child that is starting has no group yet, and macOS refuses to signal one that is exiting.
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(pid, signal.SIGKILL)

@@ -14,18 +14,15 @@ from contextlib import contextmanager
 from types import FrameType
 
 from ._codecs import Codec
-from ._connection import log
-from ._options import Options
+from ._connection import Handle
+from ._logs import log
 from ._processes import Child, catch_signal, close_all, pack_setup
-from ._proto import Message, pb
-from ._task import QueueHandler, Task, run_of
-from ._transaction import Transactions
+from ._task import Done, Failed, QueueHandler, Task
 from ._worker import STOP_POLL_INTERVAL_SECONDS, Worker
 
 
 def work(
-    transactions: Transactions,
-    options: Options,
+    handle: Handle,
     name: str,
     codec: Codec,
     handler: QueueHandler,
@@ -40,49 +37,42 @@ def work(
         raise ValueError("pass either parallel for threads or processes: a process runs one task at a time")
     stop = stop or threading.Event()
     kind = ProcessWorker if processes else Worker
-    worker = kind(transactions, options, name, handler, processes or parallel, stop, codec)
+    worker = kind(handle, handler, processes or parallel, stop, codec)
     with _stopping_on_sigterm(stop):
-        worker.work(follow=False)
+        worker.work(name, follows=False)
 
 
 class ProcessWorker(Worker):
-    """Each thread of the pool passes its task to an idle child, and waits for the report."""
+    """Each thread passes its task to an idle child, and waits for the report."""
 
     def __init__(
-        self,
-        transactions: Transactions,
-        options: Options,
-        name: str,
-        handler: QueueHandler,
-        processes: int,
-        stop: threading.Event,
-        codec: Codec,
+        self, handle: Handle, handler: QueueHandler, processes: int, stop: threading.Event, codec: Codec
     ) -> None:
-        super().__init__(transactions, options, name, handler, processes, stop, codec)
-        self._setup = pack_setup(transactions, options, handler, codec)
+        super().__init__(handle, handler, processes, stop, codec)
+        self._setup = pack_setup(handle, handler, codec)
         self._children: list[Child] = []
         self._idle: queue.SimpleQueue[Child] = queue.SimpleQueue()
 
-    def work(self, follow: bool) -> None:
+    def work(self, name: str, *, follows: bool) -> None:
         # If this is a daemon thread, `multiprocessing` would otherwise wait for the children at exit.
         atexit.register(self._close_children)
         try:
             for _ in range(self._parallel):
                 self._idle.put(self._spawn())
             if all(self._load(child) for child in self._children):
-                super().work(follow)
+                super().work(name, follows=follows)
         finally:
             atexit.unregister(self._close_children)
             self._close_children()
 
-    def _handle(self, task: Task) -> Message:
+    def _execute(self, task: Task) -> Done | Failed | None:
         child = self._idle.get()
         try:
-            if not child.is_alive() or child.epoch != self._epoch:
+            if not child.is_alive() or child.epoch != self._handle.connection.core.epoch:
                 log.warning("replacing an idle process, which %s", child.kill())
                 child = self._replace(child)
             if not child.is_alive() or task.stop.is_set():
-                return pb.WorkRequest(release=run_of(task))
+                return None
             if (report := child.run(task)) is not None:
                 return report
             ending = child.kill()
@@ -90,13 +80,13 @@ class ProcessWorker(Worker):
             log.warning("task %s %s: its process %s", task.id, state, ending)
             # The thread stays busy meanwhile, so that the start does not count towards the timeout of the next task.
             child = self._replace(child)
-            return pb.WorkRequest(failed={"run": run_of(task), "error": f"ProcessDied: the handler's process {ending}"})
+            return Failed(f"ProcessDied: the handler's process {ending}")
         finally:
             self._idle.put(child)
 
     def _replace(self, child: Child) -> Child:
         """Replaces a dead child. The result is dead too only if the worker is ending."""
-        if self._is_ending():
+        if self._is_stopping():
             return child
         try:
             self._children.remove(child)
@@ -107,26 +97,23 @@ class ProcessWorker(Worker):
         return child
 
     def _spawn(self) -> Child:
-        child = Child(self._setup, self._epoch)
+        child = Child(self._setup, self._handle.connection.core.epoch)
         self._children.append(child)
         return child
 
     def _load(self, child: Child) -> bool:
         """Returns False if the worker ends first."""
-        if child.load(self._is_ending):
+        if child.load(self._is_stopping):
             return True
         ending = child.kill()
         # A SIGTERM for all processes kills a starting child, perhaps before the main thread has handled it.
         time.sleep(2 * STOP_POLL_INTERVAL_SECONDS)
-        if self._is_ending():
+        if self._is_stopping():
             return False
         raise RuntimeError(
             f"a process of the worker {ending} while starting; see its output. It must be able to import the handler "
             'and the main module: define the handler in a file, and call work under `if __name__ == "__main__":`'
         )
-
-    def _is_ending(self) -> bool:
-        return self._is_stopping() or self._error is not None
 
     def _close_children(self) -> None:
         close_all(self._children)

@@ -7,12 +7,12 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from traceback import TracebackException
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, TypeVar
 
+from ._blocking import finish
 from ._codecs import Codec
-from ._connection import log
-from ._keys import Data, encode, is_created_at
-from ._proto import Message, pb
+from ._keys import Data, encode
+from ._logs import log
 from ._transaction import Transaction
 
 # The standard library has defaults for type variables only since Python 3.13.
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 else:
     Payload = TypeVar("Payload")
 
-# A report above the server's request limit would end the stream, instead of failing its task.
-REPORT_BYTES_MAX = 1_400_000
 # The server keeps this much of an error.
 ERROR_BYTES_MAX = 4096
 SUMMARY_CHARACTERS_MAX = 1000
@@ -60,19 +58,25 @@ Handler: TypeAlias = Callable[[Task], Data | None]
 QueueHandler: TypeAlias = Callable[[Task[Any]], Any]
 
 
-def run_of(task: Task) -> Message:
-    return pb.Run(task=task.number, token=task.token)
+class Done(NamedTuple):
+    result: bytes
+    changes: bytes
 
 
-def handle(task: Task, handler: QueueHandler, codec: Codec | None) -> Message:
+class Failed(NamedTuple):
+    error: str
+    is_final: bool = False
+
+
+def handle(task: Task, handler: QueueHandler, codec: Codec | None) -> Done | Failed:
     """Calls the handler, and returns the report. Only a queue has a codec."""
     try:
-        result = handler(task if codec is None else _decoded(task, codec))
-        return _done(task, _encoded(result, codec))
+        result = _encoded(handler(task if codec is None else _decoded(task, codec)), codec)
+        return Done(result, finish(task.tx._core.changes()))
     except BaseException as error:
+        task.tx._core.abort()
         log.warning("task %s has failed in attempt %d", task.id, task.attempt, exc_info=True)
-        text = _describe(error, with_traceback=codec is not None)
-        return pb.WorkRequest(failed={"run": run_of(task), "error": text, "final": isinstance(error, PermanentFailure)})
+        return Failed(_describe(error, with_traceback=codec is not None), isinstance(error, PermanentFailure))
 
 
 def _decoded(task: Task, codec: Codec) -> Task[Any]:
@@ -93,17 +97,6 @@ def _encoded(result: Any, codec: Codec | None) -> bytes:
         return encode(codec.encode(result))
     except Exception as error:
         raise PermanentFailure(f"the result cannot be encoded: {error}") from error
-
-
-def _done(task: Task, result: bytes) -> Message:
-    # A denied report would fail the attempt.
-    task.tx._narrow_denied_deletes()
-    commit = task.tx._finish()
-    conditions = [*commit.compare, *(is_created_at(*fence) for fence in task.tx._options.fences)]
-    done = pb.Done(run=run_of(task), result=result, conditions=conditions, changes=commit.success)
-    if done.ByteSize() > REPORT_BYTES_MAX:
-        raise PermanentFailure(f"the result and the changes exceed {REPORT_BYTES_MAX} bytes: store them elsewhere")
-    return pb.WorkRequest(done=done)
 
 
 def _describe(error: BaseException, *, with_traceback: bool) -> str:

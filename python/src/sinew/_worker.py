@@ -1,208 +1,119 @@
-"""A worker: one thread reads the `Work` stream, and a pool of threads runs the tasks.
-
-Invariant: it requests only as many tasks as it has free threads. A run is listed in each new `Hello`, and its report is
-resent, until the server acknowledges or stops it. A lost fence or a missing permission for the job ends the worker,
-and is not charged to its tasks.
-"""
+"""Runs the tasks that the worker of the Rust client receives, in threads."""
 
 import inspect
-import math
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 
+from . import _core
+from ._blocking import Ended, finish, wait
 from ._codecs import Codec
-from ._connection import after, log
-from ._ended import Ended
-from ._endpoint import Endpoint, Metadata
-from ._errors import Error, Outcome, Unavailable
-from ._keys import Data, encode
-from ._options import Options
-from ._proto import Message, pb
-from ._stream import Stream
-from ._task import QueueHandler, Task, handle, run_of
-from ._transaction import Transactions
+from ._connection import Handle
+from ._errors import Closed, Error
+from ._logs import log
+from ._task import Done, Failed, QueueHandler, Task, handle
+from ._transaction import Transaction
 
 STOP_POLL_INTERVAL_SECONDS = 0.1
-REOPEN_DELAY_SECONDS = 0.2
 
 
-class Worker(Stream):
+class Worker:
+    """Only the worker of a queue has a codec."""
+
     def __init__(
-        self,
-        transactions: Transactions,
-        options: Options,
-        job: str,
-        handler: QueueHandler,
-        parallel: int,
-        stop: threading.Event,
-        codec: Codec | None = None,
+        self, handle: Handle, handler: QueueHandler, parallel: int, stop: threading.Event, codec: Codec | None
     ) -> None:
         if inspect.iscoroutinefunction(handler) or inspect.isgeneratorfunction(handler):
             raise TypeError("a handler cannot be a coroutine or a generator: call asyncio.run in a plain function")
-        super().__init__(transactions.connection, "Jobs/Work")
-        self._transactions, self._options, self._job, self._handler = transactions, options, job, handler
-        self._parallel, self._stop = parallel, stop
+        if parallel < 1:
+            raise ValueError(f"parallel must be at least 1, not {parallel}")
+        self._handle = handle
+        self._handler = handler
+        self._parallel = parallel
+        self._stop = stop
         self._codec = codec
-        self._pool = ThreadPoolExecutor(parallel, "sinew task")
-        # A stopped run occupies its thread until the handler returns.
+        self._lock = threading.Lock()
+        self._threads: list[threading.Thread] = []
         self._busy = 0
-        self._runs: dict[tuple[int, int], Task] = {}
-        self._reports: dict[tuple[int, int], Message] = {}
-        self._epoch = self._connection.epoch
         self._has_ended = False
-        self._follows = False
-        # Whether a member has accepted the current stream, and whether this side has ended its requests.
-        self._is_open = False
-        self._is_half_closed = False
         # What `work` raises after the running tasks are reported.
         self._fault: BaseException | None = None
 
-    def work(self, follow: bool) -> None:
-        if follow and self._created(f"sinew-jobs/-/cron/{self._job}"):
-            self._follows = not self._created(f"sinew-jobs/-/job/{self._job}")
+    def work(self, name: str, *, follows: bool) -> None:
+        is_queue = self._codec is not None
+        core, working = _core.Worker.start(self._handle.for_write(), name, is_queue, follows, self._parallel)
         try:
-            self._start()
-            self._wait()
+            self._start_thread(core)
+            self._wait(core, working)
         except (KeyboardInterrupt, SystemExit) as interrupt:
             self._fault = interrupt
             log.warning("waiting for %d running tasks; interrupt again to discard their results", self._busy)
             try:
-                self._wait()
+                self._wait(core, working)
             except Error as error:
                 raise interrupt from error
         finally:
-            self.close()
-            for task in self._runs.values():
-                task.stop.set()
-            self._pool.shutdown()
+            self._has_ended = True
+            working.cancel()
+            # A thread that starts another has listed it before it ends.
+            for thread in self._threads:
+                thread.join()
         if self._fault:
             raise self._fault
 
-    def _wait(self) -> None:
-        with self._changed:
-            while not self._error and (self._busy or not self._is_stopping()):
-                self._changed.wait(STOP_POLL_INTERVAL_SECONDS)
-            if not self._changed.wait_for(self._try_to_leave, self._options.timeout) and self._reports:
-                raise Unavailable(f"{len(self._reports)} reports of the worker got no response", Outcome.UNKNOWN)
-            if self._error and not self._has_ended:
-                raise self._error
+    def _wait(self, core: _core.Worker, working: _core.Call[object]) -> None:
+        while True:
+            self._drain_if_stopping(core)
+            if wait(working, STOP_POLL_INTERVAL_SECONDS):
+                working.result()
+                return
 
     def _is_stopping(self) -> bool:
-        return self._stop.is_set() or self._fault is not None
+        return self._stop.is_set() or self._fault is not None or self._has_ended
 
-    def _try_to_leave(self) -> bool:
-        """Reads the stream to its end, because a task may be on its way. The next stream releases such a task."""
-        if self._is_open and not self._reports:
-            self._half_close()
-        return self._error is not None or not (self._is_open or self._reports)
+    def _drain_if_stopping(self, core: _core.Worker) -> bool:
+        if is_stopping := self._is_stopping():
+            core.drain()
+        return is_stopping
 
-    def _half_close(self) -> None:
-        self._is_half_closed = True
-        self._requests.put(None)
+    def _start_thread(self, core: _core.Worker) -> None:
+        # An idle thread must not keep a program from exiting if `work` itself runs in a daemon thread.
+        thread = threading.Thread(target=self._serve, args=[core], name="sinew task", daemon=True)
+        with self._lock:
+            if self._busy == len(self._threads) < self._parallel:
+                thread.start()
+                self._threads.append(thread)
 
-    def _follow(self, closed: Ended) -> None:
+    def _serve(self, core: _core.Worker) -> None:
         try:
-            while not closed.is_set():
-                self._connection.run(
-                    lambda at, sent, _: self._attempt(at, sent, closed), math.inf, self._options.for_write, stop=closed
-                )
-                closed.wait(REOPEN_DELAY_SECONDS)
-        except Error as error:
-            if self._follows and error.status == "NOT_FOUND":
-                self._has_ended = True
-            raise
+            while run := finish(core.next()):
+                self._run(core, run)
+        except Closed:
+            # `work` raises this too.
+            return
+        except BaseException as error:
+            self._fault = self._fault or error
 
-    def _attempt(self, endpoint: Endpoint, metadata: Metadata, closed: Ended) -> None:
+    def _run(self, core: _core.Worker, run: _core.Run) -> None:
+        report = None
+        with self._lock:
+            self._busy += 1
         try:
-            super()._attempt(endpoint, metadata, closed)
-        except Unavailable:
-            # An end that this side has requested is no reason to leave the member.
-            if not self._is_half_closed:
-                raise
+            if not (self._drain_if_stopping(core) or run.has_ended()):
+                if len(self._threads) < self._parallel:
+                    self._start_thread(core)
+                report = self._execute(Task(*run.fields, Transaction(run.tx), Ended(run)))
         finally:
-            with self._changed:
-                self._is_open = False
-                self._is_half_closed = False
-                self._changed.notify_all()
+            with self._lock:
+                self._busy -= 1
+            # The report frees a slot, which a worker that is stopping must not fill.
+            self._drain_if_stopping(core)
+            match report:
+                case Done(result, changes):
+                    run.succeed(result, changes)
+                case Failed(error, is_final):
+                    run.fail(error, is_final)
+                case None:
+                    run.release()
 
-    def _opening(self) -> list[Message]:
-        # In a new history, the same number and token can belong to another run.
-        if self._epoch != self._connection.epoch:
-            self._epoch = self._connection.epoch
-            self._forget_all()
-        return [pb.WorkRequest(hello={"job": self._job, "held": self._held()}), *self._reports.values()]
-
-    def _on_open(self, call: Any) -> None:
-        # For a schedule, this waits for its next job.
-        call.initial_metadata()
-        with self._changed:
-            self._is_open = True
-            self._request_tasks(self._parallel - self._busy)
-
-    def _request_tasks(self, count: int) -> None:
-        if self._is_open and not self._is_stopping():
-            self._requests.put(pb.WorkRequest(ready={"more": count}))
-
-    def _receive(self, response: Message) -> None:
-        match response.WhichOneof("is"):
-            case "task" if self._is_stopping():
-                self._report(response.task.run, pb.WorkRequest(release=response.task.run))
-            case "task":
-                given, tx = response.task, self._transactions.begin(self._options)
-                task = Task(given.id, given.run.task, given.run.token, given.tries + 1, given.payload, given.target, tx)
-                self._runs[task.number, task.token] = task
-                self._busy += 1
-                self._pool.submit(self._execute, task)
-            case "outcome":
-                self._on_outcome(response.outcome)
-            case "stop":
-                self._forget(response.stop)
-            case "ended" if self._follows:
-                self._forget_all()
-                self._half_close()
-            case "ended":
-                self._has_ended = True
-                self.close()
-
-    def _held(self) -> list[Message]:
-        return [pb.Run(task=number, token=token) for number, token in self._runs.keys() | self._reports.keys()]
-
-    def _report(self, run: Message, report: Message) -> None:
-        self._reports[run.task, run.token] = report
-        self._requests.put(report)
-
-    def _on_outcome(self, outcome: Message) -> None:
-        task = self._runs.get((outcome.run.task, outcome.run.token))
-        if task and not outcome.counts:
-            hint = "a key that it read may have changed; see the status of the task"
-            log.warning("the report of task %s was refused in attempt %d: %s", task.id, task.attempt, hint)
-        self._forget(outcome.run)
-
-    def _forget_all(self) -> None:
-        for run in self._held():
-            self._forget(run)
-
-    def _forget(self, run: Message) -> None:
-        self._reports.pop((run.task, run.token), None)
-        if task := self._runs.pop((run.task, run.token), None):
-            task.stop.set()
-            self._transactions.end(task.tx)
-
-    def _execute(self, task: Task) -> None:
-        run = run_of(task)
-        report = self._handle(task)
-        with self._changed:
-            self._busy -= 1
-            if not task.stop.is_set():
-                self._report(run, report)
-            self._request_tasks(1)
-
-    def _created(self, key: Data) -> int:
-        """The create revision of a key, or 0."""
-        request = pb.RangeRequest(key=encode(key), keys_only=True)
-        found = self._connection.call("KV/Range", request, after(self._options.timeout)).kvs
-        return int(found[0].create_revision) if found else 0
-
-    def _handle(self, task: Task) -> Message:
+    def _execute(self, task: Task) -> Done | Failed | None:
+        """Returns None if the handler was not called."""
         return handle(task, self._handler, self._codec)

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use super::scenario::{Run, TIMEOUT, wait};
 use crate::cluster::{Process, free_ports};
+use crate::conformance::python::build_package;
 use crate::conformance::run_command;
 use crate::conformance::tools::{Packages, Tool};
 use crate::target;
@@ -16,10 +17,8 @@ const LIBRARIES: Tool = Tool::new(
     "queue-libraries",
     &[Packages::Python(&[
         "celery==5.7.0",
-        "grpcio==1.86.1",
         // Celery's transport for Redis imports it without declaring it.
         "packaging==26.4",
-        "protobuf==7.37.1",
         "redis==8.2.1",
         "rq==3.1.0",
     ])],
@@ -32,6 +31,7 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     let _redis = start_redis(run, port)?;
     let work = absolute(target(run.root).join("bench")).map_err(|cause| format!("the target directory: {cause}"))?;
     let libraries = LIBRARIES.install(&work)?;
+    let installed = build_package(run.root, &work, "release")?;
     let deployment = run.start(1, "")?;
     let package = run.root.join("python");
 
@@ -41,7 +41,7 @@ pub(super) fn measure(run: &Run) -> Result<(), String> {
     python.arg(run.options.round_seconds.unwrap_or(ROUND_SECONDS).to_string());
     // A developer's settings, such as `CELERY_BROKER_URL`, must not direct the load to another server.
     python.env_clear().envs(std::env::var_os("LD_LIBRARY_PATH").map(|path| ("LD_LIBRARY_PATH", path)));
-    python.env("PYTHONPATH", format!("{0}/src:{0}/tests", package.display()));
+    python.env("PYTHONPATH", format!("{}:{}/tests", installed.display(), package.display()));
     python.env("PYTHONPYCACHEPREFIX", libraries.join("cache"));
     python.env("SINEW_ENDPOINTS", deployment.cluster.endpoints());
     python.env("BENCHMARK_REDIS_URL", format!("redis://127.0.0.1:{port}"));

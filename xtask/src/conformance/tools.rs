@@ -32,7 +32,7 @@ pub(crate) const PROTOC: Tool = Tool::new(
 );
 /// The JSON clients and the linters.
 pub(crate) const PYTHON: Tool = Tool::new("python", &[Packages::Requirements("tests/conformance/requirements.txt")]);
-/// The dependencies of the Python package and of its tests.
+/// What builds and tests the Python package.
 pub(crate) const PYTEST: Tool = Tool::new("pytest", &[Packages::Requirements("python/tests/requirements.txt")]);
 /// `.github/workflows/release.yml` and `tests/containers/fetch.sh` install the same version.
 pub(crate) const HELM: Tool = Tool::new("helm", &[Packages::Conda("kubernetes-helm=4.2.0")]);

@@ -1,4 +1,4 @@
-//! Collects the licences of the libraries linked into the binary. Most require their text to accompany every copy.
+//! Collects the licences of the libraries linked into a package. Most require their text to accompany every copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,8 +11,8 @@ use serde_json::Value;
 const NAMES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "NOTICE", "COPYRIGHT"];
 
 /// The text of every licence, each once, below the libraries that it is about.
-pub(super) fn of_libraries(root: &Path) -> Result<Vec<u8>, String> {
-    let linked = linked(root)?;
+pub(super) fn of_libraries(root: &Path, package: &str) -> Result<Vec<u8>, String> {
+    let linked = linked(root, package)?;
     let metadata = cargo(root, &["metadata", "--locked", "--format-version", "1"])?;
     let metadata: Value = serde_json::from_slice(&metadata).map_err(|cause| format!("cargo metadata: {cause}"))?;
     let packages = metadata["packages"].as_array().ok_or("cargo metadata lists no packages")?;
@@ -42,9 +42,9 @@ pub(super) fn of_libraries(root: &Path) -> Result<Vec<u8>, String> {
     Ok(page.into_bytes())
 }
 
-/// Names and versions of all that `cargo tree` sees in the program.
-fn linked(root: &Path) -> Result<BTreeSet<String>, String> {
-    let tree = ["tree", "--locked", "--package", "sinew", "--edges", "normal", "--prefix", "none", "--format", "{p}"];
+/// Names and versions of all that `cargo tree` sees in a package.
+fn linked(root: &Path, package: &str) -> Result<BTreeSet<String>, String> {
+    let tree = ["tree", "--locked", "--package", package, "--edges", "normal", "--prefix", "none", "--format", "{p}"];
     let lines = String::from_utf8_lossy(&cargo(root, &tree)?).into_owned();
     // More may follow a version: a path, or that it is a macro.
     Ok(lines.lines().map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect())

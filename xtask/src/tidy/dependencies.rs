@@ -37,6 +37,9 @@ struct Crate<'a> {
 
 impl<'a> Crate<'a> {
     fn new(package: &'a str, root: &Path, directory: &Path) -> Self {
+        // The binding is beside its Python package, and has the rules of a client.
+        let directory =
+            if directory.starts_with(root.join("python")) { &root.join("crates/client") } else { directory };
         let folder = FOLDERS.iter().position(|folder| directory.starts_with(root.join("crates").join(folder)));
         Self { name: short_name(package), folder }
     }

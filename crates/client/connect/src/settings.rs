@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base::{Ack, Consistency};
 use clap::Args;
+use sinew_client::raw::fences;
 
 use crate::flags::{duration, go_bool, list_item};
 use crate::identity::{Identity, IdentityArgs};
@@ -35,7 +36,8 @@ pub struct Globals {
     /// [default: 5s]
     #[arg(long, global = true, value_parser = duration, value_name = "DURATION")]
     command_timeout: Option<Duration>,
-    /// Write only if the given lock is still held. KEY is the key of the lock, and TOKEN is that key's create revision
+    /// Write only if the given lock is still held. KEY is the key of the lock, and TOKEN is that key's create revision.
+    /// The fences in the environment apply too
     #[arg(long, global = true, value_name = "KEY=TOKEN")]
     fence: Vec<OsString>,
     /// Members that must confirm a write before it is acknowledged: majority or all. Applies to put, del, txn and
@@ -134,7 +136,7 @@ impl Globals {
             long_command_timeout: self.command_timeout,
             security,
             identity,
-            fences: self.fence.iter().map(|fence| fence.as_bytes().to_vec()).collect(),
+            fences: all_fences(self.fence, std::env::var_os(fences::VARIABLE)),
             ack: self.ack.unwrap_or(Ack::Majority),
             consistency: None,
             // etcdctl's default is the largest 32-bit number as well.
@@ -151,4 +153,19 @@ impl Globals {
         }
         Ok(())
     }
+}
+
+/// The flag adds to the inherited fences. If it replaced them, a command could escape from its lock.
+fn all_fences(flags: Vec<OsString>, inherited: Option<OsString>) -> Vec<Vec<u8>> {
+    let mut all: Vec<Vec<u8>> = Vec::new();
+    for list in inherited.into_iter().filter(|list| !list.is_empty()).chain(flags) {
+        // An empty flag is malformed, which the server reports.
+        let items = if list.is_empty() { vec![&b""[..]] } else { fences::split(list.as_bytes()) };
+        for fence in items {
+            if !all.iter().any(|known| known == fence) {
+                all.push(fence.to_vec());
+            }
+        }
+    }
+    all
 }

@@ -2,19 +2,22 @@
 //!
 //! Invariant: a wrong address, certificate or password fails in [`Builder::connect`], with its cause.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use tonic::metadata::MetadataMap;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::raw::security::Security;
 use crate::raw::server_error::is_transient;
-use crate::raw::{Call, Config, Connection, Connector, Identity, Kind, require_leader};
+use crate::raw::{Call, Config, Connection, Connector, Identity, Kind, fences, require_leader};
 
 /// The TTL of a transaction's record is a multiple of the timeout, so that needs a bound.
-const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The settings of a [`Client`].
 #[derive(Debug, Clone)]
@@ -23,10 +26,12 @@ pub struct Builder {
     endpoints: Vec<String>,
     tls: Option<Tls>,
     identity: Identity,
-    fence: Option<(String, i64)>,
+    fences: Vec<(Bytes, i64)>,
     connect_timeout: Duration,
     timeout: Duration,
     failover: Duration,
+    spreads: bool,
+    has_grpc_sockets: bool,
 }
 
 /// The PEM files for TLS, which are reloaded when they change. The default trusts the system's authorities.
@@ -57,10 +62,12 @@ impl Client {
             endpoints: endpoints.filter(|endpoint| !endpoint.is_empty()).collect(),
             tls: None,
             identity: Identity::Anonymous,
-            fence: None,
+            fences: Vec::new(),
             connect_timeout: Duration::from_secs(2),
             timeout: Duration::from_secs(30),
             failover: Duration::from_secs(3),
+            spreads: true,
+            has_grpc_sockets: false,
         }
     }
 
@@ -73,31 +80,30 @@ impl Client {
 impl Builder {
     /// Reads `SINEW_ENDPOINTS` (by default `127.0.0.1:2379`), `SINEW_CACERT`, `SINEW_CERT`, `SINEW_KEY`, `SINEW_USER`
     /// and `SINEW_PASSWORD`, or their `ETCDCTL_` equivalents, as the command line does. Under `sinew lock`, all writes
-    /// have the fence in `SINEW_FENCE`.
+    /// have the fences in `SINEW_FENCE`.
     pub fn from_env() -> Result<Self, Error> {
         Self::from_variables(|name| {
             let values = ["SINEW", "ETCDCTL"].map(|prefix| std::env::var_os(format!("{prefix}_{name}")));
-            values
-                .into_iter()
-                .flatten()
-                .find(|value| !value.is_empty())
-                .map(|value| value.to_string_lossy().into_owned())
+            values.into_iter().flatten().find(|value| !value.is_empty())
         })
     }
 
-    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
+    /// Like [`Builder::from_env`], with the value for each name such as `ENDPOINTS`.
+    #[doc(hidden)]
+    pub fn from_variables(value_of: impl Fn(&str) -> Option<OsString>) -> Result<Self, Error> {
+        let variable = |name| value_of(name).map(|value| value.to_string_lossy().into_owned());
         let mut builder = Client::builder(variable("ENDPOINTS").as_deref().unwrap_or("127.0.0.1:2379").split(','));
-        builder.tls = variable("CACERT").map(|file| Tls::default().ca(file));
-        match (variable("CERT"), variable("KEY")) {
+        builder.tls = value_of("CACERT").map(|file| Tls::default().ca(file));
+        match (value_of("CERT"), value_of("KEY")) {
             (Some(certificate), Some(key)) => {
                 builder.tls = Some(builder.tls.unwrap_or_default().certificate(certificate, key))
             }
             (None, None) => {}
-            _ => return Err(invalid("set both SINEW_CERT and SINEW_KEY, or neither")),
+            _ => return Err(invalid("give both a certificate (SINEW_CERT) and its key (SINEW_KEY), or neither")),
         }
-        if let Some(text) = variable("FENCE") {
-            let fence = text.rsplit_once('=').and_then(|(key, token)| Some((key.to_owned(), token.parse().ok()?)));
-            builder.fence = Some(fence.ok_or_else(|| invalid("set SINEW_FENCE to KEY=TOKEN, or unset it"))?);
+        for text in fences::split(value_of("FENCE").unwrap_or_default().as_bytes()) {
+            let fence = fences::parse(text).ok_or_else(|| invalid("set SINEW_FENCE to KEY=TOKEN, or unset it"))?;
+            builder.fences.push(fence);
         }
         match (variable("USER"), variable("PASSWORD")) {
             (None, None) => Ok(builder),
@@ -105,7 +111,9 @@ impl Builder {
             (Some(ref user), None) if let Some((name, password)) = user.split_once(':') => {
                 Ok(builder.user(name, password))
             }
-            _ => Err(invalid("set SINEW_USER to NAME:PASSWORD, or set both SINEW_USER and SINEW_PASSWORD")),
+            _ => Err(invalid(
+                "give the user (SINEW_USER) as NAME:PASSWORD, or both a user and a password (SINEW_PASSWORD)",
+            )),
         }
     }
 
@@ -135,29 +143,86 @@ impl Builder {
         Self { failover, ..self }
     }
 
-    /// Connects to the first endpoint that responds, and authenticates.
+    /// Sets whether clients spread evenly over the members, which is the default. Otherwise a client uses the first
+    /// endpoint until that fails, which suits a list whose first entry is the nearest.
+    pub fn spread(self, spreads: bool) -> Self {
+        Self { spreads, ..self }
+    }
+
+    /// Uses TLS on a Unix socket only with `unixs://`, and with a certificate for `localhost`, as gRPC does.
+    #[doc(hidden)]
+    pub fn with_grpc_sockets(self) -> Self {
+        Self { has_grpc_sockets: true, ..self }
+    }
+
+    /// Connects to the first endpoint that responds, authenticates, and chooses a member of that cluster.
     pub async fn connect(self) -> Result<Client, Error> {
-        let connection = Connection::new(&Connector::new(self.config()?));
-        let established = match connection.establish(&Call::brief(Kind::Read, Some(self.timeout))).await {
+        let client = self.connect_lazily(None)?;
+        self.establish_by(&client, Call::brief(Kind::Read, Some(self.timeout))).await?;
+        Ok(client)
+    }
+
+    /// A client that connects at its first call. In a forked child, it continues the session of the `inherited` one.
+    /// This must be called within the runtime.
+    #[doc(hidden)]
+    pub fn connect_lazily(&self, inherited: Option<&Client>) -> Result<Client, Error> {
+        let connector = match inherited {
+            Some(client) => client.connection().connector.for_child(),
+            None => Connector::new(self.config()?),
+        };
+        let connection = Connection::new(&connector);
+        if self.spreads {
+            connection.keep_spread();
+        }
+        Ok(self.fences.iter().fold(Client::new(connection), |client, (key, token)| client.with_fence(key, *token)))
+    }
+
+    /// Connects a client of [`Builder::connect_lazily`] now, without waiting for a server to start.
+    #[doc(hidden)]
+    pub async fn establish(&self, client: &Client) -> Result<(), Error> {
+        self.establish_by(client, Call { has_one_round: true, ..Call::brief(Kind::Read, Some(self.timeout)) }).await
+    }
+
+    async fn establish_by(&self, client: &Client, call: Call) -> Result<(), Error> {
+        let connection = client.connection();
+        let started = Instant::now();
+        let established = match connection.establish(&call).await {
             // A member has responded, but authentication needs a leader.
-            Err(error) if error.cause.status().is_some_and(is_transient) => {
-                connection.establish(&Call::persistent(Kind::Read, Some(self.timeout))).await
+            Err(error)
+                if error.cause.status().is_some_and(is_transient)
+                    && let Some(left) = self.timeout.checked_sub(started.elapsed()) =>
+            {
+                connection.establish(&Call::persistent(Kind::Read, Some(left))).await
             }
             established => established,
         };
         established.map_err(|error| self.explain(Error::of_read(error)))?;
-        let client = Client::new(connection);
-        Ok(if let Some((key, token)) = self.fence { client.with_fence(key, token) } else { client })
+        if self.spreads {
+            connection.spread().await;
+        }
+        Ok(())
     }
 
-    /// Adds a likely cause to a failed authentication: a variable from a file often keeps its line ending.
+    /// Whether one silent endpoint uses up the timeout.
+    fn prevents_failover(&self) -> bool {
+        self.endpoints.len() > 1 && self.timeout <= self.connect_timeout
+    }
+
+    /// Adds a likely cause to a failure to connect.
     fn explain(&self, error: Error) -> Error {
-        let Identity::Password { name, password } = &self.identity else { return error };
-        let has_line_break = [name, password].iter().any(|text| text.ends_with(['\r', '\n']));
-        if error.kind() == ErrorKind::Authentication && has_line_break {
-            return Error::new(error.kind(), format!("{error}; the user name or password ends with a line break"));
+        match (error.kind(), &self.identity) {
+            // A variable from a file often keeps its line ending.
+            (ErrorKind::Authentication, Identity::Password { name, password })
+                if [name, password].iter().any(|text| text.ends_with(['\r', '\n'])) =>
+            {
+                error.with_advice("the user name or password ends with a line break")
+            }
+            (ErrorKind::Unavailable, _) if self.prevents_failover() => error.with_advice(&format!(
+                "to skip an unresponsive member, set failover and the time for connecting ({:?}) below the timeout",
+                self.connect_timeout
+            )),
+            _ => error,
         }
-        error
     }
 
     pub(crate) fn config(&self) -> Result<Config, Error> {
@@ -170,7 +235,8 @@ impl Builder {
         }
         let Tls { ca, own } = self.tls.clone().unwrap_or_default();
         let settings = tls::Settings { trusted: ca, client_certificate: own, ..tls::Settings::default() };
-        let security = Security::new(settings, self.tls.is_some());
+        let mut security = Security::new(settings, self.tls.is_some());
+        security.has_grpc_sockets = self.has_grpc_sockets;
         for endpoint in &self.endpoints {
             security.target(endpoint).map_err(|reason| invalid(&format!("cannot use {endpoint}: {reason}")))?;
         }
@@ -198,7 +264,7 @@ mod tests {
     use super::*;
 
     fn check(variables: &[(&str, &str)]) -> Result<Builder, Error> {
-        Builder::from_variables(|name| variables.iter().find(|pair| pair.0 == name).map(|pair| pair.1.to_owned()))
+        Builder::from_variables(|name| variables.iter().find(|pair| pair.0 == name).map(|pair| pair.1.into()))
     }
 
     #[test]
@@ -218,7 +284,7 @@ mod tests {
         assert_eq!(builder.identity, Identity::Password { name: "ann".into(), password: "se:cret".into() });
         assert_eq!(builder.tls, Some(Tls::default().ca("a").certificate("c", "k")));
         assert!(!format!("{builder:?}").contains("cret"));
-        assert_eq!(check(&[("FENCE", "a=b=7")]).expect("a fence").fence, Some(("a=b".into(), 7)));
+        assert_eq!(check(&[("FENCE", "a=b=7\nc=8")]).expect("fences").fences, [("a=b".into(), 7), ("c".into(), 8)]);
         for half in ["USER", "PASSWORD", "CERT", "KEY", "FENCE"] {
             assert!(check(&[(half, "x")]).is_err_and(|error| error.to_string().contains(half)), "{half}");
         }

@@ -11,19 +11,21 @@ use api::mvccpb::KeyValue;
 use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
-use crate::feed::{Feed, Interruption};
+use crate::feed::{Feed, Interruption, Progress};
 use crate::options::Consistency;
-use crate::raw::history::{Dependency, Epoch, History};
+use crate::raw::history::{Dependency, Epoch};
 use crate::raw::requests::{owned, prefix_range};
 use crate::raw::{AttemptError, Feature};
 
 /// The delay between the reads that confirm the copy, and between loads.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The pairs of a copy, by their keys.
 pub(crate) type Pairs = BTreeMap<Bytes, KeyValue>;
 
 /// The keys with a prefix, in memory. During an outage it keeps its contents, and its [age](Cache::age) grows. Clones
@@ -31,11 +33,17 @@ pub(crate) type Pairs = BTreeMap<Bytes, KeyValue>;
 #[derive(Debug, Clone)]
 pub struct Cache {
     state: watch::Receiver<State>,
-    history: History,
-    timeout: Duration,
+    source: Source,
+    task: AbortHandle,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
+struct Source {
+    client: Client,
+    prefix: Bytes,
+}
+
+#[derive(Debug, Clone)]
 struct State {
     pairs: Pairs,
     /// Rises whenever the pairs change.
@@ -45,23 +53,17 @@ struct State {
     /// The copy has every write that was acknowledged before this.
     confirmed: Instant,
     error: Option<Error>,
+    /// Whether that is the error of a load, and no outage explains it.
+    is_refused: bool,
 }
 
 impl Client {
     /// Loads the keys with this prefix, and keeps them current until the cache is dropped.
     pub async fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<Cache, Error> {
-        let (client, prefix) = (self.with_consistency(Consistency::Strong), owned(prefix));
-        // The age depends on progress notifications, which may overtake events in some releases of etcd.
-        client.require(Feature::Consistency).await?;
-        let (loaded, feed) = Box::pin(load(&client, &prefix)).await?;
-        let (sender, state) = watch::channel(loaded);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = sender.closed() => {}
-                () = maintain(&client, &prefix, &sender, feed) => {}
-            }
-        });
-        Ok(Cache { state, history: self.history().clone(), timeout: self.timeout() })
+        let source =
+            Source { client: self.with_consistency(Consistency::Strong).at_revision(0), prefix: owned(prefix) };
+        let (loaded, feed) = Box::pin(load(&source)).await?;
+        Ok(Cache::start(source, loaded, Some(feed)))
     }
 }
 
@@ -93,7 +95,7 @@ impl Cache {
 
     /// Waits until the copy has reached a revision, such as that of a put, for at most the client's timeout.
     pub async fn wait_for(&self, revision: i64) -> Result<(), Error> {
-        if timeout(self.timeout, self.reaches(revision)).await == Ok(true) {
+        if timeout(self.source.client.timeout(), self.reaches(revision)).await == Ok(true) {
             return Ok(());
         }
         let message =
@@ -102,7 +104,11 @@ impl Cache {
     }
 
     /// Waits for another version than `seen`, and reads it. Cancel-safe.
-    pub(crate) async fn read_changed<T>(&mut self, seen: &mut Option<u64>, read: fn(&Pairs) -> T) -> Result<T, Error> {
+    pub(crate) async fn read_changed<T>(
+        &mut self,
+        seen: &mut Option<u64>,
+        read: impl FnOnce(&Pairs) -> T,
+    ) -> Result<T, Error> {
         let last = *seen;
         let changed = self.state.wait_for(|state| Some(state.version) != last).await;
         let state = changed.map_err(|_| Error::new(ErrorKind::Invalid, "the runtime of the cache has shut down"))?;
@@ -110,11 +116,71 @@ impl Cache {
         Ok(read(&state.pairs))
     }
 
-    /// The revision of a copy from an earlier history does not count.
-    async fn reaches(&self, revision: i64) -> bool {
+    /// Without a feed, the copy is loaded again first.
+    fn start(source: Source, state: State, feed: Option<Feed>) -> Self {
+        let (sender, state) = watch::channel(state);
+        let maintained = source.clone();
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                () = sender.closed() => {}
+                () = maintain(&maintained, &sender, feed) => {}
+            }
+        });
+        Self { state, source, task: task.abort_handle() }
+    }
+}
+
+#[doc(hidden)]
+impl Cache {
+    /// Reads the pairs, unless the cluster refuses to update them.
+    pub fn read<T>(&self, read: impl FnOnce(&Pairs) -> T) -> Result<T, Error> {
+        let state = self.state.borrow();
+        match &state.error {
+            Some(error) if state.is_refused => Err(error.clone()),
+            Some(_) | None => Ok(read(&state.pairs)),
+        }
+    }
+
+    /// Changes whenever the result of [`Cache::read`] may have changed.
+    pub fn read_version(&self) -> u64 {
+        self.state.borrow().read_version()
+    }
+
+    /// Waits until the copy has another [`Cache::read_version`], or is no longer updated.
+    pub async fn changed(&self, seen: u64) {
+        drop(self.state.clone().wait_for(|state| state.read_version() != seen).await);
+    }
+
+    /// Waits until the copy is loaded, refused, or no longer updated.
+    pub async fn loaded(&self) {
+        drop(self.state.clone().wait_for(|state| state.error.is_none() || state.is_refused).await);
+    }
+
+    /// Waits until the copy has a revision of the current history. Returns false if it is no longer updated.
+    pub async fn reaches(&self, revision: i64) -> bool {
         let mut state = self.state.clone();
-        let is_valid = |state: &State| state.epoch == self.history.epoch();
+        let is_valid = |state: &State| state.epoch == self.source.client.epoch();
         state.wait_for(|state| is_valid(state) && state.revision >= revision).await.is_ok()
+    }
+
+    /// Stops updating the copy, for all clones.
+    pub fn stop(&self) {
+        self.task.abort();
+    }
+
+    /// A cache for a forked child, which has this copy until it has loaded its own. It must be called within the
+    /// runtime of `client`.
+    #[must_use]
+    pub fn continued_with(&self, client: &Client) -> Self {
+        let source = Source { client: client.with_options_of(&self.source.client), prefix: self.source.prefix.clone() };
+        let error = Some(Error::new(ErrorKind::Unavailable, "the copy is inherited from the parent process"));
+        Self::start(source, State { error, ..self.state.borrow().clone() }, None)
+    }
+}
+
+impl State {
+    fn read_version(&self) -> u64 {
+        2 * self.version + u64::from(self.is_refused)
     }
 }
 
@@ -129,10 +195,11 @@ fn insert(pairs: &mut Pairs, pair: &KeyValue) {
 }
 
 /// Also returns the later changes. Their connection is older than the list, so no restart in between goes unnoticed.
-async fn load(client: &Client, prefix: &Bytes) -> Result<(State, Feed), Error> {
+async fn load(Source { client, prefix }: &Source) -> Result<(State, Feed), Error> {
     client.read_history().await?;
-    let epoch = client.history().epoch();
-    let mut feed = Feed::new(client, prefix_range(prefix), epoch, 0, true);
+    let epoch = client.epoch();
+    let progress = if client.supports(Feature::Consistency).await? { Progress::Trusted } else { Progress::Untrusted };
+    let mut feed = Feed::new(client, prefix_range(prefix), epoch, 0, progress);
     feed.connect(client.timeout()).await?;
     let confirmed = Instant::now();
     let (listed, revision) = client.list_with_revision(prefix.clone()).await?;
@@ -141,29 +208,43 @@ async fn load(client: &Client, prefix: &Bytes) -> Result<(State, Feed), Error> {
     for pair in listed {
         insert(&mut pairs, &pair);
     }
-    Ok((State { pairs, version: 0, epoch, revision, confirmed, error: None }, feed))
+    Ok((State { pairs, version: 0, epoch, revision, confirmed, error: None, is_refused: false }, feed))
 }
 
 /// Follows the prefix, and loads it again after any error, such as a compaction.
-async fn maintain(client: &Client, prefix: &Bytes, state: &watch::Sender<State>, mut feed: Feed) {
+async fn maintain(source: &Source, state: &watch::Sender<State>, mut feed: Option<Feed>) {
     let mut loadable = Instant::now();
     loop {
-        let (complete, reached) = watch::channel(state.borrow().revision);
-        let Err(mut error) = tokio::try_join!(follow(feed, state, complete), confirm(client, prefix, state, reached));
-        let (mut loaded, next_feed) = loop {
+        if let Some(feed) = feed.take() {
+            let (complete, reached) = watch::channel(state.borrow().revision);
+            let Err(error) = tokio::try_join!(follow(feed, state, complete), confirm(source, state, reached));
+            tracing::debug!(%error, "reloading a cache");
             state.send_modify(|state| state.error = Some(error));
-            sleep_until(loadable).await;
-            let result = Box::pin(load(client, prefix)).await;
-            loadable = Instant::now() + POLL_INTERVAL;
-            match result {
-                Ok(loaded) => break loaded,
-                Err(next) => error = next,
+        }
+        sleep_until(loadable).await;
+        let result = Box::pin(load(source)).await;
+        loadable = Instant::now() + POLL_INTERVAL;
+        match result {
+            Ok((mut loaded, next)) => {
+                let has_changed = state.borrow().pairs != loaded.pairs;
+                loaded.version = state.borrow().version + u64::from(has_changed);
+                state.send_replace(loaded);
+                feed = Some(next);
             }
-        };
-        let has_changed = state.borrow().pairs != loaded.pairs;
-        loaded.version = state.borrow().version + u64::from(has_changed);
-        state.send_replace(loaded);
-        feed = next_feed;
+            Err(error) => state.send_modify(|state| on_failed_load(source, state, error)),
+        }
+    }
+}
+
+fn on_failed_load(source: &Source, state: &mut State, error: Error) {
+    let is_refused = !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Tls | ErrorKind::Compacted);
+    if is_refused && !state.is_refused {
+        tracing::warn!("the cache of {} cannot be updated, and keeps retrying: {error}", source.prefix.escape_ascii());
+    }
+    // An outage does not lift a refusal.
+    if is_refused || !state.is_refused {
+        state.error = Some(error);
+        state.is_refused = is_refused;
     }
 }
 
@@ -185,14 +266,13 @@ async fn follow(mut feed: Feed, state: &watch::Sender<State>, complete: watch::S
             }
             state.revision = revision;
         });
-        complete.send_replace(revision);
+        complete.send_replace(feed.reported());
     }
 }
 
 /// Resets the age whenever the copy has reached the revision of a new read.
 async fn confirm(
-    client: &Client,
-    prefix: &Bytes,
+    Source { client, prefix }: &Source,
     state: &watch::Sender<State>,
     mut reached: watch::Receiver<i64>,
 ) -> Result<!, Error> {

@@ -9,15 +9,17 @@ use api::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use parking_lot::Mutex;
 use tonic::metadata::MetadataValue;
 
+use crate::attempts;
+use crate::builder::TIMEOUT_MAX;
 use crate::commits::Commits;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::options::{Ack, CommitProtocol, Consistency, Options};
 use crate::raw::history::{Dependency, Epoch, History};
-use crate::raw::records::{ID_TTL, Records};
-use crate::raw::requests::{joined, owned, read_key, revision};
+use crate::raw::records::Records;
+use crate::raw::requests::{owned, read_key, revision};
 use crate::raw::server_error::ServerError;
 use crate::raw::txn::Isolation;
-use crate::raw::{Call, CallError, Connection, Feature, Kind};
+use crate::raw::{Call, CallError, Connection, Feature, Kind, fences};
 
 /// A handle to a cluster. Its clones, and the handles that its `with_` methods return, share one connection.
 #[derive(Debug, Clone)]
@@ -30,22 +32,29 @@ pub struct Client {
 pub(crate) struct Shared {
     pub(crate) connection: Connection,
     pub(crate) commits: Commits,
-    /// For records that only settle a lost response.
     pub(crate) records: Records,
-    /// For transactions with an application's ID.
-    pub(crate) id_records: Records,
     /// The writer IDs that no open transaction has.
     pub(crate) idle_writers: Mutex<Vec<u64>>,
 }
 
 impl Client {
     pub(crate) fn new(connection: Connection) -> Self {
-        // A record lives for at least half of this, which must cover a commit and the query for its outcome.
-        let ttl = 4 * (connection.connector.config.request_timeout + Duration::from_secs(1));
-        let (records, id_records) = (Records::new(ttl), Records::new(ttl.max(ID_TTL)));
         let commits = Commits::new(connection.clone());
-        let shared = Shared { connection, commits, records, id_records, idle_writers: Mutex::default() };
+        let shared = Shared { connection, commits, records: Records::default(), idle_writers: Mutex::default() };
         Self { shared: Arc::new(shared), options: Arc::default() }
+    }
+
+    /// A handle whose requests and transactions are retried for this long, but at most a day.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        self.with(|options| options.timeout = Some(timeout.min(TIMEOUT_MAX)))
+    }
+
+    /// A handle whose reads show this past revision, or the current one with 0. Transactions, watches and caches ignore
+    /// it.
+    #[must_use]
+    pub fn at_revision(&self, revision: i64) -> Self {
+        self.with(|options| options.revision = revision)
     }
 
     /// A handle whose reads have this level. Transactions, watches and caches ignore it.
@@ -72,11 +81,14 @@ impl Client {
         self.with(|options| options.isolation = isolation)
     }
 
-    /// A handle whose puts, deletes and transactions are applied only while the lock with this key and token is held.
-    /// Earlier fences apply too.
+    /// A handle whose writes are applied only while the lock with this key and token is held. Earlier fences apply too.
     #[must_use]
     pub fn with_fence(&self, key: impl AsRef<[u8]>, token: i64) -> Self {
-        self.with(|options| options.fences.push((owned(key), token)))
+        let fence = (owned(key), token);
+        if self.options.fences.contains(&fence) {
+            return self.clone();
+        }
+        self.with(|options| options.fences.push(fence))
     }
 
     /// A handle whose transactions store their records and IDs as keys under this prefix. The user must be allowed to
@@ -106,6 +118,33 @@ impl Client {
         self.history().require(revision);
     }
 
+    /// Like [`Client::advance_session`], only for the reads of the new handle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_session(&self, revision: i64) -> Self {
+        self.with(|options| options.session_revision_min = revision)
+    }
+
+    /// The handle for a caller that is inside the body of one of this connection's transactions, and may not write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn nested(&self) -> Self {
+        self.with(|options| options.is_nested = true)
+    }
+
+    /// A handle to this connection, with the options of a handle to another.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_options_of(&self, other: &Self) -> Self {
+        Self { shared: Arc::clone(&self.shared), options: Arc::clone(&other.options) }
+    }
+
+    /// Rises whenever the cluster is found to have a new history.
+    #[doc(hidden)]
+    pub fn epoch(&self) -> Epoch {
+        self.history().epoch()
+    }
+
     /// A handle whose calls fail as compacted, without being sent, once the cluster has a new history.
     pub(crate) fn pinned(&self) -> Self {
         let epoch = self.options.pinned_epoch.unwrap_or_else(|| self.history().epoch());
@@ -113,7 +152,9 @@ impl Client {
     }
 
     /// A handle whose writes fail for a lost lock after this epoch.
-    pub(crate) fn locked_in(&self, epoch: Epoch) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn locked_in(&self, epoch: Epoch) -> Self {
         self.with(|options| options.lock_epoch = options.lock_epoch.or(Some(epoch)))
     }
 
@@ -138,8 +179,10 @@ impl Client {
         read.map_err(Error::of_read)
     }
 
-    pub(crate) fn timeout(&self) -> Duration {
-        self.connection().connector.config.request_timeout
+    /// For how long this handle retries.
+    #[doc(hidden)]
+    pub fn timeout(&self) -> Duration {
+        self.options.timeout.unwrap_or(self.connection().connector.config.request_timeout)
     }
 
     /// Adds a response to the session, and returns its revision.
@@ -154,16 +197,32 @@ impl Client {
         Call { dependency, ..Call::persistent(kind, Some(self.timeout())) }
     }
 
-    /// A call with this handle's options for writes.
-    pub(crate) fn write_call(&self) -> Call {
-        let mut call = self.plain_call(Kind::Write);
+    /// Fails inside the body of one of this connection's transactions. A write there would outlast an abort, and be
+    /// repeated by each attempt.
+    pub(crate) fn check_not_nested(&self) -> Result<(), Error> {
+        if self.options.is_nested || attempts::is_in_body(self) {
+            let message = "a write that is nested in a transaction would be applied even if that aborts: use `tx` for \
+                           it, or a second client for an independent write";
+            return Err(Error::new(ErrorKind::Nested, message));
+        }
+        Ok(())
+    }
+
+    /// A call with this handle's fences.
+    pub(crate) fn fenced_call(&self, kind: Kind) -> Call {
+        let mut call = self.plain_call(kind);
         // A lock is older than the transactions of its holder.
         call.dependency = self.options.lock_epoch.map(Dependency::Lock).or(call.dependency);
         for (key, token) in &self.options.fences {
-            call.metadata
-                .append_bin(Feature::Fences.key(), MetadataValue::from_bytes(&joined(key, format!("={token}"))));
+            call.metadata.append_bin(Feature::Fences.key(), MetadataValue::from_bytes(&fences::text(key, *token)));
             call.features.push(Feature::Fences);
         }
+        call
+    }
+
+    /// A call with all of this handle's options for writes.
+    pub(crate) fn write_call(&self) -> Call {
+        let mut call = self.fenced_call(Kind::Write);
         if let Some(protocol) = self.options.commit_protocol {
             call.metadata.insert(Feature::CommitProtocol.key(), MetadataValue::from_static(protocol.value()));
             call.features.push(Feature::CommitProtocol);
@@ -191,14 +250,16 @@ impl Client {
     async fn send_read(&self, level: Consistency, mut request: RangeRequest) -> Result<RangeResponse, CallError> {
         let mut call = self.plain_call(Kind::Read);
         call.first_attempt_timeout = self.connection().connector.config.failover;
-        if let Some(value) = level.value(self.session_revision()) {
+        if let Some(value) = level.value(self.session_revision().max(self.options.session_revision_min)) {
             // A weak read does not require a leader.
             call.metadata.clear();
             call.reads_history = false;
             call.metadata.insert(Feature::Consistency.key(), value.parse().expect("a level is printable text"));
             call.features.push(Feature::Consistency);
         }
-        if let Consistency::Snapshot(revision) = level {
+        if let Consistency::Snapshot(revision) = level
+            && request.revision == 0
+        {
             request.revision = revision;
         }
         let is_current = level == Consistency::Strong && request.revision == 0;
@@ -210,6 +271,15 @@ impl Client {
             self.on_response(response.header);
         }
         Ok(response)
+    }
+
+    /// Whether the current server has the feature.
+    pub(crate) async fn supports(&self, feature: Feature) -> Result<bool, Error> {
+        match self.require(feature).await {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::Unsupported => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Fails unless the current server has the feature.

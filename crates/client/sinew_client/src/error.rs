@@ -3,6 +3,7 @@
 //! Invariant: the outcome is [`Outcome::NotApplied`] only if the write can never take effect.
 
 use std::fmt;
+use std::time::Duration;
 
 use api::ErrorCode;
 use api::sinew::v1::ProgressResponse;
@@ -20,6 +21,8 @@ pub struct Error {
     kind: ErrorKind,
     outcome: Outcome,
     code: Option<ErrorCode>,
+    /// The gRPC code and the known error of the last attempt, if the call has one.
+    status: Option<(Code, Option<ServerError>)>,
     message: String,
 }
 
@@ -75,6 +78,10 @@ pub enum ErrorKind {
     TaskFailed,
     /// The task of a queue was cancelled.
     TaskCancelled,
+    /// A write through the client was attempted inside the body of one of its transactions.
+    Nested,
+    /// A wait has reached its own time limit.
+    Timeout,
 }
 
 impl Error {
@@ -93,11 +100,31 @@ impl Error {
         self.code
     }
 
-    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, outcome: Outcome::NotApplied, code: None, message: message.into() }
+    /// The text without the outcome.
+    #[doc(hidden)]
+    pub fn message(&self) -> &str {
+        &self.message
     }
 
-    /// It counts as applied, so that a caller does not retry it until the record of the ID has expired.
+    /// The gRPC code of the call, if it has one.
+    #[doc(hidden)]
+    pub fn grpc_code(&self) -> Option<Code> {
+        self.status.map(|(code, _)| code)
+    }
+
+    /// Whether the call has named a lease that has ended.
+    #[doc(hidden)]
+    pub const fn is_lease_lost(&self) -> bool {
+        matches!(self.status, Some((_, Some(ServerError::LeaseNotFound))))
+    }
+
+    /// An error whose write was not applied.
+    #[doc(hidden)]
+    pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, outcome: Outcome::NotApplied, code: None, status: None, message: message.into() }
+    }
+
+    /// It counts as applied, so that a caller does not retry it.
     pub(crate) fn already_committed(id: &str, revision: i64) -> Self {
         let message = format!("the ID {id} was already committed at revision {revision}");
         Self { outcome: Outcome::Applied, ..Self::new(ErrorKind::AlreadyCommitted { revision }, message) }
@@ -105,7 +132,11 @@ impl Error {
 
     pub(crate) fn unconfirmed(revision: i64) -> Self {
         let message = format!("not all members have confirmed the commit at revision {revision}");
-        Self { kind: ErrorKind::Unavailable, outcome: Outcome::Applied, code: Some(ErrorCode::Unconfirmed), message }
+        Self {
+            outcome: Outcome::Applied,
+            code: Some(ErrorCode::Unconfirmed),
+            ..Self::new(ErrorKind::Unavailable, message)
+        }
     }
 
     pub(crate) fn job_failed(end: &ProgressResponse, cause: &str) -> Self {
@@ -117,6 +148,15 @@ impl Error {
 
     pub(crate) fn with_advice(self, advice: &str) -> Self {
         Self { message: format!("{}; {advice}", self.message), ..self }
+    }
+
+    /// The error of a transaction whose last attempt has failed with this one.
+    pub(crate) fn after_attempts(self, attempts: u32, timeout: Duration) -> Self {
+        // It is another write that keeps the snapshot from moving.
+        let kind = if self.kind == ErrorKind::Compacted { ErrorKind::Conflict } else { self.kind };
+        let message =
+            format!("the transaction did not commit in {attempts} attempts within {timeout:?}: {}", self.message);
+        Self { kind, message, ..self }
     }
 
     /// Explains the error of a server that knows nothing of queues.
@@ -153,9 +193,10 @@ impl From<AttemptError> for Error {
         };
         let mut message = error.to_string();
         if error.is_ping_timeout() {
-            message.push_str(" (the member did not acknowledge a ping; on a slow link, raise `Builder::failover`)");
+            message.push_str(" (the member did not acknowledge a ping; on a slow link, raise the setting `failover`)");
         }
-        Self { code: error.status().and_then(ErrorCode::of), ..Self::new(kind, message) }
+        let status = (error.status().map_or(Code::Unavailable, Status::code), error.server_error());
+        Self { code: error.status().and_then(ErrorCode::of), status: Some(status), ..Self::new(kind, message) }
     }
 }
 

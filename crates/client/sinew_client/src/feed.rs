@@ -33,10 +33,23 @@ const STALENESS: &str = "sinew-staleness-ms";
 /// The changes of a range.
 pub(crate) struct Feed {
     source: Source,
-    progress_interval: Duration,
+    progress: Progress,
+    /// The highest revision that the server has reported as complete.
+    reported: i64,
     link: Option<Link>,
     /// The session from [`Feed::connect`], until the stream has been opened.
     expected: Option<Arc<Session>>,
+}
+
+/// What a feed does with progress notifications. In some releases of etcd, they may overtake events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// They advance its revision.
+    Trusted,
+    /// They only show that the member is current.
+    Untrusted,
+    /// It requests none.
+    Unused,
 }
 
 /// Why a feed has returned no changes.
@@ -66,11 +79,10 @@ struct Link {
 
 impl Feed {
     /// Starts after a revision of this epoch. It connects when the first changes are awaited.
-    pub(crate) fn new(client: &Client, range: (Bytes, Bytes), epoch: Epoch, after: i64, has_progress: bool) -> Self {
+    pub(crate) fn new(client: &Client, range: (Bytes, Bytes), epoch: Epoch, after: i64, progress: Progress) -> Self {
         let connection = Connection::new(&client.connection().connector);
         let source = Source { connection, range, epoch, complete: after, last_event: None };
-        let progress_interval = if has_progress { PROGRESS_INTERVAL } else { Duration::MAX };
-        Self { source, progress_interval, link: None, expected: None }
+        Self { source, progress, reported: after, link: None, expected: None }
     }
 
     /// Connects now, so that a connection that is lost before the stream is open counts as an interruption too.
@@ -85,6 +97,11 @@ impl Feed {
     /// Replaces the revision after which it starts, before any changes are awaited.
     pub(crate) const fn start_after(&mut self, revision: i64) {
         self.source.complete = revision;
+    }
+
+    /// The highest revision that the server has reported as complete, which may not be trusted.
+    pub(crate) fn reported(&self) -> i64 {
+        self.reported.max(self.source.complete)
     }
 
     /// The events of zero or more whole revisions, and the revision up to which all have been returned.
@@ -107,8 +124,10 @@ impl Feed {
             return Err(Interruption::Ended(AttemptError::Refused(watch_cancellation(&response.cancel_reason)).into()));
         }
         let complete = complete_revision(&response);
+        self.reported = self.reported.max(complete);
+        let is_trusted = self.progress == Progress::Trusted || !response.events.is_empty();
         // The start of a watch may be in the future, so progress up to there proves nothing about the cluster.
-        if complete > self.source.complete {
+        if is_trusted && complete > self.source.complete {
             history.on_received(complete);
             self.source.complete = complete;
         }
@@ -128,7 +147,8 @@ impl Feed {
             self.link = Some(link);
             return Ok(created);
         };
-        link.receive(self.progress_interval).await.map_err(|status| link.session.connector.classify(status))
+        let progress_interval = if self.progress == Progress::Unused { Duration::MAX } else { PROGRESS_INTERVAL };
+        link.receive(progress_interval).await.map_err(|status| link.session.connector.classify(status))
     }
 
     fn on_error(&mut self, error: AttemptError) -> Interruption {
@@ -142,6 +162,11 @@ impl Feed {
         }
         if let Some(link) = self.link.take() {
             connection.discard(&link.session);
+            // If the client's other calls use another member, that is the best choice.
+            let connector = &connection.connector;
+            if connector.config.endpoints[connector.first()] != link.session.endpoint {
+                self.source.connection = Connection::new(connector);
+            }
         }
         Interruption::Disconnected(error.into())
     }

@@ -53,11 +53,16 @@ impl Client {
 
     /// Like [`Client::submit`], with the settings of the job and of each task.
     pub async fn submit_with(&self, mut definition: JobDefinition, tasks: Vec<NewTask>) -> Result<Job, Error> {
+        self.check_not_nested()?;
         let job = self.job(&definition.name);
         // The server then cannot mistake an interrupted stream for the whole list.
         definition.tasks = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
-        let (messages, call) = (messages(definition, tasks), self.plain_call(Kind::Read));
-        self.connection().run(&call, &|session| submit(&session, messages.clone())).await.map_err(Error::of_write)?;
+        let messages = messages(definition, tasks);
+        let call = self.fenced_call(Kind::Read);
+        self.connection()
+            .run(&call, &|session| submit(&session, &call, messages.clone()))
+            .await
+            .map_err(Error::of_write)?;
         Ok(job)
     }
 }
@@ -160,12 +165,9 @@ impl Job {
     }
 
     async fn change(&self, request: ChangeRequest) -> Result<(), Error> {
-        self.client
-            .connection()
-            .call(&self.client.plain_call(Kind::Write), request)
-            .await
-            .map(drop)
-            .map_err(Error::of_write)
+        self.client.check_not_nested()?;
+        let call = self.client.fenced_call(Kind::Write);
+        self.client.connection().call(&call, request).await.map(drop).map_err(Error::of_write)
     }
 }
 
@@ -185,8 +187,8 @@ fn messages(definition: JobDefinition, tasks: Vec<NewTask>) -> Vec<SubmitRequest
     messages
 }
 
-fn submit<'a>(session: &Session, messages: Vec<SubmitRequest>) -> Boxed<'a, Result<(), Status>> {
-    let (channel, request) = session.prepare(tokio_stream::iter(messages));
+fn submit<'a>(session: &Session, call: &Call, messages: Vec<SubmitRequest>) -> Boxed<'a, Result<(), Status>> {
+    let (channel, request) = session.prepare_with(call.metadata.clone(), tokio_stream::iter(messages));
     Box::pin(async move { JobsClient::new(channel).submit(request).await.map(drop) })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants: all pages of a list show one revision. A write whose outcome is unknown is not repeated.
 
-use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ impl Client {
 
     /// The value of a key with its revisions, version and lease.
     pub async fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        self.first_of(read_key(owned(key))).await
+        Ok(self.read_with_options(read_key(owned(key))).await?.kvs.pop())
     }
 
     /// All keys with this prefix at one revision, in key order. It starts again if that revision gets compacted.
@@ -40,7 +40,12 @@ impl Client {
 
     /// Like [`Client::list`], without holding all keys in memory.
     pub fn pages(&self, prefix: impl AsRef<[u8]>) -> Pages {
-        Pages::new(self, Scan::prefix(prefix))
+        self.scan_pages(Scan::prefix(prefix))
+    }
+
+    /// Like [`Client::scan`], without holding all keys in memory.
+    pub fn scan_pages(&self, scan: Scan) -> Pages {
+        Pages::new(self, scan)
     }
 
     /// Like [`Client::list`], from one key up to, but excluding, another. The end `b"\0"` means no upper bound.
@@ -56,7 +61,7 @@ impl Client {
     /// The number of keys with this prefix. They are not transferred.
     pub async fn count(&self, prefix: impl AsRef<[u8]>) -> Result<u64, Error> {
         let request = RangeRequest { count_only: true, ..read_prefix(prefix.as_ref()) };
-        Ok(self.read(self.options.consistency, request).await.map_err(Error::of_read)?.count.unsigned_abs())
+        Ok(self.read_with_options(request).await?.count.unsigned_abs())
     }
 
     /// Writes a key, and returns the revision.
@@ -85,8 +90,10 @@ impl Client {
         self.send_delete(range).await
     }
 
-    pub(crate) async fn first_of(&self, request: RangeRequest) -> Result<Option<KeyValue>, Error> {
-        Ok(self.read(self.options.consistency, request).await.map_err(Error::of_read)?.kvs.into_iter().next())
+    /// Reads at this handle's level and revision.
+    pub(crate) async fn read_with_options(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let request = RangeRequest { revision: self.options.revision, ..request };
+        self.read(self.options.consistency, request).await.map_err(Error::of_read)
     }
 
     /// The revision of the whole store, from a linearizable read of this key.
@@ -118,7 +125,10 @@ impl Client {
         }
     }
 
-    async fn send_put(&self, key: Bytes, value: Bytes, lease: i64) -> Result<i64, Error> {
+    /// Writes a key with the lease that has this ID, or with none for 0.
+    #[doc(hidden)]
+    pub async fn send_put(&self, key: Bytes, value: Bytes, lease: i64) -> Result<i64, Error> {
+        self.check_not_nested()?;
         let before = self.history().known();
         let response =
             self.connection().call(&self.write_call(), PutRequest { key, value, lease, ..Default::default() }).await;
@@ -128,6 +138,7 @@ impl Client {
     }
 
     async fn send_delete(&self, (key, range_end): (Bytes, Bytes)) -> Result<u64, Error> {
+        self.check_not_nested()?;
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
         let response = self.connection().call(&self.write_call(), request).await.map_err(Error::of_write)?;
         self.on_response(response.header);
@@ -137,7 +148,9 @@ impl Client {
 
 impl Pages {
     fn new(client: &Client, scan: Scan) -> Self {
-        let revision = if let Consistency::Snapshot(revision) = client.options.consistency { revision } else { 0 };
+        let revision = match (client.options.revision, client.options.consistency) {
+            (0, Consistency::Snapshot(revision)) | (revision, _) => revision,
+        };
         Self { client: client.clone(), cursor: Cursor::new(scan), revision }
     }
 
@@ -162,6 +175,12 @@ impl Pages {
         }
         self.cursor.on_page(&page);
         Ok(Some(page.kvs).filter(|pairs| !pairs.is_empty()))
+    }
+
+    /// Whether [`Pages::next`] would send a request.
+    #[doc(hidden)]
+    pub fn has_more(&self) -> bool {
+        self.cursor.request().is_some()
     }
 
     /// The revision that the pages show, once the first has been read.

@@ -20,9 +20,11 @@
 //! Invariants: a write is applied at most once, and its [`Error`] says whether it was. A server that would ignore a
 //! fence, a consistency level or a commit protocol never receives a request that depends on one.
 
+mod attempts;
 mod builder;
 mod cache;
 mod client;
+mod commit;
 mod commits;
 mod counter;
 mod error;
@@ -67,3 +69,11 @@ pub use registration::Registration;
 pub use transaction::{SnapshotReader, Transaction};
 pub use watch::{Event, Watch};
 pub use worker::{Finished, Task};
+
+/// What a binding for another language needs, besides the hidden methods. It may change in any release.
+#[doc(hidden)]
+pub mod binding {
+    pub use crate::attempts::Attempts;
+    pub use crate::raw::txn::Read;
+    pub use crate::worker::{Ending, Slot};
+}

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use crate::cache::{Cache, Pairs, values};
 use crate::client::Client;
 use crate::error::Error;
-use crate::raw::requests::joined;
+use crate::raw::lock_queue;
+use crate::raw::requests::{joined, owned};
 
 /// The successive contents of a [`Cache`]. Like a clone, it keeps the cache current.
 #[derive(Debug)]
@@ -24,6 +25,7 @@ pub struct Changes {
 /// The successive holders of a lock or an election. It continues after an outage, a compaction or a restore.
 #[derive(Debug)]
 pub struct Observer {
+    name: Bytes,
     queue: Changes,
     holder: Option<KeyValue>,
 }
@@ -38,8 +40,9 @@ impl Cache {
 impl Client {
     /// Reports the current holder of a lock or an election, and then each other holder or value.
     pub async fn observe(&self, name: impl AsRef<[u8]>) -> Result<Observer, Error> {
-        let prefix = joined(name.as_ref(), "/");
-        Ok(Observer { queue: self.cache(prefix).await?.changes(), holder: None })
+        let name = owned(name);
+        let queue = self.cache(joined(&name, "/")).await?.changes();
+        Ok(Observer { name, queue, holder: None })
     }
 }
 
@@ -55,7 +58,7 @@ impl Observer {
     pub async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         let is_first = self.queue.seen.is_none();
         loop {
-            let holder = self.queue.cache.read_changed(&mut self.queue.seen, oldest).await?;
+            let holder = self.queue.cache.read_changed(&mut self.queue.seen, |pairs| holder(&self.name, pairs)).await?;
             if is_first || holder.as_ref().map(claim) != self.holder.as_ref().map(claim) {
                 self.holder.clone_from(&holder);
                 return Ok(holder);
@@ -69,8 +72,8 @@ impl Observer {
     }
 }
 
-fn oldest(contenders: &Pairs) -> Option<KeyValue> {
-    contenders.values().min_by_key(|pair| pair.create_revision).cloned()
+fn holder(name: &[u8], pairs: &Pairs) -> Option<KeyValue> {
+    lock_queue::holder(name, pairs.values()).cloned()
 }
 
 const fn claim(holder: &KeyValue) -> (&Bytes, i64, &Bytes) {

@@ -50,7 +50,13 @@ pub enum CommitProtocol {
 
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
+    /// Replaces the connection's.
+    pub(crate) timeout: Option<Duration>,
     pub(crate) consistency: Consistency,
+    /// The revision that reads show, or 0 for the current one.
+    pub(crate) revision: i64,
+    /// What session reads reflect at least, besides the session of the connection.
+    pub(crate) session_revision_min: i64,
     pub(crate) ack: Ack,
     pub(crate) commit_protocol: Option<CommitProtocol>,
     pub(crate) isolation: Isolation,
@@ -64,6 +70,8 @@ pub(crate) struct Options {
     /// Whether the records of all commits are keys, even if the server could keep them.
     pub(crate) has_explicit_records: bool,
     pub(crate) settles: bool,
+    /// Whether it is used inside the body of one of the connection's transactions.
+    pub(crate) is_nested: bool,
 }
 
 impl Consistency {
@@ -92,7 +100,10 @@ impl CommitProtocol {
 impl Default for Options {
     fn default() -> Self {
         Self {
+            timeout: None,
             consistency: Consistency::Strong,
+            revision: 0,
+            session_revision_min: 0,
             ack: Ack::Majority,
             commit_protocol: None,
             isolation: Isolation::Serializable,
@@ -102,6 +113,7 @@ impl Default for Options {
             records_prefix: RECORDS.into(),
             has_explicit_records: false,
             settles: true,
+            is_nested: false,
         }
     }
 }

@@ -43,10 +43,16 @@ impl Client {
     /// Creates a queue unless it exists, and applies the settings that are set. Producers and workers both call this,
     /// in any order. It needs Sinew 0.6.
     pub async fn queue(&self, name: impl Into<String>, settings: QueueSettings) -> Result<Queue, Error> {
-        let job = Job { is_queue: true, drains: true, ..self.job(name) };
-        let request = pb::OpenQueueRequest { queue: job.name.clone(), settings: Some(settings.into_message()?) };
+        let queue = self.opened_queue(name);
+        let request = pb::OpenQueueRequest { queue: queue.job.name.clone(), settings: Some(settings.into_message()?) };
         write(self, Kind::Read, request).await?;
-        Ok(Queue { job })
+        Ok(queue)
+    }
+
+    /// A handle to a queue that has been opened before.
+    #[doc(hidden)]
+    pub fn opened_queue(&self, name: impl Into<String>) -> Queue {
+        Queue { job: Job { is_queue: true, drains: true, ..self.job(name) } }
     }
 }
 

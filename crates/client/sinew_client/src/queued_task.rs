@@ -84,6 +84,18 @@ impl QueuedTask {
     /// Waits until the task has finished, however long that takes. Fails with [`ErrorKind::TaskFailed`] or
     /// [`ErrorKind::TaskCancelled`] unless it is committed. Dropping the future does not affect the task.
     pub async fn result(&self) -> Result<Bytes, Error> {
+        let status = self.finished().await?;
+        let (kind, end) = match status.state {
+            TaskState::Committed => return Ok(status.result.unwrap_or_default()),
+            TaskState::Cancelled => (ErrorKind::TaskCancelled, "was cancelled".to_owned()),
+            _ => (ErrorKind::TaskFailed, format!("has failed: {}", status.error)),
+        };
+        Err(Error::new(kind, format!("the task {:?} of the queue {:?} {end}", self.id, self.queue)))
+    }
+
+    /// Like [`QueuedTask::result`], but returns the status in any final state.
+    #[doc(hidden)]
+    pub async fn finished(&self) -> Result<TaskStatus, Error> {
         loop {
             // The call is dropped before its own timeout, which would make the whole client leave a healthy member.
             let status = match tokio::time::timeout(self.client.timeout() / 2, self.request_status(true)).await {
@@ -91,19 +103,16 @@ impl QueuedTask {
                 // This fails if the cluster is unavailable.
                 Err(_) => self.status().await?,
             };
-            let (kind, end) = match status.state {
-                TaskState::Ready | TaskState::Delayed | TaskState::Running => continue,
-                TaskState::Committed => return Ok(status.result.unwrap_or_default()),
-                TaskState::Failed => (ErrorKind::TaskFailed, format!("has failed: {}", status.error)),
-                TaskState::Cancelled => (ErrorKind::TaskCancelled, "was cancelled".to_owned()),
-            };
-            return Err(Error::new(kind, format!("the task {:?} of the queue {:?} {end}", self.id, self.queue)));
+            if status.state.is_final() {
+                return Ok(status);
+            }
         }
     }
 
     /// Cancels the task unless it has finished, and returns whether it is cancelled now. A run that is in progress is
     /// stopped, and its changes do not commit.
     pub async fn cancel(&self) -> Result<bool, Error> {
+        self.client.check_not_nested()?;
         let request = pb::CancelTaskRequest { queue: self.queue.clone(), id: self.id.clone() };
         let response = write(&self.client, Kind::Write, request).await?;
         Ok(TaskState::parse(&response.state)? == TaskState::Cancelled)
@@ -111,6 +120,7 @@ impl QueuedTask {
 
     /// Makes a failed, cancelled or delayed task ready, with all its attempts. Returns `false` in any other state.
     pub async fn retry(&self) -> Result<bool, Error> {
+        self.client.check_not_nested()?;
         let request = pb::RetryTaskRequest { queue: self.queue.clone(), id: self.id.clone() };
         Ok(write(&self.client, Kind::Write, request).await?.changed)
     }
@@ -151,6 +161,14 @@ impl TaskStatus {
 }
 
 impl TaskState {
+    /// Whether the task has finished: it is committed, failed or cancelled.
+    pub const fn is_final(self) -> bool {
+        match self {
+            Self::Ready | Self::Delayed | Self::Running => false,
+            Self::Committed | Self::Failed | Self::Cancelled => true,
+        }
+    }
+
     fn parse(name: &str) -> Result<Self, Error> {
         match name {
             "ready" => Ok(Self::Ready),
@@ -172,6 +190,6 @@ pub(crate) async fn read<M: UnaryRequest>(client: &Client, request: M) -> Result
 
 /// Calls any other method of the service. With [`Kind::Read`], it is repeated even after an unknown outcome.
 pub(crate) async fn write<M: UnaryRequest>(client: &Client, kind: Kind, request: M) -> Result<M::Response, Error> {
-    let response = client.connection().call(&client.plain_call(kind), request).await;
+    let response = client.connection().call(&client.fenced_call(kind), request).await;
     response.map_err(|error| Error::of_write(error).about_queues())
 }

@@ -12,7 +12,8 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{Compare, PutRequest, TxnRequest};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
 use crate::client::Client;
@@ -20,7 +21,7 @@ use crate::error::{Error, ErrorKind};
 use crate::lease::Lease;
 use crate::options::Consistency;
 use crate::raw::requests::{op, owned, read_key, revision};
-use crate::raw::{Call, Kind, RETRY_BACKOFF, lease};
+use crate::raw::{Call, Kind, RETRY_BACKOFF};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(15);
 /// The delay after an error.
@@ -33,9 +34,10 @@ const FORMER_LEASES_MAX: usize = 16;
 #[derive(Debug)]
 #[must_use = "dropping a registration removes its key"]
 pub struct Registration {
-    client: Client,
     state: Arc<Mutex<State>>,
-    task: JoinHandle<()>,
+    task: AbortHandle,
+    /// Closed when that task has ended.
+    is_running: watch::Receiver<()>,
 }
 
 #[derive(Debug)]
@@ -77,14 +79,30 @@ impl Client {
         value: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<Registration, Error> {
-        let key = owned(key);
-        let value = owned(value);
+        self.register_through(self, owned(key), owned(value), ttl).await
+    }
+
+    /// Like [`Client::register_with`], with the options of `first_writer` for the first write.
+    #[doc(hidden)]
+    pub async fn register_through(
+        &self,
+        first_writer: &Self,
+        key: Bytes,
+        value: Bytes,
+        ttl: Duration,
+    ) -> Result<Registration, Error> {
+        first_writer.check_not_nested()?;
         let lease = Arc::new(self.lease(ttl).await?);
         let state = Arc::new(Mutex::new(State { lease, is_written: false, error: None }));
         let former_leases = VecDeque::new();
         let registrar = Registrar { client: self.clone(), key, value, ttl, former_leases, state: Arc::clone(&state) };
-        registrar.claim(Foreign::Replace).await?;
-        Ok(Registration { client: self.clone(), state, task: tokio::spawn(registrar.run()) })
+        registrar.claim(first_writer, Foreign::Replace).await?;
+        let (running, is_running) = watch::channel(());
+        let task = tokio::spawn(async move {
+            let _running = running;
+            registrar.run().await;
+        });
+        Ok(Registration { state, task: task.abort_handle(), is_running })
     }
 }
 
@@ -101,12 +119,18 @@ impl Registration {
     }
 
     /// Removes the key, unless another process has replaced it. After an error it expires instead.
-    pub async fn unregister(mut self) -> Result<(), Error> {
+    pub async fn unregister(self) -> Result<(), Error> {
+        self.end().await
+    }
+
+    /// Like [`Registration::unregister`], for a shared registration.
+    #[doc(hidden)]
+    pub async fn end(&self) -> Result<(), Error> {
         self.task.abort();
         // However the task ends, it can then no longer replace the lease.
-        drop((&mut self.task).await);
-        let id = self.state.lock().lease.id();
-        lease::revoke(self.client.connection(), id).await.map_err(Error::of_write)
+        while self.is_running.clone().changed().await.is_ok() {}
+        let revocation = self.state.lock().lease.revocation();
+        revocation.await
     }
 }
 
@@ -144,7 +168,7 @@ impl Registrar {
             state.lease = lease;
             state.is_written = false;
         }
-        let revision = self.claim(Foreign::Keep).await?;
+        let revision = self.claim(&self.client, Foreign::Keep).await?;
         drop(former);
         let lease = self.lease();
         let mut watch = self.client.watch_range((self.key.clone(), Bytes::new()), Some(revision)).await?;
@@ -158,7 +182,7 @@ impl Registrar {
     }
 
     /// Writes the key if it should, and returns the revision after which to watch it.
-    async fn claim(&self, foreign: Foreign) -> Result<i64, Error> {
+    async fn claim(&self, writer: &Client, foreign: Foreign) -> Result<i64, Error> {
         let lease = self.lease().id();
         loop {
             let found = self.client.read(Consistency::Strong, read_key(self.key.clone())).await;
@@ -170,7 +194,7 @@ impl Registrar {
                 self.on_checked(is_own);
                 return Ok(revision(found.header));
             }
-            let call = Call { kind: Kind::Read, ..self.client.write_call() };
+            let call = Call { kind: Kind::Read, ..writer.write_call() };
             let request = self.write(pair.map_or(0, |pair| pair.mod_revision), lease);
             let response = self.client.connection().call(&call, request).await.map_err(Error::of_write)?;
             if response.succeeded {
@@ -199,7 +223,8 @@ impl Registrar {
 
     fn on_checked(&self, is_own: bool) {
         if !is_own {
-            tracing::warn!(key = %self.key.escape_ascii(), "another process has the registered key; waiting for it");
+            let key = self.key.escape_ascii();
+            tracing::warn!("the registration {key} was replaced by another client, and waits until that key is gone");
         }
         let mut state = self.state.lock();
         state.is_written = is_own;
@@ -209,7 +234,8 @@ impl Registrar {
     fn on_error(&self, error: Error) {
         let mut state = self.state.lock();
         if state.error.as_ref().map(Error::kind) != Some(error.kind()) {
-            tracing::warn!(key = %self.key.escape_ascii(), %error, "cannot maintain a registration");
+            let fate = if error.kind() == ErrorKind::FenceLost { "has ended" } else { "cannot be maintained for now" };
+            tracing::warn!("the registration {} {fate}: {error}", self.key.escape_ascii());
         }
         if error.kind() == ErrorKind::NotFound {
             // The lease was revoked, which its next renewal would find only later.

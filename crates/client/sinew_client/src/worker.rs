@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use api::etcdserverpb::RangeRequest;
+use api::etcdserverpb::{RangeRequest, TxnRequest};
 use api::sinew::v1 as pb;
 use api::sinew::v1::work_request::Is as Report;
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::client::Client;
 use crate::error::{BoxError, Error, ErrorKind};
@@ -44,22 +44,71 @@ pub struct Task {
     pub token: i64,
     /// Commits atomically with the result. After a conflict the task is retried.
     pub tx: Transaction,
+    #[doc(hidden)]
+    pub number: u32,
+    #[doc(hidden)]
+    pub slot: Arc<Slot>,
 }
+
+/// The worker requests no task in place of a run until this is dropped. So a handler that cannot be dropped, and is
+/// only signalled to stop, does not delay the next one.
+#[derive(Debug)]
+pub struct Slot(watch::Sender<usize>);
 
 /// How a run has ended: from [`Task::done`] or [`Task::fail`].
 #[derive(Debug)]
 #[must_use = "the handler must return this"]
-pub struct Finished(Result<(Bytes, Transaction), String>);
+pub struct Finished(End);
+
+#[derive(Debug)]
+enum End {
+    /// The result, and the transaction that has yet to become a request.
+    Open(Bytes, Box<Transaction>),
+    Ready(Ending),
+}
+
+/// What is reported of a run.
+#[derive(Debug)]
+pub enum Ending {
+    /// Its result, and its [`Transaction::into_request`].
+    Done(Bytes, TxnRequest),
+    /// It has failed with this error, and is retried.
+    Failed(String),
+    /// It has failed with this error, and is not retried.
+    FailedPermanently(String),
+    /// It has not started.
+    Released,
+}
+
+#[doc(hidden)]
+impl From<Ending> for Finished {
+    fn from(ending: Ending) -> Self {
+        Self(End::Ready(ending))
+    }
+}
+
+impl Slot {
+    fn take(occupied: &watch::Sender<usize>) -> Self {
+        occupied.send_modify(|count| *count += 1);
+        Self(occupied.clone())
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
 
 impl Task {
     /// Ends the run with a result, which is committed together with [`Task::tx`].
     pub fn done(self, result: impl AsRef<[u8]>) -> Finished {
-        Finished(Ok((owned(result), self.tx)))
+        Finished(End::Open(owned(result), Box::new(self.tx)))
     }
 
     /// Fails the task permanently. An error from the handler retries it instead.
     pub fn fail(self, reason: impl Into<String>) -> Finished {
-        Finished(Err(reason.into()))
+        Ending::FailedPermanently(reason.into()).into()
     }
 }
 
@@ -110,7 +159,8 @@ impl Job {
             handler: Arc::new(move |task| Box::pin(handler(task))),
             is_queue: self.is_queue,
         });
-        let runner = Handlers { executor, reports };
+        let occupied = watch::Sender::new(0);
+        let runner = Handlers { executor, reports, occupied: occupied.clone() };
         let mut worker = work_stream::Worker::new(
             &self.client.connection().connector,
             self.name.clone(),
@@ -118,6 +168,7 @@ impl Job {
             runner,
             received,
         );
+        worker.occupied = occupied;
         worker.call = Some(self.client.write_call());
         worker.follows = self.follows && self.is_schedule().await?;
         let exit = worker.run(stop, if self.drains { Phase::Draining } else { Phase::Aborting }).await?;
@@ -143,6 +194,7 @@ type Handler = Arc<dyn Fn(Task) -> Boxed<'static, Result<Finished, BoxError>> + 
 struct Handlers {
     executor: Arc<Executor>,
     reports: mpsc::UnboundedSender<(pb::Run, Report)>,
+    occupied: watch::Sender<usize>,
 }
 
 /// What the runs of a worker share.
@@ -153,6 +205,8 @@ struct Executor {
 }
 
 struct Run {
+    id: String,
+    attempt: u32,
     stop: Option<oneshot::Sender<StopReason>>,
     /// Reserved until the result is committed, or the next run would conflict with it.
     _writer: Arc<Writer>,
@@ -163,8 +217,7 @@ impl Runner for Handlers {
     type Error = Error;
 
     fn start(&mut self, run: pb::Run, task: pb::Task) -> Option<Run> {
-        let mut tx = Transaction::new(&self.executor.client);
-        tx.is_of_task = true;
+        let tx = Transaction::of_task(&self.executor.client, None);
         let (writer, target) = (Arc::clone(&tx.writer), Some(task.target).filter(|target| !target.is_empty()));
         let task = Task {
             id: task.id,
@@ -173,7 +226,11 @@ impl Runner for Handlers {
             attempt: task.tries.saturating_add(1),
             token: run.token,
             tx,
+            number: run.task,
+            slot: Arc::new(Slot::take(&self.occupied)),
         };
+        let id = task.id.clone();
+        let attempt = task.attempt;
         let mut running = tokio::spawn(Arc::clone(&self.executor).run(run, task));
         let ((stop, stopped), reports) = (oneshot::channel(), self.reports.clone());
         tokio::spawn(async move {
@@ -191,7 +248,7 @@ impl Runner for Handlers {
             // This fails only if the worker has ended. The server then reassigns the task.
             let _ = reports.send((run, report));
         });
-        Some(Run { stop: Some(stop), _writer: writer })
+        Some(Run { id, attempt, stop: Some(stop), _writer: writer })
     }
 
     fn stop(run: &mut Run, reason: StopReason) {
@@ -199,6 +256,10 @@ impl Runner for Handlers {
             // This fails only if the run has ended.
             let _ = stop.send(reason);
         }
+    }
+
+    fn on_refused(Run { id, attempt, .. }: &Run) {
+        tracing::warn!("the report of task {id} was refused in attempt {attempt}: its status has the cause");
     }
 
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Error> {
@@ -230,11 +291,16 @@ fn created(client: &Client, key: Bytes) -> Boxed<'_, Result<Option<i64>, Error>>
 }
 
 async fn execute(handler: Handler, run: pb::Run, task: Task) -> Result<Report, BoxError> {
-    let (result, tx) = match handler(task).await?.0 {
-        Ok(done) => done,
-        Err(reason) => return Ok(failed(run, &reason, true)),
+    let ending = match handler(task).await?.0 {
+        End::Open(result, tx) => Ending::Done(result, tx.into_request().await?),
+        End::Ready(ending) => ending,
     };
-    let request = tx.into_request().await?;
+    let (result, request) = match ending {
+        Ending::Done(result, request) => (result, request),
+        Ending::Failed(error) => return Ok(failed(run, &error, false)),
+        Ending::FailedPermanently(error) => return Ok(failed(run, &error, true)),
+        Ending::Released => return Ok(Report::Release(run)),
+    };
     let report =
         Report::Done(pb::Done { run: Some(run), result, conditions: request.compare, changes: request.success });
     if report.encoded_len() > REPORT_BYTES_MAX {

@@ -14,6 +14,7 @@ const PATH_BYTES_MAX: usize = 107;
 pub struct UnixUrl {
     path: String,
     is_secure: bool,
+    is_localhost: bool,
 }
 
 impl UnixUrl {
@@ -42,7 +43,13 @@ impl UnixUrl {
         if path.len() > PATH_BYTES_MAX {
             return Err(format!("has a path of {} bytes, but the limit for sockets is {PATH_BYTES_MAX}", path.len()));
         }
-        Ok(Some(Self { path: path.to_owned(), is_secure }))
+        Ok(Some(Self { path: path.to_owned(), is_secure, is_localhost: false }))
+    }
+
+    /// The same socket, whose server's certificate must be valid for `localhost`, as in gRPC's own libraries.
+    #[must_use]
+    pub fn at_localhost(self) -> Self {
+        Self { is_localhost: true, ..self }
     }
 
     /// The path of the socket file: absolute, or relative to the working directory.
@@ -60,6 +67,9 @@ impl UnixUrl {
     /// The name for which the server's certificate must be valid. As in etcd, it is the file name without any `:port`.
     #[must_use]
     pub fn host(&self) -> &str {
+        if self.is_localhost {
+            return "localhost";
+        }
         let name = self.path.rsplit_once('/').map_or(&*self.path, |(_, name)| name);
         name.rsplit_once(':').map_or(name, |(host, _)| host).trim_matches(['[', ']'])
     }

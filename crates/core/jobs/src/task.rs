@@ -327,7 +327,11 @@ pub fn commit(lane: &LaneKeys, run: &Run, result: &[u8], changes: &Changes) -> T
     let success = if changes.conditions.is_empty() {
         ops
     } else {
-        vec![Op::Txn(Txn { compares: changes.conditions.clone(), success: ops, failure: Vec::new() })]
+        // These show which of several conditions has failed.
+        let alone = |condition: &Compare| Op::Txn(Txn { compares: vec![condition.clone()], ..Txn::default() });
+        let failure =
+            if changes.conditions.len() > 1 { changes.conditions.iter().map(alone).collect() } else { Vec::new() };
+        vec![Op::Txn(Txn { compares: changes.conditions.clone(), success: ops, failure })]
     };
     Txn { compares, success, failure: vec![txn::get(committed)] }
 }
@@ -359,6 +363,24 @@ pub fn committed(lane: &LaneKeys, run: &Run, result: &TxnResult) -> Result<Outco
         Some(OpResult::Txn(inner)) => next_in_line(lane, inner).map(Outcome::Done),
         _ => next_in_line(lane, result).map(Outcome::Done),
     }
+}
+
+/// The error of a run whose [`commit`] has the outcome [`Outcome::Refused`].
+#[must_use]
+pub fn conflict(changes: &Changes, result: &TxnResult) -> String {
+    let checks = match result.responses.first().map(|response| &response.result) {
+        Some(OpResult::Txn(inner)) => &inner.responses[..],
+        _ => &[],
+    };
+    let failed = checks.iter().position(|check| matches!(&check.result, OpResult::Txn(alone) if !alone.succeeded));
+    let subject = match changes.conditions.get(failed.unwrap_or(0)) {
+        Some(Compare { key, range_end, .. }) if range_end.is_empty() => format!("the key {}", key.escape_ascii()),
+        Some(Compare { key, range_end, .. }) => {
+            format!("a key from {} to {}", key.escape_ascii(), range_end.escape_ascii())
+        }
+        None => "a compared key".to_owned(),
+    };
+    format!("a condition of its changes did not hold: {subject} was modified concurrently")
 }
 
 fn next_in_line(lane: &LaneKeys, result: &TxnResult) -> Result<Option<IdleTask>, Damaged> {

@@ -68,6 +68,14 @@ impl System for Portable {
         false
     }
 
+    fn adopt_orphans(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn descendants(&self) -> Vec<Pid> {
+        Vec::new()
+    }
+
     fn session_members(&self, _session: Pid) -> Vec<Pid> {
         Vec::new()
     }

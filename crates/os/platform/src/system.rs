@@ -74,6 +74,12 @@ pub trait System {
     /// Whether this process has requested to adopt its orphaned descendants. The fallback is `false`.
     fn is_subreaper(&self) -> bool;
 
+    /// Makes this process adopt its orphaned descendants. The fallback does nothing.
+    fn adopt_orphans(&self) -> io::Result<()>;
+
+    /// The descendants of this process that have not exited, as far as they can be found. The fallback finds none.
+    fn descendants(&self) -> Vec<Pid>;
+
     /// The processes of a session, as far as they can be found. The fallback finds none.
     fn session_members(&self, session: Pid) -> Vec<Pid>;
 

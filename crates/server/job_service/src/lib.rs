@@ -52,17 +52,12 @@ use base::Revision;
 use bytes::Bytes;
 use jobs::{Damaged, JobRecord, StoreResponse, keys, txn};
 use member::errors::{self, Denial, Error};
-use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult, Reject, Txn, TxnResult};
+use mvcc::{KeyValue, Op, OpResult, RangeRequest, RangeResult, Reject, TxnResult};
 
 use client::Client;
 
 /// The number of keys per read of a long range.
 const PAGE_KEYS: i64 = 1000;
-
-/// Sends a transaction once.
-async fn send(client: &Client, txn: Txn) -> StoreResponse {
-    store_response(client.txn(txn).await)
-}
 
 fn store_response(result: Result<(Revision, TxnResult), Error>) -> StoreResponse {
     match result {

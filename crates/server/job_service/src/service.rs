@@ -152,7 +152,8 @@ impl pb::jobs_server::Jobs for JobsService {
         request: Request<Streaming<pb::SubmitRequest>>,
     ) -> Result<Response<pb::SubmitResponse>, Status> {
         let client = self.client(&request);
-        let tasks = submit(&client, &self.clocks, request.into_inner()).await?;
+        let fences = Fences::read(request.metadata())?;
+        let tasks = submit(&client, &fences, &self.clocks, request.into_inner()).await?;
         Ok(Response::new(pb::SubmitResponse { tasks }))
     }
 
@@ -170,13 +171,14 @@ impl pb::jobs_server::Jobs for JobsService {
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeResponse>, Status> {
         let client = self.client(&request);
+        let fences = Fences::read(request.metadata())?;
         let request = request.into_inner();
         let control = control(&request)?;
         loop {
             let record = find(&client, &request.job).await?;
             let step = control.step(&record, self.clocks.now_ms().await).map_err(Status::failed_precondition)?;
             // The guard fails if the job was changed concurrently; in that case, retry.
-            if client.txn(step).await?.1.succeeded {
+            if client.fenced_txn(step, &fences).await?.1.succeeded {
                 let state =
                     find(&client, &request.job).await.map_or_else(|_| String::new(), |now| responses::state(&now));
                 return Ok(Response::new(pb::ChangeResponse { state }));

@@ -12,6 +12,7 @@ use jobs::job::{List, Loaded, TASKS_MAX};
 use jobs::lanes::{LANES_MAX, spread};
 use jobs::{Job, JobRecord, JobState, Rules, Task, input, job, keys};
 use member::errors::{Denial, Error};
+use member::request::Fences;
 use mvcc::Txn;
 use tonic::Streaming;
 
@@ -19,11 +20,13 @@ use crate::client::Client;
 use crate::member_clocks::MemberClocks;
 use crate::responses::refuse_queue;
 use crate::space::Usage;
-use crate::{data_loss, find, get, is_permanent, send};
+use crate::{data_loss, find, get, is_permanent};
 
 /// The state of one `Submit` call.
 struct Submission<'a> {
     client: &'a Client,
+    /// They guard every step.
+    fences: &'a Fences,
     clocks: &'a Arc<MemberClocks>,
     /// The job as it is stored, or as it will be created.
     record: JobRecord,
@@ -45,6 +48,7 @@ struct Submission<'a> {
 /// Receives and stores a list of tasks. Returns their number.
 pub(crate) async fn submit(
     client: &Client,
+    fences: &Fences,
     clocks: &Arc<MemberClocks>,
     mut requests: Streaming<pb::SubmitRequest>,
 ) -> Result<u32, Error> {
@@ -53,13 +57,13 @@ pub(crate) async fn submit(
     let Some(definition) = first.job else {
         return Err(Error::invalid("the first message must contain the job definition"));
     };
-    let mut submission = Submission::begin(client, clocks, &definition, now_ms).await?;
+    let mut submission = Submission::begin(client, fences, clocks, &definition, now_ms).await?;
     let done = submission.take_all(first.tasks, requests, &definition).await;
     if submission.is_created
         && matches!(done, Err(Error::Denied(Denial::Invalid(_) | Denial::Exhausted(_) | Denial::ResponseTooLarge)))
     {
         // If this fails, the job is removed later, like any job whose submission is never completed.
-        let _ = send(client, job::remove(&submission.record, now_ms)).await;
+        let _ = client.fenced_txn(job::remove(&submission.record, now_ms), fences).await;
     }
     done
 }
@@ -119,6 +123,7 @@ fn too_many_tasks() -> Error {
 impl<'a> Submission<'a> {
     async fn begin(
         client: &'a Client,
+        fences: &'a Fences,
         clocks: &'a Arc<MemberClocks>,
         definition: &pb::Definition,
         now_ms: u64,
@@ -149,6 +154,7 @@ impl<'a> Submission<'a> {
         let usage = client.usage(&record).await?;
         let mut submission = Self {
             client,
+            fences,
             clocks,
             record,
             is_created: false,
@@ -309,7 +315,7 @@ impl<'a> Submission<'a> {
 
     /// Sends one step, and returns its revision. `if_unknown` is the message for an unknown outcome.
     async fn apply(&self, step: Txn, if_unknown: &str) -> Result<Revision, Error> {
-        match self.client.txn(step).await.map_err(|error| step_error(&error, if_unknown))? {
+        match self.client.fenced_txn(step, self.fences).await.map_err(|error| step_error(error, if_unknown))? {
             (revision, result) if result.succeeded => Ok(revision),
             _ if self.is_created => {
                 Err(Error::conflict("another client is submitting the same job, or has removed it: retry"))
@@ -320,9 +326,10 @@ impl<'a> Submission<'a> {
 }
 
 /// The error of a call whose step has failed. It is `Unavailable` only if the step was not applied.
-fn step_error(error: &Error, if_unknown: &str) -> Error {
+fn step_error(error: Error, if_unknown: &str) -> Error {
     match error {
-        _ if is_permanent(error) => Error::precondition(error.to_string()),
+        Error::Denied(Denial::FenceLost(_)) => error,
+        _ if is_permanent(&error) => Error::precondition(error.to_string()),
         Error::Rejected(_) | Error::Denied(_) | Error::NotDone(_) => {
             Error::unavailable(format!("the job has not started: repeat the call to resume ({error})"))
         }
@@ -354,9 +361,10 @@ mod tests {
             (Reject::NoSpace.into(), Code::Unavailable),
             (errors::too_large(), Code::FailedPrecondition),
         ] {
-            let status = Status::from(step_error(&error, "unknown"));
-            assert_eq!(status.code(), code, "{error}");
-            assert!(status.message().contains(&error.to_string()), "{status}");
+            let cause = error.to_string();
+            let status = Status::from(step_error(error, "unknown"));
+            assert_eq!(status.code(), code, "{cause}");
+            assert!(status.message().contains(&cause), "{status}");
         }
     }
 }

@@ -44,8 +44,9 @@ const REQUESTS: &[Key] = &[
     [
         "sinew-fence",
         "`KEY=TOKEN`",
-        "A [fence](../locks.md#fences): a `Put`, `DeleteRange` or `Txn` is applied only if KEY exists with the create \
-         revision TOKEN. Can be repeated, and all must hold. A `Work` stream ends when one does not",
+        "A [fence](../locks.md#fences): a `Put`, `DeleteRange` or `Txn`, or a call that changes a job or a queue, is \
+         applied only if KEY exists with the create revision TOKEN. Can be repeated, and all must hold. A `Work` \
+         stream ends when one does not",
     ],
     ["sinew-fence-bin", "`KEY=TOKEN`, in base64 on the wire", "The same for a key that is not printable ASCII"],
     [

@@ -56,7 +56,7 @@ const SET: &[Variable] = &[
     [
         "SINEW_FENCE",
         "`lock`, `job`, `queue`",
-        "`KEY=TOKEN`. Sets `--fence`, so `sinew` writes only while the lock or task is held",
+        "`KEY=TOKEN`, on a line after the inherited ones, so `sinew` writes only while those locks and tasks are held",
     ],
     ["ETCD_WATCH_REVISION", "`watch`", "The revision in the header of the watch response"],
     ["ETCD_WATCH_EVENT_TYPE", "`watch`", "`\"PUT\"` or `\"DELETE\"`, including the quotes"],

@@ -16,6 +16,7 @@ mod duties;
 mod endpoint;
 mod events;
 mod explain;
+pub mod guardian;
 mod history;
 mod job;
 mod kv;

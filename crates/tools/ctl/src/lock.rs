@@ -1,23 +1,28 @@
 //! `lock` and `elect`: hold a lock or leadership for as long as this process, or its command, runs.
 
-use std::ffi::OsString;
-use std::process::Command;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
-use api::etcdserverpb::{RangeRequest, RangeResponse};
-use api::v3electionpb::election_client::ElectionClient;
-use api::v3electionpb::{LeaderRequest, LeaderResponse};
+use api::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use api::mvccpb::event::EventType;
 use bytes::Bytes;
 use clap::Args;
 use connect::signals::stop;
 use connect::{Client, Failure, Settings};
+use sinew_client::raw::follow::revision_of;
 use sinew_client::raw::lease::KeptLease;
-use sinew_client::raw::lock_queue::{self, Holder};
-use sinew_client::raw::{Call, Connection, Kind, Session, require_leader};
-use tokio::signal::unix::{SignalKind, signal};
+use sinew_client::raw::lock_queue::{self, Acquisition, Holder};
+use sinew_client::raw::requests::prefix_range;
+use sinew_client::raw::server_error::watch_rejection;
+use sinew_client::raw::{Call, Connection, Kind, Session, fences};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::Status;
 
+use crate::guardian::{self, Guardian, Order};
 use crate::kv::bytes_of;
 use crate::print::Output;
 use crate::streams::Streams;
@@ -27,12 +32,13 @@ use crate::streams::Streams;
 #[command(
     override_usage = "sinew lock [OPTIONS] <NAME> [COMMAND [ARGUMENT]...]",
     after_help = "Without COMMAND, prints the key of the lock and holds the lock until interrupted.
-With COMMAND, runs it while holding the lock and exits with its exit code.
+With COMMAND, runs it while holding the lock and exits with its exit code. If the lock may be lost,
+or this process is killed, the command and its descendants get SIGTERM, and SIGKILL 5 s later.
 
 Environment of the command:
   ETCD_LOCK_KEY  the key of the lock
   ETCD_LOCK_REV  the revision at which the lock was acquired
-  SINEW_FENCE    the default for --fence, so `sinew` cannot write once the lock is lost
+  SINEW_FENCE    the fences of this lock and of enclosing ones, so `sinew` cannot write once one is lost
 
 Examples:
   sinew lock nightly ./backup.sh
@@ -76,14 +82,14 @@ const ELECT_TTL_S: i64 = 60;
 pub(crate) async fn lock(arguments: &LockArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let (name, command) = (bytes_of(&arguments.name), arguments.command.as_slice());
     let client = Client::new(settings);
-    let acquired = acquire(&client, &name, Bytes::new(), arguments.ttl, "mutex: session is expired");
-    let (lease, Holder { pair, revision }) = acquired.await?;
-    let found = own_key(&client, &pair.key).await?;
+    let (lease, holder) = acquire(&client, &name, Bytes::new(), arguments.ttl, "mutex: session is expired").await?;
+    let terminations = signal(SignalKind::terminate())?;
+    let found = own_key(&client, &holder.pair.key).await?;
     if command.is_empty() {
         streams.show(&Output::Get(found), settings)?;
         return hold(&client, lease).await;
     }
-    let code = execute(command.to_vec(), &pair.key, revision, pair.create_revision).await?;
+    let code = execute(command, &holder, &lease, terminations, settings).await?;
     let was_lost = lease.is_lost();
     if was_lost {
         writeln!(streams.err, "the lock was lost while the command ran")?;
@@ -127,9 +133,13 @@ async fn acquire(
     let connection = Connection::new(client);
     let lease = KeptLease::grant(&connection, &client.call_options(Kind::Read), ttl_s).await?;
     let failure = tokio::select! {
-        holder = lock_queue::acquire(&connection, name, lease.id, value) => match holder {
-            Ok(Some(holder)) => return Ok((lease, holder)),
-            Ok(None) => Failure::Request(connect::client::describe(&Status::unknown(if_deleted))),
+        holder = lock_queue::acquire(&connection, name, lease.id, value, None) => match holder {
+            Ok(Acquisition::Held(holder)) => {
+                lease.depend_on(holder.pair.key.clone(), holder.pair.create_revision);
+                return Ok((lease, holder));
+            }
+            Ok(Acquisition::Blocked(_)) => unreachable!("the wait has no deadline"),
+            Ok(Acquisition::Deleted) => Failure::Request(connect::client::describe(&Status::unknown(if_deleted))),
             Err(error) => error.into(),
         },
         () = lease.lost() => Failure::Request("session expired".to_owned()),
@@ -144,17 +154,15 @@ async fn acquire(
 async fn observe(client: &Client, name: Bytes, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let connection = Connection::new(client);
     connection.establish(&client.call_options(Kind::Read)).await?;
-    let (sender, mut responses) = mpsc::channel(1);
+    let (sender, mut responses) = mpsc::channel::<RangeResponse>(1);
     let receive = async {
         let call = Call::persistent(Kind::Read, None);
         connection.run(&call, &|session| Box::pin(forward_leaders(session, name.clone(), &sender))).await
     };
     let print = async {
-        let mut printed = None;
-        while let Some(LeaderResponse { header, kv }) = responses.recv().await {
-            // Each stream starts with the current leader.
-            if std::mem::replace(&mut printed, kv.clone()) != kv {
-                let found = RangeResponse { header, kvs: kv.into_iter().collect(), ..Default::default() };
+        let mut printed = Vec::new();
+        while let Some(found) = responses.recv().await {
+            if std::mem::replace(&mut printed, found.kvs.clone()) != found.kvs {
                 streams.show(&Output::Get(found), settings)?;
             }
         }
@@ -168,17 +176,40 @@ async fn observe(client: &Client, name: Bytes, settings: &Settings, streams: &mu
     }
 }
 
-/// Observes an election at one member.
+/// Sends the leader at one member, now and after each revision. `Election.Observe` would count nested names too.
 async fn forward_leaders(
     session: Arc<Session>,
     name: Bytes,
-    sender: &mpsc::Sender<LeaderResponse>,
+    sender: &mpsc::Sender<RangeResponse>,
 ) -> Result<(), Status> {
-    let (channel, mut request) = session.prepare(LeaderRequest { name });
-    require_leader(request.metadata_mut());
-    let mut responses = ElectionClient::new(channel).observe(request).await?.into_inner();
-    while let Some(response) = responses.message().await? {
-        sender.send(response).await.expect("the receiver outlives the stream");
+    let send = async |header, leader: Option<_>| {
+        let Some(leader) = leader else { return };
+        let found = RangeResponse { header, kvs: vec![leader], ..Default::default() };
+        sender.send(found).await.expect("the receiver outlives the stream");
+    };
+    let (key, range_end) = prefix_range(&[&name[..], b"/"].concat());
+    let list = RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() };
+    let RangeResponse { header, kvs, .. } = session.call(list, usize::MAX).await?;
+    let mut keys: BTreeMap<_, _> = kvs.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
+    send(header, lock_queue::holder(&name, keys.values()).cloned()).await;
+    let start_revision = header.map_or(0, |header| header.revision) + 1;
+    let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+    let mut stream = session.watch(vec![create], 1, usize::MAX).await?;
+    while let Some(response) = stream.responses.message().await? {
+        if response.canceled {
+            let rejection = watch_rejection(&response).filter(|_| response.compact_revision == 0);
+            return Err(rejection.unwrap_or_else(|| Status::unavailable("the server canceled the watch")));
+        }
+        for events in response.events.chunk_by(|a, b| revision_of(a) == revision_of(b)) {
+            for event in events {
+                let Some(pair) = &event.kv else { continue };
+                match event.r#type() {
+                    EventType::Put => keys.insert(pair.key.clone(), pair.clone()),
+                    EventType::Delete => keys.remove(&pair.key),
+                };
+            }
+            send(response.header, lock_queue::holder(&name, keys.values()).cloned()).await;
+        }
     }
     Err(Status::unavailable("the server closed the stream"))
 }
@@ -198,26 +229,39 @@ async fn own_key(client: &Client, key: &Bytes) -> Result<RangeResponse, Failure>
     if found.kvs.is_empty() { Err(Failure::Request("lock lost on init".to_owned())) } else { Ok(found) }
 }
 
-/// Runs a command to completion and returns its exit code.
-async fn execute(operands: Vec<OsString>, key: &Bytes, revision: i64, token: i64) -> Result<u8, Failure> {
-    use std::os::unix::ffi::OsStringExt as _;
-    use std::os::unix::process::ExitStatusExt as _;
-    let shown = operands[0].to_string_lossy().into_owned();
-    let mut command = Command::new(&operands[0]);
-    let text = |bytes: Vec<u8>| OsString::from_vec(bytes);
-    command
-        .args(&operands[1..])
-        .env("ETCD_LOCK_KEY", text(key.to_vec()))
-        .env("ETCD_LOCK_REV", revision.to_string())
-        .env("SINEW_FENCE", text([key, format!("={token}").as_bytes()].concat()));
+/// Runs a command for as long as the lease lasts, and returns its exit code.
+async fn execute(
+    command: &[OsString],
+    Holder { pair, revision }: &Holder,
+    lease: &KeptLease,
+    mut terminations: Signal,
+    settings: &Settings,
+) -> Result<u8, Failure> {
+    let revision = revision.to_string();
+    let fences = fences::nested(&settings.fences, &pair.key, pair.create_revision);
+    let variables = [
+        ("ETCD_LOCK_KEY", OsStr::from_bytes(&pair.key)),
+        ("ETCD_LOCK_REV", revision.as_ref()),
+        (fences::VARIABLE, OsStr::from_bytes(&fences)),
+    ];
     // SIGINT also reaches the command, which decides how to handle it.
     let _ignored = signal(SignalKind::interrupt())?;
-    let status = tokio::task::spawn_blocking(move || command.status()).await;
-    let status = status.map_err(|error| Failure::Request(error.to_string()))?;
-    let status = status.map_err(|error| Failure::Request(format!("cannot run {shown}: {error}")))?;
-    // As in shells, death by a signal is reported as 128 plus the signal number.
-    let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
-    Ok(u8::try_from(code).unwrap_or(1))
+    let started = Guardian::start(command, &variables);
+    let mut guardian = started.map_err(|error| Failure::Request(format!("cannot start the command: {error}")))?;
+    let mut expiry = lease.expiry();
+    expiry.mark_changed();
+    let mut is_held = true;
+    loop {
+        let order = tokio::select! {
+            status = guardian.exited() => return Ok(guardian::finish(status?).await),
+            _ = terminations.recv() => Order::Terminate,
+            renewed = expiry.changed(), if is_held => {
+                is_held = renewed.is_ok();
+                Order::deadline(if is_held { *expiry.borrow() } else { Instant::now() })
+            }
+        };
+        guardian.send(order).await;
+    }
 }
 
 fn usage(text: &str) -> Failure {

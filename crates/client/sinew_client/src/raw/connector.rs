@@ -2,6 +2,7 @@
 //!
 //! Invariant: a connector holds no connection. Its clones share only what earlier ones have found out.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tonic::{Extensions, Request, Status};
 
 use super::errors::{TLS_REQUIRED, is_closed_with, is_connect_error, not_connected, requires_tls, root_cause};
 use super::history::{Epoch, History};
+use super::requests::random;
 use super::security::Security;
 use super::server_error::ServerError;
 use super::token::token_value;
@@ -64,6 +66,8 @@ pub(super) struct Hints {
     pub(super) first: AtomicUsize,
     /// etcd and some proxies close a connection that is pinged every second.
     refuses_fast_pings: AtomicBool,
+    /// Determines the order in which this client prefers the members.
+    pub(super) seed: u64,
 }
 
 impl Connector {
@@ -73,10 +77,15 @@ impl Connector {
         Self {
             config: Arc::new(config),
             tls_rejection: TlsRejection::default(),
-            hints: Arc::default(),
+            hints: Arc::new(Hints { seed: random(), ..Hints::default() }),
             token,
             history: History::default(),
         }
+    }
+
+    /// A connector for a forked child, which knows the same history but shares nothing with this one.
+    pub(crate) fn for_child(&self) -> Self {
+        Self { history: self.history.copied(), ..Self::new(Config::clone(&self.config)) }
     }
 
     /// Returns a copy that uses only `endpoint`.
@@ -96,7 +105,7 @@ impl Connector {
     }
 
     /// The index of the endpoint that was reached last.
-    pub(super) fn first(&self) -> usize {
+    pub(crate) fn first(&self) -> usize {
         self.hints.first.load(Ordering::Relaxed) % self.config.endpoints.len().max(1)
     }
 
@@ -122,7 +131,7 @@ impl Connector {
     }
 
     /// `None` for an invalid endpoint, which every attempt to connect reports.
-    fn address(&self, endpoint: &str) -> Option<Address> {
+    pub(super) fn address(&self, endpoint: &str) -> Option<Address> {
         Some(self.config.security.target(endpoint).ok()?.address)
     }
 
@@ -176,15 +185,19 @@ impl Connector {
     /// Connects to one endpoint.
     pub fn connect<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Channel, String>> {
         Box::pin(async move {
-            let (channel, _) = self.try_connect(endpoint).await.map_err(|error| error.to_string())?;
+            let (channel, _) = self.try_connect(endpoint, None).await.map_err(|error| error.to_string())?;
             Ok(channel)
         })
     }
 
     /// The addresses of the only endpoint count as several endpoints: a server that accepts and then fails is skipped.
-    pub(super) async fn try_connect(&self, endpoint: &str) -> Result<(Channel, Dialler), AttemptError> {
+    pub(super) async fn try_connect(
+        &self,
+        endpoint: &str,
+        pinned: Option<SocketAddr>,
+    ) -> Result<(Channel, Dialler), AttemptError> {
         let (target, dialler) = self.target(endpoint).map_err(AttemptError::Unreachable)?;
-        let dialler = dialler.with_history_check();
+        let dialler = dialler.with_history_check().pinned_to(pinned);
         let mut attempts = 0;
         loop {
             let error = match self.connect_once(&target, &dialler).await {
@@ -193,7 +206,11 @@ impl Connector {
             };
             attempts += 1;
             let was_accepted = dialler.demote_accepted();
-            if !was_accepted || self.config.endpoints.len() > 1 || attempts >= dialler.address_count() {
+            if !was_accepted
+                || pinned.is_some()
+                || self.config.endpoints.len() > 1
+                || attempts >= dialler.address_count()
+            {
                 return Err(error);
             }
         }

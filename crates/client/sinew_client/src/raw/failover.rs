@@ -43,7 +43,19 @@ impl<T> Failover<T> {
         self.current.lock().take_if(|current| Arc::ptr_eq(current, failed)).is_some()
     }
 
-    fn current(&self) -> Option<Arc<T>> {
+    /// Replaces a connection with one to the endpoint `at`, unless it is no longer current. Returns whether it was.
+    pub(super) async fn replace(&self, old: &Arc<T>, new: T, at: usize) -> bool {
+        let mut next = self.next.lock().await;
+        let mut current = self.current.lock();
+        if !current.as_ref().is_some_and(|current| Arc::ptr_eq(current, old)) {
+            return false;
+        }
+        *next = (at + 1) % self.endpoints;
+        *current = Some(Arc::new(new));
+        true
+    }
+
+    pub(super) fn current(&self) -> Option<Arc<T>> {
         self.current.lock().clone()
     }
 }

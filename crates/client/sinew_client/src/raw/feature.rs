@@ -63,25 +63,36 @@ impl Feature {
 impl Session {
     /// Fails with `Unimplemented` unless the server has the feature.
     pub(super) async fn require(&self, feature: Feature) -> Result<(), Status> {
-        let bit = 1 << feature as u8;
-        if self.features.load(Ordering::Relaxed) & bit != 0 {
+        if self.supports(feature).await? {
             return Ok(());
         }
-        let probe = self.token.request(feature.invalid_metadata(), TxnRequest::default());
-        match unary(self.channel.clone(), probe, RECEIVE_BYTES_DEFAULT).await {
-            // etcd uses the same code for a missing or old token.
-            Err(status) if status.code() == Code::InvalidArgument && ServerError::of(&status).is_none() => {
-                self.features.fetch_or(bit, Ordering::Relaxed);
-                Ok(())
-            }
-            Err(status) if !is_about_fence(&status) => Err(status),
-            Ok(_) | Err(_) => Err(Status::unimplemented(format!(
-                "{} does not support {}: it is etcd or an older release of Sinew, or a proxy removes the metadata {}",
-                self.endpoint,
-                feature.name(),
-                feature.key()
-            ))),
+        Err(Status::unimplemented(format!(
+            "{} does not support {}: it is etcd or an older release of Sinew, or a proxy removes the metadata {}",
+            self.endpoint,
+            feature.name(),
+            feature.key()
+        )))
+    }
+
+    /// Whether the server has the feature. Each session probes for it once.
+    pub(super) async fn supports(&self, feature: Feature) -> Result<bool, Status> {
+        let bit = 1 << feature as u8;
+        if self.features.load(Ordering::Relaxed) & bit != 0 {
+            return Ok(true);
         }
+        if self.missing_features.load(Ordering::Relaxed) & bit != 0 {
+            return Ok(false);
+        }
+        let probe = self.token.request(feature.invalid_metadata(), TxnRequest::default());
+        let is_supported = match unary(self.channel.clone(), probe, RECEIVE_BYTES_DEFAULT).await {
+            // etcd uses the same code for a missing or old token.
+            Err(status) if status.code() == Code::InvalidArgument && ServerError::of(&status).is_none() => true,
+            Err(status) if !is_about_fence(&status) => return Err(status),
+            Ok(_) | Err(_) => false,
+        };
+        let known = if is_supported { &self.features } else { &self.missing_features };
+        known.fetch_or(bit, Ordering::Relaxed);
+        Ok(is_supported)
     }
 }
 

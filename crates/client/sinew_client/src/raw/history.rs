@@ -18,7 +18,7 @@ const CAUSE: &str = "the cluster has a new history, as after a restore";
 
 /// The number of new histories that a client has noticed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Epoch(u64);
+pub struct Epoch(pub u64);
 
 /// What a call needs of the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,11 @@ struct Ids {
 impl History {
     pub(crate) fn known(&self) -> Known {
         *self.0.borrow()
+    }
+
+    /// A history that starts with the same knowledge, and does not share it.
+    pub(super) fn copied(&self) -> Self {
+        Self(watch::Sender::new(self.known()))
     }
 
     pub(crate) fn epoch(&self) -> Epoch {

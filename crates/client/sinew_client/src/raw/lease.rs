@@ -3,6 +3,8 @@
 //! Invariant: the TTL counts from when a request was sent, so the lease is reported as lost before the cluster lets it
 //! expire. It is also lost in a new history, which may have the lease without its later keys.
 
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::etcdserverpb::{
@@ -17,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::Status;
 
-use super::history::{Epoch, History};
+use super::history::{Dependency, Epoch};
 use super::requests::read_key;
 use super::server_error::ServerError;
 use super::{Boxed, Call, CallError, Connection, Kind, encoded};
@@ -30,12 +32,18 @@ const RENEWALS_PER_TTL: u32 = 3;
 pub struct KeptLease {
     /// The ID of the lease.
     pub id: i64,
-    /// `None` if the lease need not be revoked.
-    connection: Option<Connection>,
+    /// As granted.
+    pub(crate) ttl_s: i64,
+    connection: Connection,
     /// When the lease may expire. The channel is closed once it is lost.
     expiry: watch::Receiver<Instant>,
     renewer: JoinHandle<()>,
-    history: History,
+    /// Set at once when the renewer is aborted.
+    is_stopped: AtomicBool,
+    /// Whether dropping it leaves it alone.
+    is_detached: AtomicBool,
+    /// The key of its lock, with the token. They identify the lease in any history.
+    key: OnceLock<(Bytes, i64)>,
     /// The epoch of the grant.
     pub(crate) epoch: Epoch,
 }
@@ -47,8 +55,7 @@ impl KeptLease {
             let request = LeaseGrantRequest { id: 0, ttl: ttl_s }.encode_to_vec().into();
             let (mut renewed, LeaseGrantResponse { id, ttl, .. }) =
                 timed(connection, call, LeaseGrantRequest::PATH, request).await?;
-            let history = connection.connector.history.clone();
-            let epoch = history.epoch();
+            let epoch = connection.connector.history.epoch();
             let interval = renewal_interval(ttl);
             // A grant that has waited for an election would otherwise count as expired from the start.
             if renewed.elapsed() > interval
@@ -64,16 +71,27 @@ impl KeptLease {
                     () = keep_alive(&renewing, id, interval, sender) => {}
                 }
             });
-            Ok(Self { id, connection: Some(connection.clone()), expiry, renewer, history, epoch })
+            Ok(Self {
+                id,
+                ttl_s: ttl,
+                connection: connection.clone(),
+                expiry,
+                renewer,
+                is_stopped: AtomicBool::new(false),
+                is_detached: AtomicBool::new(false),
+                key: OnceLock::new(),
+                epoch,
+            })
         })
     }
 
     /// Whether the lease may have expired.
     pub fn is_lost(&self) -> bool {
         // After a pause of the process, the renewer may not have run yet.
-        self.expiry.has_changed().is_err()
+        self.is_stopped.load(Ordering::Relaxed)
+            || self.expiry.has_changed().is_err()
             || *self.expiry.borrow() <= Instant::now()
-            || self.history.epoch() != self.epoch
+            || self.connection.connector.history.epoch() != self.epoch
     }
 
     /// Waits until the lease may have expired.
@@ -82,21 +100,28 @@ impl KeptLease {
         while expiry.changed().await.is_ok() {}
     }
 
+    /// When the lease may expire, which each renewal updates. The channel is closed once it is lost.
+    pub fn expiry(&self) -> watch::Receiver<Instant> {
+        self.expiry.clone()
+    }
+
     /// Stops renewing the lease, which then counts as lost.
     pub(crate) fn mark_lost(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
         self.renewer.abort();
     }
 
     /// Reads a key after each renewal, and lets the lease count as lost once that key has been deleted.
-    pub(crate) fn depend_on(&self, key: Bytes, create_revision: i64) {
-        let Some(connection) = self.connection.clone() else { return };
+    pub fn depend_on(&self, key: Bytes, create_revision: i64) {
+        self.key.get_or_init(|| (key.clone(), create_revision));
+        let connection = self.connection.clone();
         let (mut expiry, renewer) = (self.expiry.clone(), self.renewer.abort_handle());
         let call = Call::persistent(Kind::Read, Some(connection.connector.config.request_timeout));
         tokio::spawn(async move {
             while expiry.changed().await.is_ok() {
-                match connection.call(&call, read_key(key.clone())).await {
-                    Ok(found) if found.kvs.iter().any(|pair| pair.create_revision == create_revision) => {}
-                    Ok(_) => renewer.abort(),
+                match has_key(&connection, &call, key.clone(), create_revision).await {
+                    Ok(true) => {}
+                    Ok(false) => renewer.abort(),
                     Err(error) => tracing::debug!(cause = %error.cause, "cannot check the key of a lock"),
                 }
             }
@@ -104,20 +129,47 @@ impl KeptLease {
     }
 
     /// Stops renewing the lease without revoking it, and returns its ID.
-    pub fn detach(mut self) -> i64 {
-        self.connection = None;
+    pub fn detach(&self) -> i64 {
+        self.mark_lost();
+        self.is_detached.store(true, Ordering::Relaxed);
         self.id
+    }
+
+    /// Detaches the lease, and returns the call that revokes it unless it has ended. In another history, the ID may
+    /// belong to another client, so only the key of a lock shows that a restore has brought back this lease.
+    pub(crate) fn revoke(&self, limit: Duration) -> Boxed<'static, Result<(), CallError>> {
+        let id = self.detach();
+        let connection = self.connection.clone();
+        let granted_in = self.epoch;
+        let key = self.key.get().cloned();
+        Box::pin(async move {
+            let history = &connection.connector.history;
+            let call_in = |epoch| Call {
+                dependency: Some(Dependency::Revisions(epoch)),
+                ..Call::persistent(Kind::Read, Some(limit))
+            };
+            match revoke(&connection, &call_in(granted_in), id).await {
+                Err(_) if history.epoch() != granted_in => {}
+                revoked => return revoked,
+            }
+            let Some((key, token)) = key else { return Ok(()) };
+            let call = call_in(history.epoch());
+            if has_key(&connection, &call, key, token).await? { revoke(&connection, &call, id).await } else { Ok(()) }
+        })
     }
 }
 
 impl Drop for KeptLease {
     fn drop(&mut self) {
         self.renewer.abort();
-        let (Some(connection), Ok(runtime), id) = (self.connection.take(), Handle::try_current(), self.id) else {
+        if self.is_detached.load(Ordering::Relaxed) {
             return;
-        };
+        }
+        let Ok(runtime) = Handle::try_current() else { return };
+        let id = self.id;
+        let revoking = self.revoke(self.connection.connector.config.request_timeout);
         runtime.spawn(async move {
-            if let Err(error) = revoke(&connection, id).await {
+            if let Err(error) = revoking.await {
                 tracing::debug!(lease = id, cause = %error.cause, "cannot revoke a lease; it will expire");
             }
         });
@@ -140,12 +192,16 @@ pub fn renew<'a>(
 }
 
 /// Revokes a lease, unless it has ended.
-pub(crate) async fn revoke(connection: &Connection, id: i64) -> Result<(), CallError> {
-    let call = Call::persistent(Kind::Read, Some(connection.connector.config.request_timeout));
-    match connection.call(&call, LeaseRevokeRequest { id }).await {
+async fn revoke(connection: &Connection, call: &Call, id: i64) -> Result<(), CallError> {
+    match connection.call(call, LeaseRevokeRequest { id }).await {
         Err(error) if error.cause.server_error() != Some(ServerError::LeaseNotFound) => Err(error),
         Ok(_) | Err(_) => Ok(()),
     }
+}
+
+async fn has_key(connection: &Connection, call: &Call, key: Bytes, create_revision: i64) -> Result<bool, CallError> {
+    let found = connection.call(call, read_key(key)).await?;
+    Ok(found.kvs.iter().any(|pair| pair.create_revision == create_revision))
 }
 
 /// Makes a call, and also returns when its successful attempt began.

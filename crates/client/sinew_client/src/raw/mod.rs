@@ -5,6 +5,7 @@
 //! and retries calls. Invariant: nothing here depends on the modules of the application interface.
 //!
 //! - `transport`: HTTP/2 settings and pings. `retry`, `failover`: which calls are repeated, and where.
+//! - `spread`: moves a connection to its own choice of member. `fences`: their lists, and fences at etcd.
 //! - `feature`: checks that a server honours an option. `server_error`: the only code that matches error texts.
 //! - `watcher`: resumes the watches of tools. `follow`: a watch that knows up to which revision it is complete.
 //! - `history`: notices a restored cluster.
@@ -18,6 +19,7 @@ mod encoded;
 mod errors;
 mod failover;
 mod feature;
+pub mod fences;
 pub mod follow;
 pub mod history;
 pub mod lease;
@@ -31,6 +33,7 @@ pub mod server_error;
 mod session;
 mod snapshot;
 mod spans;
+mod spread;
 mod token;
 pub mod transport;
 pub mod txn;

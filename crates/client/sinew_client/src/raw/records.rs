@@ -1,17 +1,17 @@
 //! The outcome of a commit. A transaction can write records, atomically with its other writes.
 //!
 //! Invariant: a record is written once. A query that finds none writes "not done", which makes a late commit fail. A
-//! reported outcome therefore never changes, for at least half the TTL of the records.
+//! reported outcome therefore never changes while the record exists: for its retention, or else until it is deleted.
 
+use std::collections::BTreeMap;
 use std::fmt;
-use std::slice;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use api::mvccpb::KeyValue;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use super::requests::{is_created_at, op, owned, pairs, random_id, read_key, revision};
@@ -21,8 +21,6 @@ use super::{AttemptError, CallError};
 
 /// The default prefix of the keys that record the outcomes of transactions.
 pub const RECORDS: &str = "sinew-txn/";
-/// The TTL of the records of IDs that users choose.
-pub(crate) const ID_TTL: Duration = Duration::from_secs(1200);
 const NOT_DONE: &str = "not done";
 /// The most commits on one lease. For each new record, the server checks the user's permission for all existing ones.
 const COMMITS_PER_LEASE_MAX: u32 = 256;
@@ -82,9 +80,8 @@ impl CommitError {
     /// The text for the user, about a transaction with this ID whose record is under `prefix`.
     pub fn describe(&self, prefix: impl fmt::Display, id: &str) -> String {
         match self {
-            Self::NotDone | Self::Lost(_) => {
-                "not committed, and it never will be: it conflicts with another write, or its request was lost".into()
-            }
+            Self::NotDone => "not committed, and it never will be, because of a conflict".into(),
+            Self::Lost(_) => "not committed, and it never will be: its request was lost".into(),
             Self::Unknown(cause) | Self::Refused(cause) => cause.to_string(),
             Self::Denied => format!(
                 "permission denied: in addition to the permissions for its own keys, a transaction with an id needs \
@@ -99,8 +96,8 @@ impl CommitError {
             Self::TooLarge { guards, writes } => format!(
                 "the transaction needs {guards} guards and writes {writes} keys, which exceeds the server's limit for \
                  one request (16,384 in total, or --max-txn-ops of each; 128 by default before Sinew 0.5 and in etcd). \
-                 Each key that was read needs a guard, also inside a range, and so do each range and an id: read or \
-                 write less, raise the limit, or use snapshot isolation"
+                 Each key that was read needs a guard, also inside a range, and so do each range and an id: pass a \
+                 limit to a list, write less, raise the server's limit, or use snapshot isolation"
             ),
         }
     }
@@ -121,13 +118,18 @@ impl CommitError {
     }
 }
 
-/// Holds the lease for new records. Clients do not share it, since attaching a key to a lease requires write permission
-/// for all keys of that lease.
-#[derive(Debug)]
-pub struct Records {
-    /// A record expires with its lease. New records are attached to a lease only during the first half of this.
-    ttl: Duration,
-    lease: Mutex<Option<Lease>>,
+/// Holds the leases for new records, by their retention. Clients do not share them, since attaching a key to a lease
+/// requires write permission for all keys of that lease.
+#[derive(Debug, Default)]
+pub struct Records(Mutex<BTreeMap<Duration, Lease>>);
+
+/// The key in which a commit is recorded.
+#[derive(Debug, Clone)]
+pub struct Record {
+    /// The key.
+    pub key: Bytes,
+    /// How long it is kept at least, and half as long as it may be. Without one, it has no lease.
+    pub retention: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -137,40 +139,29 @@ struct Lease {
     commits: u32,
 }
 
-impl Default for Records {
-    fn default() -> Self {
-        Self::new(ID_TTL)
-    }
-}
-
 impl Records {
-    pub(crate) const fn new(ttl: Duration) -> Self {
-        Self { ttl, lease: Mutex::new(None) }
-    }
-
     /// The revision of the commit with this record. If there is none, one that has not arrived yet will fail.
-    pub async fn outcome(&self, store: &impl Store, key: Bytes) -> Result<Option<i64>, CommitError> {
-        let (_, response) = self.send(store, Purpose::Settle, &TxnRequest::default(), &[key], NOT_DONE).await?;
+    pub async fn outcome(&self, store: &impl Store, record: &Record) -> Result<Option<i64>, CommitError> {
+        let (_, response) = self.send(store, Purpose::Settle, &TxnRequest::default(), record, NOT_DONE).await?;
         let response = response.map_err(|error| CommitError::Refused(error.cause))?;
         Ok(pairs(&response).find(|record| record.value != NOT_DONE).map(|record| record.create_revision))
     }
 
-    /// Sends a commit with a record in each of `keys`, and queries the first one if the response is lost.
+    /// Sends a commit with its record, if it has one, and queries that if the response is lost.
     pub(super) async fn commit(
         &self,
         store: &impl Store,
         request: TxnRequest,
-        keys: &[Bytes],
+        record: Option<&Record>,
     ) -> Result<i64, CommitError> {
-        // Distinguishes this commit from any other with the same ID.
-        let done = format!("done {}", random_id());
+        let done = done();
         let outcome_of = |record: &KeyValue| match record.value == done {
             true => Ok(record.create_revision),
             false => Err(CommitError::of_record(record)),
         };
-        let (lease, response) = match keys {
-            [] => (0, store.txn(Purpose::Commit, request).await),
-            _ => self.send(store, Purpose::Commit, &request, keys, &done).await?,
+        let (lease, response) = match record {
+            None => (0, store.txn(Purpose::Commit, request).await),
+            Some(record) => self.send(store, Purpose::Commit, &request, record, &done).await?,
         };
         let lost = match response {
             Ok(response) if response.succeeded => return Ok(revision(response.header)),
@@ -178,53 +169,82 @@ impl Records {
             Err(error) if error.may_be_applied => error.cause,
             Err(error) => return Err(CommitError::Refused(error.cause)),
         };
-        let Some(key) = keys.first() else { return Err(CommitError::Unknown(lost)) };
+        let Some(record) = record else { return Err(CommitError::Unknown(lost)) };
         // On the lease of the commit: only while that lives does a missing record prove anything.
-        let probe = with_records(&TxnRequest::default(), slice::from_ref(key), NOT_DONE, lease);
+        let probe = with_record(&TxnRequest::default(), &record.key, NOT_DONE, lease);
         let response = store.txn(Purpose::Settle, probe).await.map_err(|error| CommitError::Unknown(error.cause))?;
         match pairs(&response).next() {
             Some(record) if record.value != NOT_DONE => outcome_of(record),
             // Another client may have written it after the record of the commit had expired.
-            Some(record) if record.lease != lease => Err(CommitError::Unknown(lost)),
+            Some(record) if lease != 0 && record.lease != lease => Err(CommitError::Unknown(lost)),
             // This probe has written it, or an earlier attempt of it.
             Some(_) | None => Err(CommitError::Lost(lost)),
         }
     }
 
-    /// Sends a request that writes records. Returns their lease, and the response.
+    /// The lease for one more record with this retention, or 0 without one.
+    pub(crate) async fn lease(&self, store: &impl Store, retention: Option<Duration>) -> Result<i64, CallError> {
+        let Some(retention) = retention else { return Ok(0) };
+        match self.use_lease(retention) {
+            Some(id) => Ok(id),
+            None => self.grant(store, retention).await,
+        }
+    }
+
+    /// Makes later records use new leases. One may have been revoked, or have a key that the user may no longer write.
+    pub(crate) fn forget_leases(&self) {
+        self.0.lock().clear();
+    }
+
+    /// Sends a request that writes a record. Returns its lease, and the response.
     async fn send(
         &self,
         store: &impl Store,
         purpose: Purpose,
         request: &TxnRequest,
-        keys: &[Bytes],
+        record: &Record,
         text: &str,
     ) -> Result<(i64, Result<TxnResponse, CallError>), CommitError> {
-        if let Some(lease) = self.use_lease() {
-            match store.txn(purpose, with_records(request, keys, text, lease)).await {
+        if let Some(lease) = record.retention.and_then(|retention| self.use_lease(retention)) {
+            match store.txn(purpose, with_record(request, &record.key, text, lease)).await {
                 // Not applied. The lease may be revoked, or have a key that this user may not write.
                 Err(error) if matches!(refusal_code(&error), Some(Code::NotFound | Code::PermissionDenied)) => {}
                 response => return Ok((lease, response)),
             }
         }
-        let requested_at = Instant::now();
-        let granted = store.grant(self.ttl.as_secs().cast_signed()).await;
-        let id = granted.map_err(|error| CommitError::Refused(error.cause))?;
-        *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = Some(Lease { id, requested_at, commits: 1 });
-        match store.txn(purpose, with_records(request, keys, text, id)).await {
+        let lease = match record.retention {
+            Some(retention) => self.grant(store, retention).await.map_err(|error| CommitError::Refused(error.cause))?,
+            None => 0,
+        };
+        match store.txn(purpose, with_record(request, &record.key, text, lease)).await {
             Err(error) if refusal_code(&error) == Some(Code::PermissionDenied) => Err(CommitError::Denied),
-            response => Ok((id, response)),
+            response => Ok((lease, response)),
         }
     }
 
-    /// The lease for one more commit, unless it is too old or full.
-    fn use_lease(&self) -> Option<i64> {
-        self.lease.lock().unwrap_or_else(PoisonError::into_inner).as_mut().and_then(|lease| {
-            lease.commits = lease.commits.saturating_add(1);
-            let has_capacity = lease.commits != REPLACING_COMMIT && lease.commits <= COMMITS_PER_LEASE_MAX;
-            (lease.requested_at.elapsed() < self.ttl / 2 && has_capacity).then_some(lease.id)
-        })
+    /// A lease takes new records during the first half of its TTL.
+    async fn grant(&self, store: &impl Store, retention: Duration) -> Result<i64, CallError> {
+        let requested_at = Instant::now();
+        let id = store.grant(i64::try_from(2 * retention.as_millis().div_ceil(1000)).unwrap_or(i64::MAX)).await?;
+        let mut leases = self.0.lock();
+        leases.retain(|retention, lease| lease.requested_at.elapsed() < *retention);
+        leases.insert(retention, Lease { id, requested_at, commits: 1 });
+        Ok(id)
     }
+
+    /// The lease for one more commit, unless it is too old or full.
+    fn use_lease(&self, retention: Duration) -> Option<i64> {
+        let mut leases = self.0.lock();
+        let lease = leases.get_mut(&retention)?;
+        lease.commits = lease.commits.saturating_add(1);
+        let has_capacity = lease.commits != REPLACING_COMMIT && lease.commits <= COMMITS_PER_LEASE_MAX;
+        (lease.requested_at.elapsed() < retention && has_capacity).then_some(lease.id)
+    }
+}
+
+/// The value of a commit's record. It distinguishes that commit from any other with the same ID.
+pub(super) fn done() -> String {
+    format!("done {}", random_id())
 }
 
 /// The code of a request that was not applied.
@@ -232,15 +252,13 @@ pub(crate) fn refusal_code(error: &CallError) -> Option<Code> {
     if error.may_be_applied { None } else { error.cause.status().map(Status::code) }
 }
 
-/// Wraps the request so that it runs, and writes the records, only if none exists. Otherwise it reads them.
-fn with_records(request: &TxnRequest, keys: &[Bytes], text: &str, lease: i64) -> TxnRequest {
+/// Wraps the request so that it runs, and writes the record, only if that does not exist. Otherwise it reads it.
+fn with_record(request: &TxnRequest, key: &Bytes, text: &str, lease: i64) -> TxnRequest {
     let mut request = request.clone();
-    for key in keys {
-        request.compare.push(is_created_at(key.clone(), 0));
-        let put = PutRequest { key: key.clone(), value: owned(text), lease, ..Default::default() };
-        request.success.push(op(Request::RequestPut(put)));
-        request.failure.push(op(Request::RequestRange(read_key(key.clone()))));
-    }
+    request.compare.push(is_created_at(key.clone(), 0));
+    let put = PutRequest { key: key.clone(), value: owned(text), lease, ..Default::default() };
+    request.success.push(op(Request::RequestPut(put)));
+    request.failure.push(op(Request::RequestRange(read_key(key.clone()))));
     exclude_puts(&mut request.success);
     request
 }

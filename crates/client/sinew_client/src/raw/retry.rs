@@ -16,7 +16,7 @@ use tonic::{Code, Response, Status};
 use super::failover::Superseded;
 use super::history::Dependency;
 use super::server_error::{ServerError, is_superseded, is_transient, may_be_applied, pushback};
-use super::{AttemptError, Boxed, CallError, Connector, Failover, Feature, Session, encoded, require_leader};
+use super::{AttemptError, Boxed, CallError, Connector, Failover, Feature, Session, encoded, fences, require_leader};
 
 /// The delay after all endpoints have failed.
 pub const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -52,6 +52,8 @@ pub struct Call {
     pub reads_history: bool,
     /// The request is not sent after this epoch has ended.
     pub dependency: Option<Dependency>,
+    /// Whether it fails after one attempt at each endpoint.
+    pub has_one_round: bool,
     /// The maximum size of a unary response.
     pub receive_bytes_max: usize,
 }
@@ -61,7 +63,7 @@ pub struct Call {
 pub struct Connection {
     /// Opens the sessions.
     pub connector: Connector,
-    sessions: Arc<Failover<Session>>,
+    pub(super) sessions: Arc<Failover<Session>>,
 }
 
 /// One attempt of a call.
@@ -72,8 +74,8 @@ type Step<'a, T> = dyn Fn(Arc<Session>) -> Boxed<'a, Result<T, Status>> + Sync +
 struct Attempts {
     /// The index of the endpoint with which the attempt in progress is opening a session.
     opening: Option<usize>,
-    /// The session of the attempt in progress.
-    session: Option<Arc<Session>>,
+    /// The session of the attempt in progress, and when that began to use it.
+    session: Option<(Arc<Session>, Instant)>,
     /// Whether that attempt has sent the request, and lacks a proof that it was not applied.
     is_in_doubt: AtomicBool,
     /// The same for any earlier attempt.
@@ -97,6 +99,7 @@ impl Call {
             features,
             reads_history: true,
             dependency: None,
+            has_one_round: false,
             receive_bytes_max: usize::MAX,
         }
     }
@@ -173,6 +176,9 @@ impl Connection {
             let first_timeout = Mutex::new(call.first_attempt_timeout);
             let step = |session: Arc<Session>| -> Boxed<'_, _> {
                 let limit = first_timeout.lock().take().or(call.attempt_timeout);
+                if fences::needs_check(call, path) {
+                    return Box::pin(async move { fences::send(call, &session, path, message.clone(), limit).await });
+                }
                 Box::pin(async move { call.send(&session, path, message.clone(), limit).await })
             };
             self.run(call, &step).await
@@ -191,7 +197,9 @@ impl Connection {
             timeout(call.timeout.unwrap_or(Duration::MAX), self.try_endpoints(call, step, &mut attempts)).await;
         let is_in_doubt = attempts.is_in_doubt.into_inner();
         let result = result.unwrap_or_else(|_| {
-            if let Some(session) = &attempts.session {
+            if let Some((session, started)) = &attempts.session
+                && session.on_timeout(*started)
+            {
                 self.discard(session);
             }
             let cause = attempts.cause.filter(|_| call.is_persistent && !is_in_doubt);
@@ -249,9 +257,10 @@ impl Connection {
                 None if has_tls_error => AttemptError::Tls(reasons),
                 None => AttemptError::Unreachable(reasons),
             };
-            if !call.is_persistent && started.elapsed() + RETRY_BACKOFF >= config.dial_timeout {
+            if call.has_one_round || !call.is_persistent && started.elapsed() + RETRY_BACKOFF >= config.dial_timeout {
                 return Err(cause);
             }
+            tracing::debug!("retrying after: {cause}");
             attempts.cause = Some(cause);
             sleep(backoff).await;
         }
@@ -281,7 +290,7 @@ impl Connection {
         let opened = self.sessions.get(open).await;
         attempts.opening = None;
         let session = opened?;
-        attempts.session = Some(Arc::clone(&session));
+        attempts.session = Some((Arc::clone(&session), Instant::now()));
         let is_in_doubt = &attempts.is_in_doubt;
         let send = || async {
             call.admit(&session).await?;
@@ -290,7 +299,10 @@ impl Connection {
             result.inspect_err(|status| is_in_doubt.store(may_be_applied(status), Ordering::Relaxed))
         };
         let error = match session.token.with_renewal(&session.channel, send).await {
-            Ok(response) => return Ok(response),
+            Ok(response) => {
+                session.on_response();
+                return Ok(response);
+            }
             Err(status) => session.connector.classify(status),
         };
         attempts.session = None;
@@ -305,6 +317,7 @@ impl Connection {
     /// Makes the next call use another endpoint, because a call or a stream of this session has failed.
     pub fn discard(&self, session: &Arc<Session>) {
         if self.sessions.discard(session) {
+            tracing::debug!("leaving {}, which has failed", session.endpoint);
             session.skip_address();
         }
     }

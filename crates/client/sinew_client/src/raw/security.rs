@@ -14,6 +14,8 @@ use super::transport::Address;
 pub struct Security {
     /// Whether endpoints without a scheme use TLS.
     uses_tls_by_default: bool,
+    /// Whether Unix sockets follow gRPC instead: only `unixs://` uses TLS, with a certificate for `localhost`.
+    pub(crate) has_grpc_sockets: bool,
     settings: Settings,
     /// Loaded on first use, because the system's trust store is large.
     loaded: Arc<OnceLock<Result<Arc<Tls>, String>>>,
@@ -45,7 +47,9 @@ impl Security {
     /// The endpoint has another form, or the TLS configuration cannot be loaded.
     pub fn target(&self, endpoint: &str) -> Result<Target, String> {
         if let Some(url) = UnixUrl::parse(endpoint).map_err(|problem| format!("the URL {problem}"))? {
-            let tls = (url.is_secure() || self.uses_tls_by_default).then(|| self.tls()).transpose()?;
+            let is_secure = url.is_secure() || self.uses_tls_by_default && !self.has_grpc_sockets;
+            let tls = is_secure.then(|| self.tls()).transpose()?;
+            let url = if self.has_grpc_sockets { url.at_localhost() } else { url };
             return Ok(Target { address: Address::Unix(url), tls });
         }
         let (is_secure, address) = match (endpoint.strip_prefix("https://"), endpoint.strip_prefix("http://")) {

@@ -3,13 +3,16 @@
 //! Invariant: a session sends each request once. Its owner decides whether to retry, and when to replace the session,
 //! because that depends on what the requests do.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use api::etcdserverpb::watch_client::WatchClient;
 use api::etcdserverpb::watch_request::RequestUnion;
 use api::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse};
 use api::methods::UnaryRequest;
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::Channel;
@@ -31,9 +34,13 @@ pub struct Session {
     pub(super) token: Token,
     /// A bit for each feature that the server is known to have.
     pub(super) features: AtomicU8,
+    /// The same for those that it lacks.
+    pub(super) missing_features: AtomicU8,
+    /// When the first call began that has timed out since the last response.
+    silent_since: Mutex<Option<Instant>>,
     /// Set once the history ID has been read.
     pub(super) history_read: OnceCell<()>,
-    dialler: Dialler,
+    pub(super) dialler: Dialler,
 }
 
 /// An open watch stream. It ends when its member has no leader, instead of falling silent.
@@ -46,8 +53,17 @@ pub struct WatchStream {
 impl Connector {
     /// Connects to one endpoint, without authenticating.
     pub fn open<'a>(&'a self, endpoint: &'a str) -> Boxed<'a, Result<Session, AttemptError>> {
+        self.open_at(endpoint, None)
+    }
+
+    /// Like [`Connector::open`], at one address of the endpoint if that is given.
+    pub(super) fn open_at<'a>(
+        &'a self,
+        endpoint: &'a str,
+        pinned: Option<SocketAddr>,
+    ) -> Boxed<'a, Result<Session, AttemptError>> {
         Box::pin(async move {
-            let (channel, dialler) = self.try_connect(endpoint).await?;
+            let (channel, dialler) = self.try_connect(endpoint, pinned).await?;
             let (connector, endpoint, metadata) = (self.clone(), endpoint.to_owned(), self.config.metadata.clone());
             let token = Token::new(self.config.identity.clone());
             Ok(Session {
@@ -57,6 +73,8 @@ impl Connector {
                 channel,
                 token,
                 features: AtomicU8::new(0),
+                missing_features: AtomicU8::new(0),
+                silent_since: Mutex::default(),
                 history_read: OnceCell::new(),
                 dialler,
             })
@@ -120,6 +138,17 @@ impl Session {
         self.dialler.demote_accepted();
     }
 
+    /// Records that a call which began at `started` has timed out, and returns whether the member counts as failed. One
+    /// caller's short timeout says nothing about it, but a series without any response does.
+    pub(super) fn on_timeout(&self, started: Instant) -> bool {
+        let silence = self.silent_since.lock().get_or_insert(started).elapsed();
+        self.connector.config.failover.is_none_or(|failover| silence >= failover)
+    }
+
+    pub(super) fn on_response(&self) {
+        *self.silent_since.lock() = None;
+    }
+
     /// Whether requests have a token. They have none while authentication is disabled.
     pub fn has_token(&self) -> bool {
         self.token.value.lock().is_some()
@@ -127,7 +156,12 @@ impl Session {
 
     /// The connection, and a request with the metadata and the token, but without a timeout.
     pub fn prepare<M>(&self, message: M) -> (Channel, Request<M>) {
-        (self.channel.clone(), self.token.request(self.metadata.clone(), message))
+        self.prepare_with(self.metadata.clone(), message)
+    }
+
+    /// Like [`Session::prepare`], with other metadata.
+    pub(crate) fn prepare_with<M>(&self, metadata: MetadataMap, message: M) -> (Channel, Request<M>) {
+        (self.channel.clone(), self.token.request(metadata, message))
     }
 
     /// Sends a request with the request timeout, and accepts a response of up to `receive_bytes_max` bytes.

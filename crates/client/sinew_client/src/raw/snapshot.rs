@@ -44,6 +44,8 @@ pub(super) struct Snapshot {
     pub(super) revision: i64,
     /// What the application has read, with or without a guard.
     pub(super) observed: Reads,
+    /// The pairs that those reads have found, so that no key is requested twice.
+    pub(super) values: Pairs,
 }
 
 impl Reads {
@@ -70,6 +72,24 @@ impl Reads {
         let keys = self.keys.iter().map(|(key, at)| modified(key, Bytes::new(), CompareResult::Equal, *at));
         let spans = self.spans.all().iter();
         keys.chain(spans.map(|span| modified(&span.start, span.end.clone(), CompareResult::Less, newer))).collect()
+    }
+
+    /// A key that fails one of those conditions now.
+    pub(super) async fn changed_key(&self, store: &impl Store, revision: i64) -> Result<Option<Bytes>, CallError> {
+        let keys: Vec<_> = self.keys.keys().cloned().collect();
+        let found = Snapshot::default().fetch(store, &keys, Fields::KeysOnly).await?;
+        let has_changed = |key: &Bytes| found.get(key).map_or(0, |pair| pair.mod_revision) != self.keys[key];
+        if let Some(key) = keys.into_iter().find(has_changed) {
+            return Ok(Some(key));
+        }
+        for Span { start, end } in self.spans.all().iter().cloned() {
+            let min_mod_revision = revision.saturating_add(1);
+            let newer = RangeRequest { range_end: end, min_mod_revision, limit: 1, keys_only: true, ..read_key(start) };
+            if let Some(pair) = store.range(newer).await?.kvs.pop() {
+                return Ok(Some(pair.key));
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tls::dial::{Origin, Reached, UnknownServer, Verification};
 use tls::{Refreshed, Socket, Stream, Tls, UnixUrl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::UnixStream;
+use tokio::net::{TcpStream, UnixStream};
 use tonic::codegen::Service;
 use tonic::transport::Endpoint;
 
@@ -70,6 +70,14 @@ impl Address {
         }
     }
 
+    /// The name for which the server's certificate must be valid.
+    fn host(&self) -> &str {
+        match self {
+            Self::Tcp(authority) => authority.rsplit_once(':').map_or(authority, |(host, _)| host),
+            Self::Unix(url) => url.host(),
+        }
+    }
+
     /// Describes a timeout that has included [`dial`], and names a slow or failed lookup.
     pub fn describe_timeout(&self, limit: Duration) -> String {
         tls::dial::describe_timeout(self.authority(), limit)
@@ -119,17 +127,18 @@ pub async fn dial_observed(
     verification: Verification,
     on_accepted: impl FnOnce(Reached) -> io::Result<()>,
 ) -> io::Result<Socket> {
-    let (stream, host): (Stream, _) = match address {
+    let stream = match address {
         Address::Tcp(authority) => {
-            let host = authority.rsplit_once(':').map_or(authority.as_str(), |(host, _)| host);
             let (stream, accepted) = tls::dial::connect(authority, verification).await.map_err(io::Error::other)?;
             on_accepted(accepted)?;
-            #[cfg(target_os = "linux")]
-            limit_unsent_bytes(&stream);
-            (stream.into(), host)
+            limit_unsent_bytes(stream)
         }
-        Address::Unix(url) => (UnixStream::connect(url.path()).await?.into(), url.host()),
+        Address::Unix(url) => UnixStream::connect(url.path()).await?.into(),
     };
+    secure(stream, address.host(), tls, protocol).await
+}
+
+async fn secure(stream: Stream, host: &str, tls: Option<&Tls>, protocol: &[u8]) -> io::Result<Socket> {
     stream.set_nodelay()?;
     let Some(tls) = tls else { return Ok(Socket::Plain(stream)) };
     if let Refreshed::Failed(reason) = tls.refresh() {
@@ -140,12 +149,15 @@ pub async fn dial_observed(
 
 /// Lets a ping overtake most of a large request. The kernel would otherwise queue megabytes ahead of it, and on a slow
 /// link it would time out. The bytes in flight are not limited.
-#[cfg(target_os = "linux")]
-fn limit_unsent_bytes(stream: &tokio::net::TcpStream) {
-    const UNSENT_BYTES_MAX: u32 = 32 * 1024;
-    if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-        tracing::debug!(%error, "cannot limit the unsent bytes of a connection");
+fn limit_unsent_bytes(stream: TcpStream) -> Stream {
+    #[cfg(target_os = "linux")]
+    {
+        const UNSENT_BYTES_MAX: u32 = 32 * 1024;
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+            tracing::debug!(%error, "cannot limit the unsent bytes of a connection");
+        }
     }
+    stream.into()
 }
 
 /// The server accepted the connection, but the TLS handshake failed.
@@ -239,6 +251,8 @@ pub struct Dialler {
     timeout: Duration,
     /// The IP address that has accepted the last connection.
     accepted: Arc<Mutex<Option<Reached>>>,
+    /// The only address of the name that it may use.
+    pinned: Option<SocketAddr>,
     verification: Verification,
     /// Whether the channel has been passed on, after which its owner checks no further connection.
     is_in_use: Arc<AtomicBool>,
@@ -254,6 +268,7 @@ impl Dialler {
             rejection,
             timeout,
             accepted: Arc::default(),
+            pinned: None,
             verification: Verification::None,
             is_in_use: Arc::default(),
             is_disabled: Arc::default(),
@@ -263,6 +278,16 @@ impl Dialler {
     /// Lets it use remembered addresses. The caller must pass [`Self::check_history`] before it uses the channel.
     pub(crate) fn with_history_check(self) -> Self {
         Self { verification: Verification::HistoryId, ..self }
+    }
+
+    /// Restricts it to one address, if that is given. A current lookup must have confirmed it.
+    pub(super) fn pinned_to(self, pinned: Option<SocketAddr>) -> Self {
+        Self { pinned, ..self }
+    }
+
+    /// The IP address of the last connection, unless that has failed.
+    pub(super) fn accepted(&self) -> Option<SocketAddr> {
+        self.accepted.lock().map(|accepted| accepted.address)
     }
 
     /// Applies [`Address::check_history`] to the last connection.
@@ -298,6 +323,22 @@ impl Dialler {
     pub(crate) fn disable(&self) {
         self.is_disabled.store(true, Ordering::Relaxed);
     }
+
+    async fn dial(&self) -> io::Result<Socket> {
+        let on_accepted = |reached: Reached| {
+            if reached.origin == Origin::Remembered && self.is_in_use.load(Ordering::Relaxed) {
+                return Err(connection_lost());
+            }
+            *self.accepted.lock() = Some(reached);
+            Ok(())
+        };
+        let Some(address) = self.pinned else {
+            return dial_observed(&self.address, self.tls.as_deref(), b"h2", self.verification, on_accepted).await;
+        };
+        let stream = TcpStream::connect(address).await?;
+        on_accepted(Reached { address, origin: Origin::Confirmed })?;
+        secure(limit_unsent_bytes(stream), self.address.host(), self.tls.as_deref(), b"h2").await
+    }
 }
 
 impl Service<Uri> for Dialler {
@@ -310,23 +351,15 @@ impl Service<Uri> for Dialler {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { address, tls, rejection, timeout, accepted, verification, is_in_use, is_disabled } = self.clone();
+        let dialler = self.clone();
         Box::pin(async move {
-            if is_disabled.load(Ordering::Relaxed) {
+            if dialler.is_disabled.load(Ordering::Relaxed) {
                 return Err(connection_lost());
             }
-            let on_accepted = |reached: Reached| {
-                if reached.origin == Origin::Remembered && is_in_use.load(Ordering::Relaxed) {
-                    return Err(connection_lost());
-                }
-                *accepted.lock() = Some(reached);
-                Ok(())
-            };
-            let dialling = dial_observed(&address, tls.as_deref(), b"h2", verification, on_accepted);
-            let dialled = tokio::time::timeout(timeout, dialling).await;
-            let socket =
-                dialled.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, address.describe_timeout(timeout)))??;
-            Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection }))
+            let timed_out =
+                |_| io::Error::new(io::ErrorKind::TimedOut, dialler.address.describe_timeout(dialler.timeout));
+            let socket = tokio::time::timeout(dialler.timeout, dialler.dial()).await.map_err(timed_out)??;
+            Ok(TokioIo::new(TrackedSocket { socket, has_received: false, rejection: dialler.rejection }))
         })
     }
 }

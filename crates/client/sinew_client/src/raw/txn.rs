@@ -5,20 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::slice;
-use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use api::mvccpb::KeyValue;
 use api::sinew::v1::TaskAddition;
 use bytes::Bytes;
+use tonic::Code;
 
-use super::records::{CommitError, Purpose, Records, Store};
-use super::requests::{op, random, revision};
+use super::records::{CommitError, Purpose, Record, Records, Store, refusal_code};
+use super::requests::{op, revision};
 use super::scan::Scan;
 use super::snapshot::{Fields, Pairs, Reads, Snapshot};
 use super::spans::{Span, Spans};
-use super::writes::{Writes, deleted_span};
+use super::writes::{Writes, delete, deleted_span};
 use super::{CallError, additions};
 
 /// Every server accepts this many writes, also with the result of a task.
@@ -36,8 +36,10 @@ pub enum Isolation {
 
 /// Whether a concurrent change of what a read covers is a conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Read {
+pub enum Read {
+    /// It is.
     Guarded,
+    /// It is not.
     Unguarded,
 }
 
@@ -49,12 +51,21 @@ pub struct Txn<S> {
     snapshot: Snapshot,
     guarded: Reads,
     writes: Writes,
+    /// The conditions of the last request.
+    sent: Reads,
 }
 
 impl<S: Store> Txn<S> {
     /// Begins a transaction whose first read takes the snapshot.
     pub fn new(store: S, isolation: Isolation) -> Self {
-        Self { store, isolation, snapshot: Snapshot::default(), guarded: Reads::default(), writes: Writes::default() }
+        Self {
+            store,
+            isolation,
+            snapshot: Snapshot::default(),
+            guarded: Reads::default(),
+            writes: Writes::default(),
+            sent: Reads::default(),
+        }
     }
 
     /// Begins a transaction at the current revision.
@@ -73,36 +84,38 @@ impl<S: Store> Txn<S> {
 
     /// The value of a key, if it exists.
     pub async fn get(&mut self, key: Bytes) -> Result<Option<Bytes>, CallError> {
-        Ok(self.get_many(slice::from_ref(&key), Read::Guarded).await?.pop().flatten())
+        Ok(self.get_many(slice::from_ref(&key), Read::Guarded).await?.pop().flatten().map(|pair| pair.value))
     }
 
     /// All pairs from one key up to, but excluding, another. An end of a single zero byte means no upper bound, and an
     /// empty one selects the single key.
     pub async fn range(&mut self, from: Bytes, end: Bytes) -> Result<Vec<(Bytes, Bytes)>, CallError> {
         let span = if end.is_empty() && !from.is_empty() { Span::of_key(&from) } else { Span::new(from, end) };
-        self.scan(Scan::of(span), Read::Guarded).await
+        let pairs = self.scan(Scan::of(span), Read::Guarded).await?;
+        Ok(pairs.into_iter().map(|pair| (pair.key, pair.value)).collect())
     }
 
-    /// The value of each key, if it exists.
-    pub(crate) async fn get_many(&mut self, keys: &[Bytes], read: Read) -> Result<Vec<Option<Bytes>>, CallError> {
+    /// The pair of each key, if it exists. One that this transaction has written has no revisions.
+    pub(crate) async fn get_many(&mut self, keys: &[Bytes], read: Read) -> Result<Vec<Option<KeyValue>>, CallError> {
         let unwritten: Vec<_> = keys.iter().filter(|key| !self.writes.contains(key)).cloned().collect();
-        let stored = match self.snapshot.fetch(&self.store, &unwritten, Fields::All).await {
+        let (known, unread): (Vec<_>, Vec<_>) =
+            unwritten.iter().cloned().partition(|key| self.snapshot.observed.keys.contains_key(key));
+        let mut stored = match self.snapshot.fetch(&self.store, &unread, Fields::All).await {
             Ok(stored) => stored,
             Err(error) => {
                 self.recover(error).await?;
-                self.snapshot.fetch(&self.store, &unwritten, Fields::All).await?
+                self.snapshot.fetch(&self.store, &unread, Fields::All).await?
             }
         };
-        self.record(read, &unwritten, &[], &stored);
-        let value = |key: &Bytes| match stored.get(key) {
-            Some(pair) => Some(pair.value.clone()),
-            None => self.writes.put_of(key).map(|put| put.value.clone()),
-        };
-        Ok(keys.iter().map(value).collect())
+        stored.extend(known.into_iter().filter_map(|key| Some((key.clone(), self.snapshot.values.get(&key)?.clone()))));
+        let pair = |key: &Bytes| stored.get(key).cloned().or_else(|| self.writes.put_of(key).map(uncommitted));
+        let pairs = keys.iter().map(pair).collect();
+        self.record(read, &unwritten, &[], stored);
+        Ok(pairs)
     }
 
     /// The pairs that a scan selects. If it reaches its limit, the keys beyond the last one count as not read.
-    pub(crate) async fn scan(&mut self, scan: Scan, read: Read) -> Result<Vec<(Bytes, Bytes)>, CallError> {
+    pub(crate) async fn scan(&mut self, scan: Scan, read: Read) -> Result<Vec<KeyValue>, CallError> {
         if scan.limit == 0 {
             return Ok(Vec::new());
         }
@@ -115,13 +128,13 @@ impl<S: Store> Txn<S> {
         };
         let visible = merge(&scan, &stored, &self.writes);
         let mut covered = scan.span;
-        if let Some((last, _)) = visible.get(scan.limit - 1) {
+        if let Some(KeyValue { key: last, .. }) = visible.get(scan.limit - 1) {
             // In ascending order, the last key needs only its own guard.
             covered = if scan.is_reverse { Span::new(last.clone(), covered.end) } else { covered.before(last) };
             stored.retain(|key, _| key == last || covered.contains(key));
         }
         let spans = self.writes.cleared.gaps(&covered);
-        self.record(read, &[], &spans, &stored);
+        self.record(read, &[], &spans, stored);
         Ok(visible)
     }
 
@@ -160,16 +173,52 @@ impl<S: Store> Txn<S> {
         !self.writes.is_empty()
     }
 
-    /// Applies all writes atomically and at most once, with a record in each of `keys`. Returns the revision.
-    pub async fn commit(&mut self, records: &Records, keys: &[Bytes]) -> Result<i64, CommitError> {
-        if keys.is_empty() && !self.has_writes() {
+    /// Writes the record of an application's ID with the commit, which conflicts if that exists by then.
+    pub(crate) fn set_id(&mut self, key: Bytes, lease: i64) {
+        self.writes.ids.insert(key, lease);
+    }
+
+    /// Deletes key by key in the ranges that the user may write only in part. Returns whether there are any.
+    pub(crate) async fn narrow_denied_deletes(&mut self) -> Result<bool, CallError> {
+        let mut permitted = Spans::default();
+        let mut denied = Vec::new();
+        for span in self.writes.cleared.all().iter().cloned() {
+            // The server also checks the permissions of a branch that cannot run.
+            let probe = TxnRequest { failure: vec![delete(&span.start, &span.end)], ..Default::default() };
+            match self.store.txn(Purpose::Read, probe).await {
+                Ok(_) => permitted.add(span),
+                Err(error) if refusal_code(&error) == Some(Code::PermissionDenied) => denied.push(span),
+                Err(error) => return Err(error),
+            }
+        }
+        self.writes.cleared = permitted;
+        for span in &denied {
+            for pair in self.scan(Scan::of(span.clone()), Read::Guarded).await? {
+                self.writes.keys.entry(pair.key).or_insert(None);
+            }
+        }
+        Ok(!denied.is_empty())
+    }
+
+    /// Applies all writes atomically and at most once, with the record if there is one. Returns the revision.
+    pub async fn commit(&mut self, records: &Records, record: Option<&Record>) -> Result<i64, CommitError> {
+        if record.is_none() && !self.has_writes() {
             return Ok(self.snapshot.revision);
         }
         let request = self.request().await.map_err(|error| CommitError::Refused(error.cause))?;
-        let guards = request.compare.len() + keys.len();
-        let writes = request.success.len() + keys.len();
-        let committed = records.commit(&self.store, request, keys).await;
+        let guards = request.compare.len() + usize::from(record.is_some());
+        let writes = request.success.len() + usize::from(record.is_some());
+        let committed = records.commit(&self.store, request, record).await;
         committed.map_err(|error| error.with_size(guards, writes))
+    }
+
+    /// Says which key has made the commit conflict. That takes further reads, so it is only for the final error.
+    pub async fn describe_conflict(&self) -> String {
+        match self.sent.changed_key(&self.store, self.snapshot.revision).await {
+            Ok(Some(key)) => format!("another write has changed the key {}", key.escape_ascii()),
+            Ok(None) => "another write has changed a key that no longer exists".to_owned(),
+            Err(error) => format!("the changed key cannot be determined: {}", error.cause),
+        }
     }
 
     /// The guards and the writes.
@@ -194,7 +243,10 @@ impl<S: Store> Txn<S> {
         if success.len() > WRITES_ALWAYS_ACCEPTED {
             self.omit_empty_deletes(&mut success, &mut guarded).await?;
         }
-        Ok(TxnRequest { compare: guarded.guards(self.snapshot.revision), success, failure: Vec::new() })
+        guarded.keys.extend(self.writes.ids.keys().map(|key| (key.clone(), 0)));
+        let compare = guarded.guards(self.snapshot.revision);
+        self.sent = guarded;
+        Ok(TxnRequest { compare, success, failure: Vec::new() })
     }
 
     /// What the snapshot has for the written keys. Of a deleted range, it has only the keys that were read.
@@ -250,31 +302,30 @@ impl<S: Store> Txn<S> {
         Box::pin(self.snapshot.recover(&self.store, error)).await
     }
 
-    fn record(&mut self, read: Read, keys: &[Bytes], spans: &[Span], found: &Pairs) {
-        self.snapshot.observed.add(keys, spans, found);
+    fn record(&mut self, read: Read, keys: &[Bytes], spans: &[Span], found: Pairs) {
+        self.snapshot.observed.add(keys, spans, &found);
         if read == Read::Guarded {
-            self.guarded.add(keys, spans, found);
+            self.guarded.add(keys, spans, &found);
         }
+        self.snapshot.values.extend(found);
     }
-}
-
-/// Waits for a random half to all of `backoff`, so that conflicting clients do not retry in step, and doubles it.
-pub(crate) async fn back_off(backoff: &mut Duration, backoff_max: Duration) {
-    tokio::time::sleep(backoff.mul_f64(0.5 + (random() >> 12) as f64 / (1u64 << 53) as f64)).await;
-    *backoff = (2 * *backoff).min(backoff_max);
 }
 
 /// The result of a scan, with the transaction's own puts and deletes.
-fn merge(scan: &Scan, stored: &Pairs, writes: &Writes) -> Vec<(Bytes, Bytes)> {
-    let mut values: BTreeMap<_, _> = stored.iter().map(|(key, pair)| (key, &pair.value)).collect();
+fn merge(scan: &Scan, stored: &Pairs, writes: &Writes) -> Vec<KeyValue> {
+    let mut pairs: BTreeMap<_, _> = stored.iter().map(|(key, pair)| (key, pair.clone())).collect();
     for (key, put) in scan.span.select(&writes.keys) {
         match put {
-            Some(put) => values.insert(key, &put.value),
-            None => values.remove(key),
+            Some(put) => pairs.insert(key, uncommitted(put)),
+            None => pairs.remove(key),
         };
     }
-    let visible = values.into_iter().map(|(key, value)| (key.clone(), value.clone()));
+    let visible = pairs.into_values();
     if scan.is_reverse { visible.rev().take(scan.limit).collect() } else { visible.take(scan.limit).collect() }
+}
+
+fn uncommitted(put: &PutRequest) -> KeyValue {
+    KeyValue { key: put.key.clone(), value: put.value.clone(), lease: put.lease, ..Default::default() }
 }
 
 #[cfg(test)]

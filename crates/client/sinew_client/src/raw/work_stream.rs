@@ -45,6 +45,9 @@ pub trait Runner {
     /// Stops a run if it has timed out. Otherwise the server does so a few seconds later.
     fn check_timeout(_run: &Self::Run) {}
 
+    /// Handles a report that the server has refused.
+    fn on_refused(_run: &Self::Run) {}
+
     /// Handles a failure to connect, once for each cause in an outage.
     fn on_outage(&mut self, cause: AttemptError) -> Result<(), Self::Error>;
 }
@@ -136,6 +139,8 @@ pub struct Worker<R: Runner> {
     pub follows: bool,
     /// Lets the runner stop the worker.
     pub stopper: Stopper,
+    /// The handlers that have not returned, if the runner counts them. That of a stopped run may outlast its report.
+    pub(crate) occupied: watch::Sender<usize>,
     connector: Connector,
     jobs: String,
     parallel: u32,
@@ -149,6 +154,8 @@ pub struct Worker<R: Runner> {
     requests: Option<mpsc::UnboundedSender<pb::WorkRequest>>,
     /// Whether a member has accepted the current stream.
     is_open: bool,
+    /// The tasks that were requested on the current stream, and have not arrived.
+    requested: usize,
     /// When a stopping worker no longer waits for responses.
     deadline: Option<Instant>,
     /// When the timeouts are checked next.
@@ -179,6 +186,7 @@ impl<R: Runner> Worker<R> {
             call: None,
             follows: false,
             stopper: Stopper::default(),
+            occupied: watch::Sender::new(0),
             connector: connector.separate(),
             jobs,
             parallel,
@@ -188,6 +196,7 @@ impl<R: Runner> Worker<R> {
             epoch: connector.history.epoch(),
             requests: None,
             is_open: false,
+            requested: 0,
             deadline: None,
             check_at: Instant::now(),
             superseded: Superseded::default(),
@@ -267,7 +276,7 @@ impl<R: Runner> Worker<R> {
         let opened = self.during(open(session, requests)).await?.map_err(Interruption::Failed)?;
         self.is_open = true;
         self.superseded = Superseded::default();
-        self.request_tasks(self.parallel.saturating_sub(u32::try_from(self.busy()).unwrap_or(u32::MAX)));
+        self.requested = 0;
         let mut responses = opened.into_inner();
         loop {
             let message = self.during(responses.message()).await?.map_err(Interruption::Failed)?;
@@ -315,15 +324,18 @@ impl<R: Runner> Worker<R> {
     async fn during<T>(&mut self, future: impl Future<Output = T>) -> Result<T, Interruption> {
         let mut future = pin!(future);
         let mut phases = self.stopper.0.subscribe();
+        let mut occupied = self.occupied.subscribe();
         loop {
             if let Some(exit) = self.maybe_leave() {
                 return Err(Interruption::Exit(exit));
             }
+            self.maybe_request_tasks();
             tokio::select! {
                 value = &mut future => return Ok(value),
                 Some((id, report)) = self.reports.recv() => self.on_report(id, report),
                 () = sleep_until(self.check_at) => self.check_timeouts(),
                 _ = phases.changed() => {}
+                _ = occupied.changed() => {}
             }
         }
     }
@@ -333,7 +345,9 @@ impl<R: Runner> Worker<R> {
         let timeout = match self.stopper.phase() {
             Phase::Working => return None,
             Phase::Draining if self.busy() > 0 => return None,
-            Phase::Draining => self.connector.config.request_timeout,
+            Phase::Draining => {
+                self.call.as_ref().and_then(|call| call.timeout).unwrap_or(self.connector.config.request_timeout)
+            }
             Phase::Aborting => {
                 self.stop_all(StopReason::Shutdown);
                 SHUTDOWN_TIMEOUT
@@ -365,6 +379,7 @@ impl<R: Runner> Worker<R> {
     fn on_response(&mut self, message: ResponseKind) {
         match message {
             ResponseKind::Task(task) => {
+                self.requested = self.requested.saturating_sub(1);
                 let Some(id) = task.run else { return };
                 let run = if self.stopper.phase() == Phase::Working { self.runner.start(id, task) } else { None };
                 let report = run.is_none().then_some(RequestKind::Release(id));
@@ -376,7 +391,13 @@ impl<R: Runner> Worker<R> {
             ResponseKind::Outcome(pb::Outcome { run, counts }) => {
                 let Some(running) = run.and_then(|id| self.runs.remove(&(id.task, id.token))) else { return };
                 self.tally.committed += u64::from(counts && matches!(running.report, Some(RequestKind::Done(_))));
-                self.tally.lost += u64::from(!counts && !matches!(running.report, Some(RequestKind::Release(_))));
+                if let Some(run) = &running.run
+                    && !counts
+                    && !matches!(running.report, Some(RequestKind::Release(_)))
+                {
+                    self.tally.lost += 1;
+                    R::on_refused(run);
+                }
             }
             ResponseKind::Stop(id) => {
                 let Some(running) = self.runs.get_mut(&(id.task, id.token)) else { return };
@@ -398,11 +419,17 @@ impl<R: Runner> Worker<R> {
         self.tally.failed += u64::from(matches!(report, RequestKind::Failed(_)));
         running.report = Some(report.clone());
         self.send(report);
-        self.request_tasks(1);
     }
 
-    fn request_tasks(&self, more: u32) {
-        if more > 0 && self.is_open && self.stopper.phase() == Phase::Working {
+    /// Requests a task for each free slot.
+    fn maybe_request_tasks(&mut self) {
+        if !self.is_open || self.stopper.phase() != Phase::Working {
+            return;
+        }
+        let taken = self.busy().max(*self.occupied.borrow()) + self.requested;
+        let more = self.parallel.saturating_sub(u32::try_from(taken).unwrap_or(u32::MAX));
+        if more > 0 {
+            self.requested += more as usize;
             self.send(RequestKind::Ready(pb::Ready { more }));
         }
     }

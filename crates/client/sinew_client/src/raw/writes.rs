@@ -8,6 +8,7 @@ use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp};
 use bytes::Bytes;
 
+use super::records::done;
 use super::requests::op;
 use super::spans::{Span, Spans};
 
@@ -19,11 +20,13 @@ pub(super) struct Writes {
     pub(super) keys: BTreeMap<Bytes, Option<PutRequest>>,
     /// The tasks to add, by the keys of their puts. Those keys are never stored, so reads and deletes ignore them.
     additions: BTreeMap<Bytes, PutRequest>,
+    /// The records of the application's IDs, each with its lease. Reads and deletes ignore them too.
+    pub(super) ids: BTreeMap<Bytes, i64>,
 }
 
 impl Writes {
     pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.cleared.all().is_empty() && self.additions.is_empty()
+        self.keys.is_empty() && self.cleared.all().is_empty() && self.additions.is_empty() && self.ids.is_empty()
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -63,11 +66,16 @@ impl Writes {
 
     pub(super) fn operations(&self) -> Vec<RequestOp> {
         let mut operations: Vec<_> = self.cleared.all().iter().map(|span| delete(&span.start, &span.end)).collect();
-        operations.extend(self.keys.iter().map(|(key, put)| match put {
+        let keys = self.keys.iter().filter(|(key, _)| !self.ids.contains_key(*key));
+        operations.extend(keys.map(|(key, put)| match put {
             Some(put) => op(Request::RequestPut(put.clone())),
             None => delete(key, &Bytes::new()),
         }));
         operations.extend(self.additions.values().map(|put| op(Request::RequestPut(put.clone()))));
+        for (key, &lease) in &self.ids {
+            let put = PutRequest { key: key.clone(), value: done().into(), lease, ..Default::default() };
+            operations.push(op(Request::RequestPut(put)));
+        }
         exclude_puts(&mut operations);
         operations
     }
@@ -102,7 +110,7 @@ pub(super) fn exclude_puts(operations: &mut Vec<RequestOp>) {
     }
 }
 
-fn delete(key: &Bytes, range_end: &Bytes) -> RequestOp {
+pub(super) fn delete(key: &Bytes, range_end: &Bytes) -> RequestOp {
     op(Request::RequestDeleteRange(DeleteRangeRequest {
         key: key.clone(),
         range_end: range_end.clone(),

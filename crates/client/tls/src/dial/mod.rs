@@ -19,8 +19,8 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::net::TcpStream;
 
 pub use names::{
-    LookupError, Resolved, UnknownServer, address_count, check_history, demote, lookup_problem, resolve,
-    resolve_within, rotate,
+    LookupError, Resolved, UnknownServer, address_count, check_history, demote, forget_inherited, lookup_problem,
+    prefer, resolve, resolve_within, rotate,
 };
 pub use record::{Origin, Verification};
 
@@ -78,7 +78,7 @@ pub fn connect(authority: &str, verification: Verification) -> Connecting<'_> {
         let raced = race(&addresses, ATTEMPT_DELAY, TcpStream::connect, |address| demote(authority, address)).await;
         let (stream, address) =
             raced.map_err(|failures| ConnectError { failures, lookup: lookup_problem(authority) })?;
-        names::update(authority, |record| record.on_connected(address));
+        prefer(authority, address);
         Ok((stream, Reached { address, origin }))
     })
 }

@@ -132,6 +132,11 @@ pub fn address_count(authority: &str) -> usize {
     find(authority).map_or(0, |record| record.borrow().addresses().len())
 }
 
+/// Makes later connections to `authority` try `address` first.
+pub fn prefer(authority: &str, address: SocketAddr) {
+    update(authority, |record| record.on_connected(address));
+}
+
 /// Makes later connections to `authority` try `address` last.
 pub fn demote(authority: &str, address: SocketAddr) {
     update(authority, |record| record.demote(address));
@@ -142,7 +147,13 @@ pub fn rotate(authority: &str) {
     update(authority, Record::rotate);
 }
 
-pub(super) fn update(authority: &str, change: impl FnOnce(&mut Record)) {
+/// Forgets all names in a forked child, which lacks the threads of the lookups in progress.
+pub fn forget_inherited() {
+    // Such a thread may have held the lock of its record.
+    std::mem::forget(std::mem::take(&mut NAMES.lock().0));
+}
+
+fn update(authority: &str, change: impl FnOnce(&mut Record)) {
     if let Some(record) = find(authority) {
         record.send_modify(change);
     }

@@ -214,8 +214,9 @@ impl WorkerPool {
         }
         match outcome {
             Outcome::Refused => {
-                let error = "a condition of its changes did not hold: a compared key was modified concurrently";
-                held.end = Some(End::Failed(error.to_owned(), false));
+                if let Some(End::Done(_, changes)) = &held.end {
+                    held.end = Some(End::Failed(task::conflict(changes, result), false));
+                }
                 held.is_refused = true;
                 self.push(Step::Report(index));
             }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use procfs::process::Process;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
-use rustix::process::{Pid, child_subreaper, setpriority_process};
+use rustix::process::{Pid, child_subreaper, getpid, set_child_subreaper, setpriority_process};
 use rustix::thread::{disable_transparent_huge_pages, gettid};
 use rustix::time::{ClockId, clock_gettime};
 use socket2::SockRef;
@@ -84,6 +84,14 @@ impl System for Linux {
 
     fn is_subreaper(&self) -> bool {
         matches!(child_subreaper(), Ok(Some(_)))
+    }
+
+    fn adopt_orphans(&self) -> io::Result<()> {
+        Ok(set_child_subreaper(Some(getpid()))?)
+    }
+
+    fn descendants(&self) -> Vec<Pid> {
+        processes::descendants()
     }
 
     fn session_members(&self, session: Pid) -> Vec<Pid> {

@@ -1,5 +1,6 @@
 //! Reads the state of processes from `/proc`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use procfs::process::Process;
@@ -29,19 +30,47 @@ pub(super) fn start_unix_seconds() -> ProcResult<f64> {
     Ok(KernelStats::current()?.btime as f64 + ticks_since_boot as f64 / procfs::ticks_per_second() as f64)
 }
 
-/// The processes of a session. Empty if /proc is missing or shows another PID namespace.
+/// The processes of a session.
 pub(super) fn session_members(session: Pid) -> Vec<Pid> {
+    all().into_iter().filter(|process| process.session == session.as_raw_pid()).map(|process| process.id).collect()
+}
+
+/// The descendants of this process that have not exited.
+pub(super) fn descendants() -> Vec<Pid> {
+    let mut children: BTreeMap<i32, Vec<Pid>> = BTreeMap::new();
+    for process in all().into_iter().filter(|process| !process.has_exited) {
+        children.entry(process.parent).or_default().push(process.id);
+    }
+    let mut found = children.remove(&getpid().as_raw_pid()).unwrap_or_default();
+    let mut visited = 0;
+    while let Some(parent) = found.get(visited) {
+        found.extend(children.remove(&parent.as_raw_pid()).unwrap_or_default());
+        visited += 1;
+    }
+    found
+}
+
+/// A process and its relations. Their IDs are 0 or -1 for some processes, which a `Pid` cannot hold.
+struct Relations {
+    id: Pid,
+    parent: i32,
+    session: i32,
+    has_exited: bool,
+}
+
+/// Empty if /proc is missing or shows another PID namespace.
+fn all() -> Vec<Relations> {
     let pid = |text: &str| Pid::from_raw(text.parse().ok()?);
     if std::fs::read_link("/proc/self").ok().and_then(|own| pid(own.to_str()?)) != Some(getpid()) {
         return Vec::new();
     }
-    let member = |entry: std::fs::DirEntry| {
+    let read = |entry: std::fs::DirEntry| {
         let id = pid(entry.file_name().to_str()?)?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy_owned(std::fs::read(entry.path().join("stat")).ok()?);
         // After the name in parentheses come state, parent, process group and session; see proc_pid_stat(5).
-        // The session is 0 or -1 for some processes, which a `Pid` cannot hold.
-        let found: i32 = String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(3)?.parse().ok()?;
-        (found == session.as_raw_nonzero().get()).then_some(id)
+        let fields: Vec<_> = stat.rsplit_once(") ")?.1.split(' ').take(4).collect();
+        let [state, parent, _, session] = fields[..] else { return None };
+        Some(Relations { id, parent: parent.parse().ok()?, session: session.parse().ok()?, has_exited: state == "Z" })
     };
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(member).collect()
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
 }

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use connect::Failure;
+use connect::{Failure, Settings};
 use jobs::pool_set;
 
 use super::template::{SAFE_FORM, Template};
@@ -35,12 +35,13 @@ pub(super) struct CommandArgs {
 
 impl CommandArgs {
     /// Checks that the command can run, and warns about a placeholder in an inline script.
-    pub(super) fn options(&self, streams: &mut Streams<'_>) -> Result<RunOptions, Failure> {
+    pub(super) fn options(&self, settings: &Settings, streams: &mut Streams<'_>) -> Result<RunOptions, Failure> {
         let options = RunOptions {
             command: Template::new(self.command.clone()),
             updates: false,
             by_line: self.lines,
             result_bytes_max: usize::try_from(self.result_bytes).unwrap_or(usize::MAX),
+            fences: settings.fences.clone(),
         };
         options.check()?;
         if let Some(name) = options.command.placeholder_in_code() {

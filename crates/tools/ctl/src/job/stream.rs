@@ -12,8 +12,8 @@ use base::Revision;
 use connect::{Failure, terminal};
 use jobs::record::{Holder, Queued, Slots, TaskHistory};
 use jobs::{End, JobRecord, LaneKeys, Run, Task};
-use sinew_client::raw::AttemptError;
 use sinew_client::raw::work_stream::{Exit, Phase, Runner, StopReason, Stopper, Tally, Worker};
+use sinew_client::raw::{self, AttemptError, Kind};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Code;
@@ -45,6 +45,12 @@ pub(super) async fn run(
     };
     let names = jobs.iter().map(|known| known.name.as_str()).collect::<Vec<_>>().join(",");
     let parallel = u32::try_from(parallel).unwrap_or(u32::MAX);
+    // Its choice of a member is also that of each new stream.
+    let spreading = raw::Connection::new(&connection.client);
+    if spreading.establish(&connection.client.call_options(Kind::Read)).await.is_ok() {
+        spreading.spread().await;
+    }
+    spreading.keep_spread();
     let mut worker = Worker::new(&connection.client, names.clone(), parallel, commands, reports);
     worker.tally = *tally;
     let stopper = worker.stopper.clone();

@@ -47,7 +47,7 @@ Environment of the command:
   SINEW_TASK     the task ID; the same in every attempt, so it can serve as an idempotency key
   SINEW_TOKEN    a fencing token for other services; it increases with each attempt
   SINEW_TRY      the attempt number, starting at 1. An attempt counts even if its worker crashes
-  SINEW_FENCE    the default for --fence. Writes by `sinew` fail if this worker no longer
+  SINEW_FENCE    added to --fence. Writes by `sinew` fail if this worker no longer
                  holds the task
   SINEW_CHANGES  a file to which the command can write `put KEY VALUE` and `del KEY` lines.
                  These changes are committed together with the result
@@ -144,7 +144,7 @@ struct Work {
 /// Runs `job work`.
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let connection = Connection::new(settings);
-    let options = RunOptions { updates: arguments.update, ..arguments.run.options(streams)? };
+    let options = RunOptions { updates: arguments.update, ..arguments.run.options(settings, streams)? };
     let name = &arguments.jobs;
     if !scheduled::is_schedule(&connection, name).await? {
         return work_for(&find(&connection, name).await?, arguments, &connection, &options, streams).await;

@@ -19,6 +19,7 @@ use jobs::{End, LaneKeys, Run, txn};
 use parking_lot::Mutex;
 use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
+use sinew_client::raw::fences;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::runtime::Handle;
@@ -51,6 +52,8 @@ pub(super) struct RunOptions {
     /// The command keeps running and receives one task per line.
     pub(super) by_line: bool,
     pub(super) result_bytes_max: usize,
+    /// The fences of the worker, which its commands inherit.
+    pub(super) fences: Vec<Vec<u8>>,
 }
 
 impl RunOptions {
@@ -366,13 +369,13 @@ fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), Str
 /// The command for a task, or why the task cannot run.
 fn prepared(options: &RunOptions, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
     let id = run.name(place.job());
-    let fence = [&run.key(place)[..], format!("={}", run.token.0).as_bytes()].concat();
+    let fences = fences::nested(&options.fences, &run.key(place), run.token.0);
     let mut command = command_of(&options.command.expand(&id, &run.task)?);
     command
         .env("SINEW_TASK", id)
         .env("SINEW_TOKEN", run.token.0.to_string())
         .env("SINEW_TRY", (run.holder.past.tries() + 1).to_string())
-        .env("SINEW_FENCE", OsString::from_vec(fence));
+        .env(fences::VARIABLE, OsString::from_vec(fences));
     match &run.task.target {
         Some(target) => command.env("SINEW_TARGET", target),
         // This worker may itself be the command of a task that has one.

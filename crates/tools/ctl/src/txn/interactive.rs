@@ -1,13 +1,14 @@
 //! `txn begin`: an interactive transaction. It reads from one snapshot, and buffers its writes until the commit.
 
 use std::io::Read;
+use std::time::Duration;
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::{LeaseGrantRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use base::Ack;
 use bytes::Bytes;
 use connect::{Client, Failure, Settings};
-use sinew_client::raw::records::{CommitError, Purpose, RECORDS, Records, Store};
+use sinew_client::raw::records::{CommitError, Purpose, RECORDS, Record, Records, Store};
 use sinew_client::raw::txn::{Isolation, Txn};
 use sinew_client::raw::{AttemptError, Call, CallError, Connection, Kind};
 use tonic::Code;
@@ -19,7 +20,7 @@ use crate::streams::Streams;
 
 /// The exit code for an unknown outcome. After exit code 1, a script may safely retry the transaction.
 const UNKNOWN_OUTCOME: u8 = 3;
-/// The exit code if a transaction with the same ID was committed. A retry would repeat it once its record has expired.
+/// The exit code if a transaction with the same ID was committed.
 const ALREADY_COMMITTED: u8 = 5;
 
 /// The cluster, as a [`Store`] for transactions.
@@ -69,8 +70,8 @@ fn failure(error: &CommitError, id: Option<&str>) -> Failure {
     }
 }
 
-fn record(id: &str) -> Bytes {
-    format!("{RECORDS}{id}").into()
+fn record(id: &str, retention: Option<Duration>) -> Record {
+    Record { key: format!("{RECORDS}{id}").into(), retention }
 }
 
 const HELP: &str = "get, put, del, commit or abort";
@@ -80,6 +81,7 @@ pub(crate) async fn run(
     client: Client,
     isolation: Isolation,
     id: Option<&str>,
+    retention: Option<Duration>,
     is_terminal: bool,
     settings: &Settings,
     streams: &mut Streams<'_>,
@@ -129,7 +131,13 @@ pub(crate) async fn run(
         }
         streams.out.flush()?;
     }
-    report(txn.commit(&Records::default(), id.map(record).as_slice()).await, id, streams)
+    let record = id.map(|id| record(id, retention));
+    match txn.commit(&Records::default(), record.as_ref()).await {
+        Err(error @ CommitError::NotDone) => {
+            Err(Failure::Request(format!("{}: {}", reason(&error, id), txn.describe_conflict().await)))
+        }
+        outcome => report(outcome, id, streams),
+    }
 }
 
 fn report(outcome: Result<i64, CommitError>, id: Option<&str>, streams: &mut Streams<'_>) -> Result<(), Failure> {
@@ -143,9 +151,7 @@ fn report(outcome: Result<i64, CommitError>, id: Option<&str>, streams: &mut Str
         | (Err(error @ (CommitError::Lost(_) | CommitError::TooLarge { .. })), _) => Err(failure(&error, id)),
         (Err(CommitError::Unknown(_)), Some(id)) => exit(
             UNKNOWN_OUTCOME,
-            &format!(
-                "it is unknown whether the transaction was committed; check within ten minutes with: txn outcome {id}"
-            ),
+            &format!("it is unknown whether the transaction was committed; check with: txn outcome {id}"),
             streams,
         ),
         (Err(CommitError::Unknown(_)), None) => exit(
@@ -173,12 +179,17 @@ fn check_end(input: &mut Lines<impl Read>, end: &str) -> Result<(), Failure> {
 }
 
 /// Runs `txn outcome`.
-pub(crate) async fn outcome(id: &str, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    match Records::default().outcome(&ClusterStore(Client::new(settings)), record(id)).await {
+pub(crate) async fn outcome(
+    id: &str,
+    retention: Option<Duration>,
+    settings: &Settings,
+    streams: &mut Streams<'_>,
+) -> Result<(), Failure> {
+    match Records::default().outcome(&ClusterStore(Client::new(settings)), &record(id, retention)).await {
         Ok(Some(revision)) => committed(revision, streams),
         Ok(None) => Err(Failure::Request(
-            "not committed in the last ten minutes, and a commit that is still in flight will be rejected; the record \
-             of an older commit may have expired. Only IDs given with `txn begin --id` are recorded"
+            "not committed, and a commit that is still in flight will be rejected. Only IDs given with `txn begin --id` \
+             are recorded, and with --retention only for that long"
                 .to_owned(),
         )),
         Err(error) => {

@@ -35,14 +35,22 @@ pub(crate) enum TxnCommand {
         /// read and write permission on the key sinew-txn/ID
         #[arg(long)]
         id: Option<String>,
+        /// Let the record of the ID expire after one to two times this duration. By default it stays until you
+        /// delete it
+        #[arg(long, requires = "id", value_parser = retention, value_name = "DURATION")]
+        retention: Option<Duration>,
         #[command(flatten)]
         commit: CommitArgs,
     },
     /// Determine the final outcome of a transaction. If the transaction has not committed, this command aborts it so
-    /// that it cannot commit later. Outcomes are kept for at least ten minutes
+    /// that it cannot commit later
     Outcome {
         /// ID given to `txn begin --id`
         id: String,
+        /// Let the key that blocks a later commit expire after one to two times this duration. By default it stays
+        /// until you delete it
+        #[arg(long, value_parser = retention, value_name = "DURATION")]
+        retention: Option<Duration>,
     },
     /// List the open cross-partition transactions, their steps and their waits
     List,
@@ -57,6 +65,13 @@ pub(crate) enum TxnCommand {
         /// Transaction ID, from `txn list`
         id: String,
     },
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    match connect::flags::duration(text)? {
+        Duration::ZERO => Err("must be greater than zero; omit it to keep the record".to_owned()),
+        retention => Ok(retention),
+    }
 }
 
 /// Runs a subcommand of `txn`.
@@ -78,20 +93,21 @@ pub(crate) async fn run(
     };
     let client = Client::new(settings);
     let found = match subcommand {
-        TxnCommand::Begin { snapshot, id, commit } => {
+        TxnCommand::Begin { snapshot, id, retention, commit } => {
             let client = client.with_commit_protocol(commit.commit_protocol.or(outer_protocol));
             let isolation = if *snapshot { Isolation::Snapshot } else { Isolation::Serializable };
             return interactive::run(
                 client,
                 isolation,
                 id.as_deref(),
+                *retention,
                 std::io::stdin().is_terminal(),
                 settings,
                 streams,
             )
             .await;
         }
-        TxnCommand::Outcome { id } => return interactive::outcome(id, settings, streams).await,
+        TxnCommand::Outcome { id, retention } => return interactive::outcome(id, *retention, settings, streams).await,
         TxnCommand::List => warned(client.transactions(ListTransactionsRequest::default()).await?, streams)?,
         TxnCommand::Show { id } => vec![only(warned(client.transactions(named(id)).await?, streams)?, id)?],
         TxnCommand::Resolve { id } => {

@@ -39,7 +39,7 @@ pub(super) struct WorkArgs {
 /// Runs `queue work`.
 pub(super) async fn run(arguments: &WorkArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
     let queue = &arguments.queue;
-    let options = arguments.run.options(streams)?;
+    let options = arguments.run.options(settings, streams)?;
     Service::new(settings).open(queue, pb::QueueSettings::default()).await?;
     let connection = Connection::new(settings);
     let queues = [lifecycle::record(&connection, queue).await?];
