@@ -580,6 +580,8 @@ defects! {
     FenceKeepsAuthIndex = "A3",
     /// A follower may commit a change of permissions before the revision oracle does.
     PermissionsCommittedEarly = "A4",
+    /// A login checks the users that its member has applied, without a read index.
+    LoginWithoutReadIndex = "A5",
 }
 
 // Thread-local, so that concurrent tests do not affect each other. A simulation runs on one thread.

@@ -351,6 +351,8 @@ counters! {
     PermissionsRevoked = "permissions revoked",
     /// Fences for a switch that the operator set.
     FencesSet = "fences set",
+    /// Logins at another node than the one that had just acknowledged a revocation or a fence.
+    OvertakingLogins = "logins after restrictions",
     /// Crashes of the leader of group 0 while it replicated a revocation or a fence.
     CrashesInRestrictions = "crashes during revocations and fences",
     /// Writes that the leader of a partition refused because their authorization was outdated.

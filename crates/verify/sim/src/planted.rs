@@ -101,7 +101,7 @@ impl Hunt {
         let config = if defect.id().starts_with('A') { config.restricted_under_load() } else { config };
         let config = match defect {
             Defect::SilentMembersAgree | Defect::UsedClusterRaised => Config { releases: Releases::Upgraded, ..config },
-            Defect::ReadAtLeaderCommit | Defect::RenewalAtLeaderCommit => {
+            Defect::ReadAtLeaderCommit | Defect::RenewalAtLeaderCommit | Defect::LoginWithoutReadIndex => {
                 Config { overtakes: true, nodes: 3, releases: Releases::Current, ..config }
             }
             Defect::VoteIgnoresQueue
@@ -352,6 +352,7 @@ pub const HUNTS: &[Hunt] = {
         hunt(D::NotesNotInherited, By::Raft, On::Calm, 20),
         hunt(D::OracleForgetsAuthIndex, By::Raft, On::Crash, 60),
         hunt(D::FenceKeepsAuthIndex, By::Raft, On::Calm, 20),
+        hunt(D::LoginWithoutReadIndex, By::Raft, On::Calm, 20),
         targeted(D::RemovedTooSoon, By::Raft, Aim::StrandedLease, 40),
     ]
 };

@@ -50,6 +50,8 @@ pub enum FailureKind {
     Split,
     /// A write committed although its permission had been revoked, or the cluster had been fenced.
     Forbidden,
+    /// A login missed a change of users or roles that had been acknowledged.
+    Login,
     /// The work of applying an entry grows with the length of a queue of transactions.
     Work,
     /// An assertion failed in the code under test.

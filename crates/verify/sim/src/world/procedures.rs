@@ -13,7 +13,7 @@ use mvcc::{Command, Outcome, OutcomeResult, Reject};
 use node::revision_oracle::split_authorized;
 use node::{Event, LeaseRequestKind, Request, Response, Ticket, Transact};
 use procedures::host::{Failure, HostError, Member as _};
-use procedures::procedure;
+use procedures::procedure::{self, WriteHost as _};
 use procedures::remote::Reply;
 use procedures::routing::Routing;
 use txn::CommitProtocol;
@@ -37,6 +37,11 @@ pub(super) enum Finished {
     },
     /// The operator has revoked a permission or set the fence.
     Restriction(Counter),
+    /// A login, with the auth revision that had been acknowledged before it, and the one that it checked.
+    Login {
+        acknowledged: u64,
+        checked: u64,
+    },
     AddRule(Result<(), procedure::RuleRefusal>),
     Call(Reply),
     Read(ClientReply),
@@ -178,7 +183,11 @@ impl World<'_> {
             Ok(Finished::Restriction(counter)) => {
                 self.counters.count(counter);
                 self.clients.calls.remove(&ticket);
-                return self.read_after_restriction(machine);
+                return self.follow_restriction(machine, host.auth().revision());
+            }
+            Ok(Finished::Login { acknowledged, checked }) => {
+                self.clients.calls.remove(&ticket);
+                return self.check_login(machine, acknowledged, checked);
             }
             Ok(Finished::AddRule(result)) => {
                 self.counters.count(if result.is_ok() { Counter::RulesAdded } else { Counter::RulesRefused });

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use base::planted::{Defect, planted};
 use base::{GroupId, HistoryId, Prng};
 use kernel::Record;
 use mvcc::{Auth, AuthChange, Command, OutcomeResult, ROOT, RangeRequest, ReplicationChange};
@@ -23,6 +24,7 @@ use crate::fault::FaultKind;
 use crate::history::ClientRequest;
 use crate::plan::WARM_UP_US;
 use crate::random::{between, log_uniform, percent, pick, stream};
+use crate::report::FailureKind;
 use crate::restrictions::{PREFIXES, Restrictions, USER, permission};
 use crate::workload::key_bytes;
 
@@ -125,12 +127,42 @@ impl World<'_> {
         state.is_working(self.now()) && state.is_ready() && !state.is_repairing() && self.operator.is_member(state.id)
     }
 
-    /// Reads the revision after a restriction, as `sinew migrate` does after it has set the fence.
-    pub(super) fn read_after_restriction(&mut self, mut machine: usize) {
+    /// Sends the requests that follow a restriction, which `machine` has acknowledged at this auth revision.
+    pub(super) fn follow_restriction(&mut self, machine: usize, acknowledged: u64) {
         let next = (machine + 1) % self.machines.len();
         if self.config.overtakes && self.takes_operator_requests(next) {
-            machine = next;
+            self.read_after_restriction(next);
+            self.log_in(next, acknowledged);
+        } else {
+            self.read_after_restriction(machine);
         }
+    }
+
+    /// Takes the steps with which a member finds the users for a login. Passwords are not simulated.
+    fn log_in(&mut self, machine: usize, acknowledged: u64) {
+        let life = self.machines[machine].life;
+        let call = Call { caller: Caller::Operator, machine, life, group: GroupId::META, read: None };
+        let ticket = self.ticket();
+        self.start_procedure(ticket, call, async move |host| {
+            if !planted(Defect::LoginWithoutReadIndex) {
+                host.catch_up().await?;
+            }
+            Ok(Finished::Login { acknowledged, checked: host.auth().revision() })
+        });
+    }
+
+    pub(super) fn check_login(&mut self, machine: usize, acknowledged: u64, checked: u64) {
+        self.counters.count(Counter::OvertakingLogins);
+        if checked < acknowledged {
+            let id = self.machines[machine].id;
+            let detail =
+                format!("{id} checks a login at auth revision {checked}, after {acknowledged} was acknowledged");
+            self.fail(FailureKind::Login, detail);
+        }
+    }
+
+    /// Reads the revision after a restriction, as `sinew migrate` does after it has set the fence.
+    fn read_after_restriction(&mut self, machine: usize) {
         let (ticket, life) = (self.ticket(), self.machines[machine].life);
         let caller = Caller::AfterRestriction { called_at: self.now() };
         let call = Call { caller, machine, life, group: GroupId::META, read: None };

@@ -70,6 +70,11 @@ fn requests_that_overtake_the_commit_of_the_leader_find_a_stale_read_and_a_stale
 }
 
 #[test]
+fn a_login_that_misses_an_acknowledged_change_of_users_is_found() {
+    hunted(Defect::LoginWithoutReadIndex, &[FailureKind::Login]);
+}
+
+#[test]
 fn a_write_that_passes_the_fence_is_found() {
     hunted(Defect::FenceKeepsAuthIndex, &[FailureKind::Forbidden]);
 }

@@ -63,6 +63,7 @@ mod soak {
         let users = [
             Counter::PermissionsRevoked,
             Counter::FencesSet,
+            Counter::OvertakingLogins,
             Counter::CrashesInRestrictions,
             Counter::WritesOutdated,
             Counter::WritesForbidden,
