@@ -151,7 +151,7 @@ mod tests {
         let root = crate::root();
         let copy = std::env::temp_dir().join(format!("sinew-release-{}", std::process::id()));
         clear(&copy).expect("a directory");
-        for directory in ["crates", "examples", "tests", "xtask"] {
+        for directory in ["crates", "examples", "python", "tests", "xtask"] {
             std::os::unix::fs::symlink(root.join(directory), copy.join(directory)).expect("a link");
         }
         fs::copy(root.join("Cargo.lock"), copy.join("Cargo.lock")).expect("the lock file");
