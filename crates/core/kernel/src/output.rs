@@ -127,6 +127,12 @@ impl Replica {
             && (!self.lacks_state || planted(Defect::AppliesWithoutState))
             && self.applying_bytes < APPLYING_BYTES_MAX
             && self.applying.len() < APPLYING_BATCHES_MAX
+            && !self.is_creating_log()
+    }
+
+    /// Whether the first promise is not durable yet. A state that outlived a crash now would seem to have lost its log.
+    fn is_creating_log(&self) -> bool {
+        self.durable.promised() == Ballot::ZERO && self.promised > Ballot::ZERO
     }
 
     /// Hands out decided entries, each once, and the mark after them.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use base::{GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Synced};
+use base::{Ballot, GroupId, Index, Instant, Lsn, NodeId, ReplicaId, Synced};
 use kernel::{
     Committed, Config, Entry, LoadRequest, Mark, Member, Membership, Message, Protocol, ReadDone, Ready, Record,
     Replica, Role,
@@ -211,7 +211,10 @@ impl World {
             self.events.extend(committed.entries.iter().map(one));
         }
         if !ready.committed.is_empty() {
+            let is_disk_honest = !self.lying_disk;
             let host = self.host(number);
+            let may_lose_log = host.disk.durable.promised == Ballot::ZERO && host.disk.written.promised > Ballot::ZERO;
+            assert!(!(may_lose_log && is_disk_honest), "replica {number} applies entries before its log exists");
             let mark = host.replica.as_ref().expect("the replica runs").mark().clone();
             host.to_apply.push_back((ready.committed, mark));
         }
@@ -298,7 +301,7 @@ impl World {
         self.install(to, ballot, machine)
     }
 
-    pub(crate) fn install(&mut self, to: u64, ballot: base::Ballot, machine: Machine) -> bool {
+    pub(crate) fn install(&mut self, to: u64, ballot: Ballot, machine: Machine) -> bool {
         let mark = machine.mark.clone();
         if !self.replica(to).expect("is up").wants_snapshot(&mark) {
             return false;
