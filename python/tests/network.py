@@ -84,6 +84,7 @@ class Name(ExitStack):
             pytest.skip("needs permission to create a mount namespace")
         self._port = next(ADDRESSES).partition(":")[2]
         self.endpoint = f"sinew.test:{self._port}"
+        self.relays: list[Relay] = []
         self._listen(1, target)
 
     def offer(self, target: str) -> None:
@@ -91,4 +92,4 @@ class Name(ExitStack):
         self._listen(3, target)
 
     def _listen(self, host: int, target: str) -> None:
-        self.enter_context(closing(Relay(target, f"127.0.0.{host}:{self._port}")))
+        self.relays.append(self.enter_context(closing(Relay(target, f"127.0.0.{host}:{self._port}"))))

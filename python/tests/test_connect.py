@@ -17,10 +17,10 @@ def test_wrong_settings_fail_with_their_cause(cluster: Cluster, tmp_path: Path) 
     cases: list[tuple[dict[str, object], type[Exception], str]] = [
         ({"endpoints": next(ADDRESSES)}, sinew.Unavailable, "Connection refused"),
         ({"endpoints": "127.0.0.1"}, ValueError, "host:port"),
-        ({"cacert": tmp_path / "other/ca.crt"}, sinew.Unavailable, "CERTIFICATE_VERIFY_FAILED"),
+        ({"cacert": tmp_path / "other/ca.crt"}, sinew.Unavailable, "not signed by a trusted authority"),
         ({"cacert": tmp_path / "missing"}, FileNotFoundError, "missing"),
-        ({"cert": None, "key": None}, sinew.Unavailable, "a certificate"),
-        ({"cacert": None, "cert": None, "key": None}, sinew.Unavailable, "require TLS"),
+        ({"cert": None, "key": None}, sinew.Unavailable, "a client certificate"),
+        ({"cacert": None, "cert": None, "key": None}, sinew.Unavailable, "requires TLS"),
         ({"user": "shop", "password": "wrong"}, sinew.Denied, "authentication failed"),
         ({"user": "shop", "password": "wrong\r"}, sinew.Denied, "ends with a line break"),
     ]

@@ -1,13 +1,17 @@
 """When a client changes its connection, and what it keeps. test_scenarios.py has the cases that Rust shares."""
 
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 from cluster import BINARY, SERVE_UNPARTITIONED, TIMEOUT_SECONDS, Cluster, run, wait_until
+from network import Name
 from relay import Relay
 
 import sinew
@@ -40,6 +44,50 @@ def test_series_of_short_timeouts_changes_the_member(server: Cluster, other: Clu
 
     with server.connect(endpoints=other.endpoints + server.endpoints, failover=2) as db, other.frozen(0):
         wait_until(is_served)
+
+
+def test_deleted_name_leads_to_no_other_cluster(server: Cluster, other: Cluster, tmp_path: Path) -> None:
+    program = """
+import sinew
+db = sinew.connect(failover=60)
+print(db.put("renamed", "own"), flush=True)
+input()
+for _ in range(3):
+    try:
+        db.options(timeout=1).put("renamed", "stray")
+    except sinew.Unavailable:
+        print("unavailable")
+"""
+    with Name(other.endpoints[0], tmp_path) as name:
+        command = [*name.wrapper, sys.executable, "-c", program]
+        environment = server.environment(endpoints=name.endpoint)
+        with subprocess.Popen(command, env=environment, stdin=PIPE, stdout=PIPE, text=True) as client:
+            assert client.stdout and client.stdout.readline()
+            (tmp_path / "hosts").write_text("")
+            name.relays[0].target = server.endpoints[0]
+            with other.killed(0):
+                output, _ = client.communicate("\n", TIMEOUT_SECONDS)
+    assert output == "unavailable\n" * 3
+    assert server.cli("get", "renamed") == ""
+
+
+def test_clients_spread_over_the_addresses_of_a_name(server: Cluster, tmp_path: Path) -> None:
+    program = """
+import sinew
+clients = [sinew.connect(failover=60) for _ in range(40)]
+while True:
+    for db in clients:
+        db.put("spread-by-name", bytes(1000))
+"""
+    with Name(server.endpoints[0], tmp_path) as name:
+        name.offer(server.endpoints[0])
+        command = [*name.wrapper, sys.executable, "-c", program]
+        with subprocess.Popen(command, env=server.environment(endpoints=name.endpoint)) as clients:
+            try:
+                # Connections and their checks take far less.
+                wait_until(lambda: all(relay.forwarded_bytes > 200_000 for relay in name.relays))
+            finally:
+                clients.kill()
 
 
 def test_certificate_is_checked_against_the_name(cluster: Cluster) -> None:

@@ -54,7 +54,8 @@ async fn a_server_that_ignores_metadata_receives_only_the_probes() {
         assert!(error.to_string().contains(feature), "{error}");
     }
     db.put("key", "value").await.expect("a plain write");
-    assert_eq!(*methods.lock(), ["Txn", "Txn", "Txn", "Txn", "Txn", "Put"]);
+    // One probe for each feature.
+    assert_eq!(*methods.lock(), ["Txn", "Txn", "Txn", "Txn", "Put"]);
 }
 
 #[tokio::test]
