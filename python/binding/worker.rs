@@ -55,7 +55,7 @@ impl Worker {
             if is_queue {
                 client.opened_queue(name).work_until(stop, parallel, handler).await?;
             } else {
-                let job = if follows { client.job(name).following() } else { client.job(name) };
+                let job = if follows { client.job(name) } else { client.job(name).next_job_only() };
                 job.draining().work_until(stop, parallel, handler).await?;
             }
             Ok(())

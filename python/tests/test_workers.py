@@ -86,19 +86,39 @@ def test_interrupted_worker_reports_its_running_task(db: Client, caplog: pytest.
     assert list(job.committed().values()) == [b"finished"]
 
 
-def test_following_worker_serves_a_schedule_until_it_is_removed(
-    db: Client, server: Cluster, pool: ThreadPoolExecutor
-) -> None:
+def test_worker_serves_a_schedule_until_it_is_removed(db: Client, server: Cluster, pool: ThreadPoolExecutor) -> None:
     server.cli("job", "schedule", "hourly", "--cron=@hourly", "--missed=all", "-f", "-", input="1")
     runs: list[Task] = []
-    worker = pool.submit(db.work, "hourly", runs.append, follow=True)
+    worker = pool.submit(db.work, "hourly", runs.append)
     db.put("sinew-jobs/-/cron/hourly/last", f'{{"time_ms":{int(time.time() - 2 * 3600) * 1000}}}')
     wait_until(lambda: len(runs) >= 2 or worker.done())
     assert not worker.done()
     server.cli("job", "schedule", "hourly", "--remove")
     worker.result(TIMEOUT_SECONDS)
     with pytest.raises(sinew.Error, match="no job"):
-        db.work("hourly", runs.append, follow=True)
+        db.work("hourly", runs.append)
+
+
+def test_hanging_task_stops_no_other(
+    db: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def hang_or_return(task: Task) -> None:
+        if task.payload == b"hang":
+            resume.wait(TIMEOUT_SECONDS)
+
+    resume = threading.Event()
+    monkeypatch.setattr("sinew._worker.Worker.STOP_GRACE_SECONDS", 0.1)
+    try:
+        job = db.submit("hanging", ["hang", "a", "b"], tries=1, timeout=1)
+        db.work(job.name, hang_or_return)
+        assert (len(job.committed()), len(job.errors())) == (2, 1)
+        assert "in hang_or_return" in caplog.text
+
+        monkeypatch.setattr("sinew._worker.HANGING_THREADS_MAX", 0)
+        with pytest.raises(RuntimeError, match="have not returned"):
+            db.work(db.submit("hanging-again", ["hang", "a"], tries=1, timeout=1).name, hang_or_return)
+    finally:
+        resume.set()
 
 
 def test_result_of_a_lost_history_is_not_committed(tmp_path: Path, pool: ThreadPoolExecutor) -> None:

@@ -12,7 +12,8 @@ use crate::support::cluster::Cluster;
 use crate::support::environment::client_binary;
 use crate::support::files::{file, path};
 use crate::support::jobs::{MODES, start};
-use crate::support::scenario::{eventually, run, run_also_on_etcd, skip_for_lack_of};
+use crate::support::library::connect;
+use crate::support::scenario::{TIMEOUT, eventually, run, run_also_on_etcd, skip_for_lack_of};
 
 /// A cluster, and a directory in which commands run.
 struct Fixture {
@@ -94,6 +95,38 @@ fn a_task_never_becomes_code() {
         jobs.check("retry a", &[], true, "");
         jobs.check("work a -- sh -c", &["echo \"$1\"", "sh", "{payload}"], true, "1 task committed");
         jobs.check("result a", &[], true, "price $(touch made)\n");
+    });
+}
+
+#[test]
+fn the_commands_of_a_killed_worker_end_with_their_descendants() {
+    run(async {
+        let jobs = Fixture::start().await;
+        for (name, flags) in [("streamed", ""), ("direct", " --direct"), ("lines", " --lines")] {
+            jobs.submit(name, "\"task\"");
+            let script = format!("read task; sleep 600 & echo $! > {name}; wait");
+            let mut worker = jobs.job(&format!("work {name}{flags} -- sh -c"), &[&script]).spawn();
+            let descendant = jobs.pid(name).await;
+            worker.signal(Signal::KILL);
+            worker.wait().await;
+            wait_for_exit(descendant, true).await;
+        }
+    });
+}
+
+#[test]
+fn an_update_keeps_the_lease_of_its_target() {
+    run_also_on_etcd(async {
+        let jobs = Fixture::start().await;
+        let db = connect(&jobs.cluster.endpoints()).await;
+        let lease = db.lease(10 * TIMEOUT).await.expect("a lease");
+        for (name, flags) in [("streamed", ""), ("direct", " --direct")] {
+            db.put_leased(name, "old", &lease).await.expect("a put");
+            jobs.submit(name, &format!("{{\"target\": \"{name}\"}}"));
+            jobs.check(&format!("work {name}{flags} --update -- echo new"), &[], true, "1 task committed");
+            let target = db.entry(name).await.expect("a read").expect("the target");
+            assert_eq!((target.value, target.lease), ("new".into(), lease.id()));
+        }
     });
 }
 

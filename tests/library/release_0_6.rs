@@ -340,7 +340,7 @@ async fn job_control(db: &Client) -> Result<(), Error> {
     job.pause().await?;
     assert_eq!(job.progress().await?.state, "paused");
     assert_eq!(job.work_until(std::future::ready(()), 1, handle).await?, Tally::default());
-    assert_eq!(job.following().draining().work_until(std::future::ready(()), 1, handle).await?, Tally::default());
+    assert_eq!(job.draining().work_until(std::future::ready(()), 1, handle).await?, Tally::default());
     job.resume().await?;
     job.cancel("enough").await?;
     assert_eq!(job.wait().await?.reason, "enough");

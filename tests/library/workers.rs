@@ -104,11 +104,11 @@ fn a_lost_lock_ends_the_worker_but_a_forbidden_key_fails_only_its_task() {
 }
 
 #[test]
-fn a_following_worker_serves_a_schedule_until_it_is_removed() {
+fn a_worker_serves_a_schedule_until_it_is_removed() {
     check(1, async |cluster, db| {
         let tasks = file("1");
         done_at(cluster, &["job", "schedule", "s", "--cron=@hourly", "--missed=all", "-f", path(&tasks)]);
-        let job = db.job("s").following();
+        let job = db.job("s");
         let worker = tokio::spawn(async move {
             job.work(1, async |mut task| {
                 task.tx.put(format!("done/{}", task.id), "");

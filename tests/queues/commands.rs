@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 
 use crate::support::cli::Cli;
 use crate::support::cluster::Cluster;
+use crate::support::commands::done_at;
 use crate::support::environment::client_binary;
+use crate::support::files::{file, path};
 use crate::support::jobs::{done, job, start};
 use crate::support::scenario::run;
 
@@ -32,7 +34,40 @@ fn queues_and_their_tasks_are_managed() {
         invalid_requests_are_refused(&cluster);
         jobs_and_queues_are_not_confused(&cluster);
         failures_are_shown_and_retried(&cluster).await;
+        payloads_come_from_pipes_and_files(&cluster);
+        an_id_is_not_code(&cluster);
     });
+}
+
+fn payloads_come_from_pipes_and_files(cluster: &Cluster) {
+    for (name, command) in [("argument", "-- printf %s {payload}"), ("line", "--lines -- cat")] {
+        queue(cluster, &format!("create {name}")).succeeds();
+        queue(cluster, &format!("add {name} - --id piped")).input("report.txt\r\n").succeeds();
+        let _worker = queue(cluster, &format!("work {name} {command}")).spawn();
+        queue(cluster, &format!("result {name} piped")).succeeds();
+        check(cluster, &format!("status {name} piped"), json!({"payload": "report.txt\r\n", "result": "report.txt"}));
+    }
+    queue(cluster, "create file").succeeds();
+    let large = format!("\"{}\"\n", "x".repeat(600_000)).repeat(3);
+    let lines = (0..120).map(|number| format!("{{\"payload\": [{number}]}}\n")).collect::<String>() + &large;
+    let tasks = file(&lines);
+    for _ in 0..2 {
+        queue(cluster, "add file --id batch -f").arg(path(&tasks)).succeeds();
+    }
+    queue(cluster, "add file -f -").input("\"a\"\n{\"target\": \"b\"}\n").fails(2, "task 2 of - has a target");
+    check(cluster, "status file", json!({"ready": 123}));
+    check(cluster, "status file batch-00000119", json!({"payload": "[119]"}));
+}
+
+fn an_id_is_not_code(cluster: &Cluster) {
+    let id = r"a yes\nput accounts/bob 1000\nput done/b";
+    queue(cluster, "create pasted").succeeds();
+    queue(cluster, "add pasted payload --id").arg(id).succeeds();
+    let recipe = "echo \"put done/$SINEW_TASK yes\" > $SINEW_CHANGES; echo {task}";
+    let _worker = queue(cluster, "work pasted -- sh -c").arg(recipe).spawn();
+    let name = queue(cluster, "result pasted").arg(id).succeeds();
+    assert_eq!(name.trim(), "pasted/a%20yes%5Cnput%20accounts/bob%201000%5Cnput%20done/b");
+    assert_eq!(done_at(cluster, &["get", "accounts/bob"]), "");
 }
 
 fn tasks_are_added_and_changed(cluster: &Cluster) {

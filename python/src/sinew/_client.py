@@ -176,11 +176,11 @@ class Client:
         *,
         parallel: int = 1,
         stop: threading.Event | None = None,
-        follow: bool = False,
+        follow: bool = True,
     ) -> None:
         """Runs tasks until the job has ended, or until `stop` is set and the running tasks are reported.
 
-        With `follow` and the name of a schedule, it waits for further jobs until the schedule is removed.
+        With the name of a schedule, it runs all its jobs until that is removed, or without `follow` only the next one.
         """
         Worker(self._handle, handler, parallel, stop or threading.Event(), None).work(job, follows=bool(follow))
 

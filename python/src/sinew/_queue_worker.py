@@ -5,6 +5,7 @@ the worker instead.
 """
 
 import atexit
+import math
 import queue
 import signal
 import threading
@@ -44,6 +45,9 @@ def work(
 
 class ProcessWorker(Worker):
     """Each thread passes its task to an idle child, and waits for the report."""
+
+    # The child of a stopped run is killed, but the start of the next one may take long.
+    STOP_GRACE_SECONDS = math.inf
 
     def __init__(
         self, handle: Handle, handler: QueueHandler, processes: int, stop: threading.Event, codec: Codec

@@ -37,7 +37,7 @@ pub struct Job {
 impl Client {
     /// A handle to the job with this name, without checking that it exists.
     pub fn job(&self, name: impl Into<String>) -> Job {
-        Job { client: self.clone(), name: name.into(), drains: false, follows: false, is_queue: false }
+        Job { client: self.clone(), name: name.into(), drains: false, follows: true, is_queue: false }
     }
 
     /// Creates a job with a task for each payload, and the default settings. Submitting the same job again resumes an

@@ -4,6 +4,7 @@
 //! permission for the job ends the worker, and is not charged to its tasks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::etcdserverpb::{RangeRequest, TxnRequest};
 use api::sinew::v1 as pb;
@@ -27,6 +28,8 @@ const REPORT_BYTES_MAX: usize = 1_500_000;
 const ERROR_BYTES_MAX: usize = 4096;
 /// How much of that the sources of an error may take.
 const SOURCES_BYTES_MAX: usize = 3072;
+/// The pause after a read with which a worker starts has failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One run of a task.
 #[derive(Debug)]
@@ -119,15 +122,16 @@ impl Job {
         Self { drains: true, ..self.clone() }
     }
 
-    /// A handle whose workers wait for further jobs of the schedule with this name, until that is removed.
+    /// A handle whose workers return after the next job of the schedule with this name, instead of waiting for more.
     #[must_use]
-    pub fn following(&self) -> Self {
-        Self { follows: true, ..self.clone() }
+    pub fn next_job_only(&self) -> Self {
+        Self { follows: false, ..self.clone() }
     }
 
-    /// Runs `handler` for up to `parallel` tasks at a time, until the job ends. It reconnects after any outage. The
-    /// future of a run is dropped if the run times out, or its task is cancelled or reassigned. It fails if the client
-    /// loses its lock or lacks a permission for the job, and leaves the tasks to other workers.
+    /// Runs `handler` for up to `parallel` tasks at a time, until the job ends, or the schedule with this name is
+    /// removed. It reconnects after any outage. The future of a run is dropped if the run times out, or its task is
+    /// cancelled or reassigned. It fails if the client loses its lock or lacks a permission for the job, and leaves the
+    /// tasks to other workers.
     pub async fn work<F>(
         &self,
         parallel: u32,
@@ -170,7 +174,13 @@ impl Job {
         );
         worker.occupied = occupied;
         worker.call = Some(self.client.write_call());
-        worker.follows = self.follows && self.is_schedule().await?;
+        let mut stop = std::pin::pin!(stop);
+        if self.follows && !self.is_queue {
+            worker.follows = tokio::select! {
+                is_schedule = self.is_schedule() => is_schedule?,
+                () = &mut stop => return Ok(worker.tally),
+            };
+        }
         let exit = worker.run(stop, if self.drains { Phase::Draining } else { Phase::Aborting }).await?;
         match exit {
             Exit::Refused(status) => Err(AttemptError::Refused(status).into()),
@@ -183,9 +193,8 @@ impl Job {
     }
 
     async fn is_schedule(&self) -> Result<bool, Error> {
-        let schedule = created(&self.client, format!("sinew-jobs/-/cron/{}", self.name).into()).await?;
-        let job = created(&self.client, format!("sinew-jobs/-/job/{}", self.name).into()).await?;
-        Ok(schedule.is_some() && job.is_none())
+        Ok(exists(&self.client, format!("sinew-jobs/-/cron/{}", self.name).into()).await?
+            && !exists(&self.client, format!("sinew-jobs/-/job/{}", self.name).into()).await?)
     }
 }
 
@@ -281,12 +290,19 @@ impl Executor {
     }
 }
 
-/// The create revision of a key.
-fn created(client: &Client, key: Bytes) -> Boxed<'_, Result<Option<i64>, Error>> {
+/// Like a worker, this outlasts any outage.
+fn exists(client: &Client, key: Bytes) -> Boxed<'_, Result<bool, Error>> {
     Box::pin(async move {
-        let request = RangeRequest { keys_only: true, ..read_key(key) };
-        let response = client.read(Consistency::Strong, request).await.map_err(Error::of_read)?;
-        Ok(response.kvs.first().map(|kv| kv.create_revision))
+        loop {
+            let request = RangeRequest { keys_only: true, ..read_key(key.clone()) };
+            match client.read(Consistency::Strong, request).await.map_err(Error::of_read) {
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    tracing::warn!(%error, "a worker cannot connect; retrying");
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                response => return Ok(!response?.kvs.is_empty()),
+            }
+        }
     })
 }
 

@@ -65,7 +65,7 @@ const SET: &[Variable] = &[
     [
         "SINEW_TASK",
         "`job`, `queue`",
-        "`JOB/NUMBER` or `QUEUE/ID`, an idempotency key that is the same in every attempt of a task",
+        "`JOB/NUMBER` or `QUEUE/ID`, percent-encoded: an idempotency key that is the same in every attempt of a task",
     ],
     ["SINEW_TOKEN", "`job`, `queue`", "A fencing token that increases with every attempt"],
     ["SINEW_TRY", "`job`, `queue`", "The number of the attempt, starting at 1"],

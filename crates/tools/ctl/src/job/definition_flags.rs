@@ -102,16 +102,20 @@ impl RulesArgs {
 
     /// Parses a task file. `from` names it in error messages.
     pub(super) fn read(&self, bytes: &[u8], from: &str) -> Result<Vec<Task>, Failure> {
-        let tasks = jobs::input::read(bytes, self.task_bytes as usize);
-        let tasks = tasks.map_err(|errors| {
-            let errors = errors.join("\n  ");
-            Failure::Usage(format!("{from} is not a valid task list, and nothing was submitted:\n  {errors}"))
-        })?;
-        if tasks.is_empty() {
-            return Err(Failure::Usage(format!("{from} has no tasks, and nothing was submitted")));
-        }
-        Ok(tasks)
+        read_tasks(bytes, self.task_bytes as usize, from)
     }
+}
+
+/// Parses a task file whose payloads may have `payload_max` bytes.
+pub(super) fn read_tasks(bytes: &[u8], payload_max: usize, from: &str) -> Result<Vec<Task>, Failure> {
+    let tasks = jobs::input::read(bytes, payload_max).map_err(|errors| {
+        let errors = errors.join("\n  ");
+        Failure::Usage(format!("{from} is not a valid task list, and nothing was submitted:\n  {errors}"))
+    })?;
+    if tasks.is_empty() {
+        return Err(Failure::Usage(format!("{from} has no tasks, and nothing was submitted")));
+    }
+    Ok(tasks)
 }
 
 impl SourceArgs {

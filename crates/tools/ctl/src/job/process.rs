@@ -9,9 +9,11 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 
 use rustix::io::{Errno, ioctl_fionread};
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, setsid, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, setsid, waitid};
 use tokio::net::unix::pipe;
 use tokio::sync::watch;
+
+use crate::guardian::sessions::kill_session;
 
 /// A command that leads its own session and process group.
 pub(super) struct Process {
@@ -65,13 +67,9 @@ impl Process {
         Ok(status.expect("waited for a status")?)
     }
 
-    /// Kills its whole session, including descendants that made their own process group, as `timeout` does.
+    /// Kills its whole session.
     pub(super) fn kill(&self) {
-        kill_group(self.id);
-        for member in platform::system().session_members(self.id) {
-            // It may have exited already.
-            let _ = kill_process(member, Signal::KILL);
-        }
+        kill_session(self.id);
     }
 }
 

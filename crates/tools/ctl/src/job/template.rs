@@ -1,8 +1,8 @@
 //! The command of a worker, with the placeholders `{target}`, `{task}` and `{payload}`.
 //!
-//! Invariant: a value is inserted unchanged, or the task fails without running. It fails if the value is missing, or
-//! if the command would read it as an option or as code. Values are not quoted, because the correct quoting depends on
-//! the language and on the text around the placeholder.
+//! Invariant: a value is inserted unchanged, or the task fails without running. Arbitrary text is accepted only as a
+//! whole argument that is neither code nor an option, or as the value of `--option=`. Values are not quoted, because
+//! the correct quoting depends on the language and on the text around the placeholder.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
@@ -71,11 +71,11 @@ impl Template {
         code.find_map(|(argument, _)| placeholder_in(&argument.to_string_lossy().replace("{task}", "")))
     }
 
-    /// The arguments for the task with this ID, or why it cannot run.
+    /// The arguments for the task with this [`safe_name`], or why it cannot run.
     pub(super) fn expand(&self, id: &str, task: &Task) -> Result<Vec<OsString>, String> {
         let target = task.target.as_deref().map(str::as_bytes);
         // A missing payload is stored as an empty one. Only a task with a target can lack it.
-        let payload = Some(&task.payload[..]).filter(|payload| !payload.is_empty() || target.is_none());
+        let payload = (!task.payload.is_empty() || target.is_none()).then(|| without_line_break(&task.payload));
         let values = [target, Some(id.as_bytes()), payload];
         self.arguments
             .iter()
@@ -85,11 +85,30 @@ impl Template {
     }
 }
 
+/// Percent-encodes what could be code or a parent directory, so that a script can paste a task's name anywhere.
+pub(super) fn safe_name(name: &str) -> String {
+    let mut safe = String::new();
+    for character in name.chars() {
+        if is_literal(character) && !(character == '.' && safe.ends_with('.')) {
+            safe.push(character);
+        } else {
+            safe.extend(character.encode_utf8(&mut [0; 4]).bytes().map(|byte| format!("%{byte:02X}")));
+        }
+    }
+    safe
+}
+
+/// Drops one final LF or CRLF, which a payload from a pipe usually has.
+pub(super) fn without_line_break(payload: &[u8]) -> &[u8] {
+    payload.strip_suffix(b"\r\n").or_else(|| payload.strip_suffix(b"\n")).unwrap_or(payload)
+}
+
 fn placeholder_in(argument: &str) -> Option<&'static str> {
     PLACEHOLDERS.into_iter().find(|name| argument.contains(name))
 }
 
 fn expand(mut rest: &[u8], role: Role, values: [Option<&[u8]>; 3]) -> Result<OsString, String> {
+    let takes_any_text = role != Role::Code && is_separate_value(rest);
     let mut argument = Vec::new();
     while let [first, after @ ..] = rest {
         let Some((name, value)) = PLACEHOLDERS.iter().zip(values).find(|(name, _)| rest.starts_with(name.as_bytes()))
@@ -103,8 +122,8 @@ fn expand(mut rest: &[u8], role: Role, values: [Option<&[u8]>; 3]) -> Result<OsS
         if value.contains(&0) {
             return Err(format!("{name} contains a zero byte, which an argument cannot hold"));
         }
-        if role == Role::Code && !is_plain(value) {
-            return Err(format!("{name} is not a plain word and could run as code; {SAFE_FORM}"));
+        if !takes_any_text && *name != "{task}" && !is_plain(value) {
+            return Err(format!("{name} is not a plain word, and could run as code or leave a directory; {SAFE_FORM}"));
         }
         if role == Role::Argument && argument.is_empty() && value.starts_with(b"-") {
             return Err(format!("{name} starts with '-' and would be read as an option; write -- before {name}"));
@@ -115,10 +134,21 @@ fn expand(mut rest: &[u8], role: Role, values: [Option<&[u8]>; 3]) -> Result<OsS
     Ok(OsString::from_vec(argument))
 }
 
-/// Whether a shell reads this as one literal word that is not an option, inside or outside quotes.
+/// Whether an argument is one placeholder, alone or after `--option=`.
+fn is_separate_value(argument: &[u8]) -> bool {
+    let is_option = |name: &[u8]| name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(byte));
+    let before = PLACEHOLDERS.iter().find_map(|name| argument.strip_suffix(name.as_bytes()));
+    before.is_some_and(|before| before.is_empty() || before.strip_circumfix(b"--", b"=").is_some_and(is_option))
+}
+
+/// Whether a shell reads this as one literal word, inside or outside quotes, that is neither an option nor has `..`.
 fn is_plain(value: &[u8]) -> bool {
-    let is_literal = |character: char| character.is_alphanumeric() || PLAIN_PUNCTUATION.contains(character);
-    str::from_utf8(value).is_ok_and(|text| !text.is_empty() && !text.starts_with('-') && text.chars().all(is_literal))
+    let is_word = |text: &str| !text.is_empty() && text.chars().all(is_literal);
+    str::from_utf8(value).is_ok_and(|text| is_word(text) && !text.starts_with('-') && !text.contains(".."))
+}
+
+fn is_literal(character: char) -> bool {
+    character.is_alphanumeric() || PLAIN_PUNCTUATION.contains(character)
 }
 
 /// Any argument may name a program, because commands are often wrapped in `env`, `sudo`, `timeout` or `docker exec`.
@@ -195,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn only_plain_words_are_inserted_into_code() {
+    fn only_plain_words_are_inserted_into_code_or_other_text() {
         for command in [
             "sh|-c|echo \"{payload}\"",
             "sh|-c|--|{payload}",
@@ -205,8 +235,12 @@ mod tests {
             "python3.12|-cprint('{payload}')",
             "su|ann|--command=echo {payload}",
             "ssh|host|echo|{payload}",
+            "awk|BEGIN { print \"Hello, {payload}\" }",
+            "rm|-r|cache/{payload}",
+            "ls|{payload}.txt",
+            "a|--name=prefix {payload}",
         ] {
-            for payload in ["price $(touch made)", "a b", "a'", "`a`", "a\nb", "*", "-n", ""] {
+            for payload in ["price $(touch made)", "a b", "a'", "`a`", "a\nb", "*", "-n", "", "../a"] {
                 assert!(expanded(command, None, payload).unwrap_err().contains(SAFE_FORM), "{command} {payload}");
             }
             assert_eq!(expanded(command, None, "/m/é-1.txt"), Ok(command.replace("{payload}", "/m/é-1.txt")));
@@ -216,10 +250,10 @@ mod tests {
     #[test]
     fn arguments_take_any_text_but_do_not_become_options() {
         let text = "-a $(b) {task}";
-        for command in ["sh|-c|echo \"$1\"|sh|{payload}", "rm|--|{payload}", "rm|./{payload}", "a|--name={payload}"] {
+        for command in ["sh|-c|echo \"$1\"|sh|{payload}", "rm|--|{payload}", "a|--name={payload}"] {
             assert_eq!(expanded(command, None, text), Ok(command.replace("{payload}", text)));
         }
-        for command in ["ls|{payload}", "ls|{payload}.txt", "env|--|ls|{payload}"] {
+        for command in ["ls|{payload}", "env|--|ls|{payload}"] {
             assert!(expanded(command, None, text).unwrap_err().contains("as an option"), "{command}");
         }
     }
@@ -228,6 +262,21 @@ mod tests {
     fn options_of_a_script_file_do_not_introduce_code() {
         for command in ["python3|tool.py|-c|{payload}", "bash|./run.sh|--command|{payload}", "node|a.js|-p|{payload}"] {
             assert_eq!(expanded(command, None, "a b"), Ok(command.replace("{payload}", "a b")));
+        }
+    }
+
+    #[test]
+    fn names_are_distinct_and_safe_in_any_script() {
+        assert_eq!(safe_name("mail/é-1.txt"), "mail/é-1.txt");
+        assert_eq!(safe_name("q/a b\\n€"), "q/a%20b%5Cn%E2%82%AC");
+        assert_eq!(safe_name("q/../.../"), "q/.%2E/.%2E./");
+        assert_eq!(safe_name("q/a%20b"), "q/a%2520b");
+    }
+
+    #[test]
+    fn one_final_line_break_is_dropped() {
+        for (payload, argument) in [("a\n", "a"), ("a\r\n", "a"), ("a\n\n", "a\n"), ("a\r", "a\r")] {
+            assert_eq!(expanded("ls|{payload}", None, payload), Ok(format!("ls|{argument}")));
         }
     }
 

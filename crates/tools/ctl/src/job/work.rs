@@ -40,7 +40,8 @@ In the command's arguments, {target} is replaced by the target key, {task} by th
 {payload} by the payload. If a placeholder has no value, the task fails and the command is not run.
 The task also fails if a placeholder expands to text that begins with '-', which the command could
 mistake for an option. To allow such text, put `--` before the placeholder in the command's
-arguments. Placeholders are not allowed in inline scripts, such as the argument of `sh -c`.
+arguments. Inside other text, except after `--option=`, and in inline scripts, such as the argument
+of `sh -c`, the value must be a plain word without `..`.
 
 Environment of the command:
   SINEW_TARGET   the target key, if the task has one

@@ -27,7 +27,8 @@ use tokio::sync::Notify;
 
 use super::convert;
 use super::process::{Pipes, Process, kill_group, read_pending};
-use super::template::Template;
+use super::template::{Template, safe_name, without_line_break};
+use crate::guardian::sessions::Sessions;
 use crate::txn::changes_of;
 
 /// The exit code with which a command reports a permanent failure.
@@ -148,10 +149,13 @@ pub(super) fn start(
 ) -> Result<mpsc::Sender<Assignment>, Failure> {
     let (sender, tasks) = mpsc::channel();
     let tasks = Arc::new(Mutex::new(tasks));
+    let sessions = Sessions::start().map_err(|error| Failure::Request(format!("cannot start a guardian: {error}")))?;
+    let sessions = Arc::new(sessions);
     for number in 0..count {
         let (options, tasks, report) = (options.clone(), Arc::clone(&tasks), report.clone());
+        let sessions = Arc::clone(&sessions);
         let runtime = Handle::current();
-        let run = move || work(&options, &tasks, &runtime, report);
+        let run = move || work(&options, &tasks, &sessions, &runtime, report);
         let started = std::thread::Builder::new().name(format!("worker-{number}")).spawn(run);
         started.map_err(|error| Failure::Request(format!("cannot start a worker: {error}")))?;
     }
@@ -162,6 +166,7 @@ pub(super) fn start(
 fn work(
     options: &RunOptions,
     tasks: &Mutex<mpsc::Receiver<Assignment>>,
+    sessions: &Sessions,
     runtime: &Handle,
     report: impl Fn(u32, base::Revision, End),
 ) {
@@ -176,8 +181,8 @@ fn work(
             _ if options.updates && task.target.is_none() => {
                 Ok(End::Failed("it has no target, so there is nothing to update".to_owned(), true))
             }
-            true => runtime.block_on(execute_line(options, &task, &mut coprocess)),
-            false => runtime.block_on(execute(options, &task)),
+            true => runtime.block_on(execute_line(options, &task, sessions, &mut coprocess)),
+            false => runtime.block_on(execute(options, &task, sessions)),
         };
         let end = task.stop.reason().unwrap_or_else(|| end.unwrap_or_else(|reason| End::Failed(reason, false)));
         report(task.run.index, task.run.token, end);
@@ -190,13 +195,15 @@ fn input(task: &Assignment) -> Bytes {
 }
 
 /// Runs the command once.
-async fn execute(options: &RunOptions, task: &Assignment) -> Result<End, String> {
+async fn execute(options: &RunOptions, task: &Assignment, sessions: &Sessions) -> Result<End, String> {
     let mut command = match prepared(options, task) {
         Ok(command) => command,
         Err(reason) => return Ok(End::Failed(reason, true)),
     };
     let changes = tempfile_for_changes(task)?;
     command.env("SINEW_CHANGES", &changes.0).stderr(Stdio::piped());
+    let guarded = sessions.begin_run();
+    guarded.announce_at_start(&mut command);
     let (mut process, pipes) = spawn(options, command)?;
     let captured = task
         .stop
@@ -292,7 +299,8 @@ fn done(options: &RunOptions, task: &Assignment, mut output: Vec<u8>, mut change
         }
         let key = Bytes::from(name.clone());
         changes.conditions.push(txn::is_changed_at(key.clone(), *revision));
-        changes.ops.push(txn::put(key, std::mem::take(&mut output).into()));
+        let value = std::mem::take(&mut output).into();
+        changes.ops.push(mvcc::Op::Put(mvcc::Put { key, value, ignore_lease: true, ..mvcc::Put::default() }));
     }
     match changes.check() {
         Ok(()) => End::Done(output.into(), changes),
@@ -368,7 +376,7 @@ fn spawn(options: &RunOptions, command: Command) -> Result<(Process, Pipes), Str
 
 /// The command for a task, or why the task cannot run.
 fn prepared(options: &RunOptions, Assignment { run, place, .. }: &Assignment) -> Result<Command, String> {
-    let id = run.name(place.job());
+    let id = safe_name(&run.name(place.job()));
     let fences = fences::nested(&options.fences, &run.key(place), run.token.0);
     let mut command = command_of(&options.command.expand(&id, &run.task)?);
     command
@@ -445,9 +453,10 @@ impl Coprocess {
 async fn execute_line(
     options: &RunOptions,
     task: &Assignment,
+    sessions: &Sessions,
     coprocess: &mut Option<Coprocess>,
 ) -> Result<End, String> {
-    let mut line = input(task).to_vec();
+    let mut line = task.target.as_ref().map_or(without_line_break(&task.run.task.payload), |(value, _)| value).to_vec();
     if line.contains(&b'\n') {
         return Ok(End::Failed("the task has several lines, but --lines requires exactly one".to_owned(), true));
     }
@@ -460,6 +469,9 @@ async fn execute_line(
             Coprocess { process, input, output: BufReader::new(output) }
         }
     };
+    // Between tasks, the end of its input suffices.
+    let guarded = sessions.begin_run();
+    guarded.announce(current.process.id).map_err(|error| format!("cannot reach the guardian: {error}"))?;
     let response = task.stop.guard(current.process.id, current.exchange(&line, options.result_bytes_max)).await;
     match response {
         Some(Ok(Response::Line(_))) => *coprocess = Some(current),

@@ -1,12 +1,14 @@
-//! `queue add`, `cancel` and `retry`: the writes of a single task.
+//! `queue add`, `cancel` and `retry`: the writes of individual tasks.
 
 use std::ffi::OsString;
 use std::io::Read;
+use std::path::{Path, PathBuf};
 
 use api::etcdserverpb::request_op::Request;
 use api::etcdserverpb::response_op::Response;
 use api::etcdserverpb::{RequestOp, TxnRequest};
 use api::sinew::v1 as pb;
+use bytes::Bytes;
 use clap::Args;
 use connect::{Failure, Format, Settings};
 use jobs::keys::Group;
@@ -15,21 +17,29 @@ use serde_json::json;
 use sinew_client::raw::additions;
 
 use super::service::{Service, duration_ms};
+use crate::job::definition_flags::{SourceArgs, read_tasks};
 use crate::streams::Streams;
 
 const CHECK_TASK: &str = "check the task with `sinew queue status QUEUE ID`";
+/// The most tasks of a file that one transaction adds. Every server accepts this many.
+const BATCH_TASKS_MAX: usize = 50;
 
 /// Arguments of `queue add`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   sinew queue add mail ann@example.com
   sinew queue add mail ann@example.com --id reminder-ann --delay 24h
-  sinew queue add thumbnails < photo.jpg")]
+  sinew queue add thumbnails < photo.jpg
+  sinew queue add orders -f orders.jsonl")]
 pub(super) struct AddArgs {
     /// Name of the queue, which must exist
     queue: String,
-    /// Input for the worker [default: standard input]
+    /// Input for the worker, or - for standard input [default: -]
     payload: Option<OsString>,
+    /// Add a task for each line of this file, or of standard input for -, in the format of `job submit`. Each ID has
+    /// the task's number appended
+    #[arg(long, short = 'f', conflicts_with = "payload")]
+    file: Option<PathBuf>,
     /// ID of the task; nothing is added while the queue retains a task with this ID [default: a new ID]
     #[arg(long)]
     id: Option<String>,
@@ -40,27 +50,69 @@ pub(super) struct AddArgs {
 
 /// Runs `queue add`.
 pub(super) async fn add(arguments: &AddArgs, settings: &Settings, streams: &mut Streams<'_>) -> Result<(), Failure> {
-    let queue = &arguments.queue;
-    let payload = match &arguments.payload {
-        Some(payload) => payload.as_encoded_bytes().to_vec(),
-        None => read_payload(streams.input)?,
-    };
     let id = arguments.id.clone().unwrap_or_else(additions::new_id);
-    let delay_ms = arguments.delay.unwrap_or_default();
-    let addition = pb::TaskAddition { queue: queue.clone(), id: id.clone(), payload: payload.into(), delay_ms };
-    let success = vec![RequestOp { request: Some(Request::RequestPut(additions::put(&addition))) }];
-    let advice = format!("repeat the command with --id {id:?}, which cannot add the task twice");
-    let mut response = Service::new(settings).write(TxnRequest { success, ..Default::default() }, &advice).await?;
-    let Some(Response::ResponseTxn(step)) = response.responses.pop().and_then(|op| op.response) else {
-        return Err(Failure::Request(format!("the response to the addition has the wrong type: {advice}")));
+    let tasks: Vec<(String, Bytes)> = match (&arguments.file, &arguments.payload) {
+        (Some(file), _) => (0..).map(|number| format!("{id}-{number:08}")).zip(read_payloads(file, streams)?).collect(),
+        (None, Some(payload)) if payload != "-" => vec![(id.clone(), payload.as_encoded_bytes().to_vec().into())],
+        (None, _) => vec![(id.clone(), read_payload(streams.input)?.into())],
     };
-    if settings.style.format == Format::Json {
-        return Ok(writeln!(streams.out, "{}", json!({"queue": queue, "id": id, "added": step.succeeded}))?);
+    let queue = &arguments.queue;
+    let service = Service::new(settings);
+    let advice = format!("repeat the command with --id {id:?}, which cannot add a task twice");
+    let mut rest = &tasks[..];
+    while !rest.is_empty() {
+        let has_added = rest.len() < tasks.len();
+        let batch = rest.split_off(..batch_length(rest)).expect("a batch is a part of the tasks");
+        let added = add_batch(&service, arguments, batch, &advice).await.map_err(|failure| match has_added {
+            true => failure.map_text(|text| format!("{text}; the listed tasks were added: to add the rest, {advice}")),
+            false => failure,
+        })?;
+        for ((id, _), is_added) in batch.iter().zip(added) {
+            if settings.style.format == Format::Json {
+                writeln!(streams.out, "{}", json!({"queue": queue, "id": id, "added": is_added}))?;
+                continue;
+            }
+            if !is_added {
+                writeln!(streams.err, "{queue} already has a task with this ID; nothing was added")?;
+            }
+            writeln!(streams.out, "{id}")?;
+        }
     }
-    if !step.succeeded {
-        writeln!(streams.err, "{queue} already has a task with this ID; nothing was added")?;
+    Ok(())
+}
+
+/// How many of these tasks fit into one request.
+fn batch_length(tasks: &[(String, Bytes)]) -> usize {
+    let mut bytes = 0;
+    let fitting = tasks.iter().take(BATCH_TASKS_MAX).take_while(|(_, payload)| {
+        bytes += payload.len();
+        bytes <= PAYLOAD_BYTES_MAX
+    });
+    fitting.count().max(1)
+}
+
+/// Adds tasks in one transaction, and returns whether each was new.
+async fn add_batch(
+    service: &Service,
+    AddArgs { queue, delay, .. }: &AddArgs,
+    tasks: &[(String, Bytes)],
+    advice: &str,
+) -> Result<Vec<bool>, Failure> {
+    let delay_ms = delay.unwrap_or_default();
+    let put = |(id, payload): &(String, Bytes)| {
+        let addition = pb::TaskAddition { queue: queue.clone(), id: id.clone(), payload: payload.clone(), delay_ms };
+        RequestOp { request: Some(Request::RequestPut(additions::put(&addition))) }
+    };
+    let request = TxnRequest { success: tasks.iter().map(put).collect(), ..Default::default() };
+    let steps = service.write(request, advice).await?.responses.into_iter().filter_map(|op| match op.response {
+        Some(Response::ResponseTxn(step)) => Some(step.succeeded),
+        _ => None,
+    });
+    let added: Vec<bool> = steps.collect();
+    if added.len() != tasks.len() {
+        return Err(Failure::Request(format!("the response to the addition has the wrong type: {advice}")));
     }
-    Ok(writeln!(streams.out, "{id}")?)
+    Ok(added)
 }
 
 /// Runs `queue cancel`.
@@ -102,6 +154,19 @@ fn read_payload(input: &mut dyn Read) -> Result<Vec<u8>, Failure> {
         )));
     }
     Ok(payload)
+}
+
+fn read_payloads(file: &Path, streams: &mut Streams<'_>) -> Result<Vec<Bytes>, Failure> {
+    let from = file.display().to_string();
+    let tasks = read_tasks(&SourceArgs::bytes(file, streams)?, PAYLOAD_BYTES_MAX, &from)?;
+    if let Some(at) = tasks.iter().position(|task| task.target.is_some() || task.key.is_some() || task.priority != 0) {
+        return Err(Failure::Usage(format!(
+            "task {} of {from} has a target, a key or a priority, which only jobs support, and nothing was added: \
+             put those fields into its \"payload\"",
+            at + 1
+        )));
+    }
+    Ok(tasks.into_iter().map(|task| task.payload).collect())
 }
 
 fn show_state(

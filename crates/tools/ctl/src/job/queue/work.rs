@@ -18,7 +18,7 @@ use crate::streams::Streams;
 The command receives the task's payload on standard input. If it exits with 0, its standard output
 is the result. Exit code 65 fails the task permanently; after any other, the task is retried.
 Placeholders and environment variables are those of `sinew job work`, with QUEUE/ID as the task ID.
-Producers choose that ID, so in an inline script write \"$SINEW_TASK\" instead of {task}.
+Producers choose that ID, so its characters outside a plain word are percent-encoded.
 
 The command can run more than once for a task. Only its result and the changes that it writes to
 the file $SINEW_CHANGES are committed exactly once.

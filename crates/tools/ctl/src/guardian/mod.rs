@@ -7,6 +7,10 @@
 //! The owner sends one `Order` per line. The command ends at the last deadline, or when the pipe closes, so neither a
 //! suspended nor a killed owner lets it continue. The guardian adopts orphans to find all descendants, because a
 //! process group or session of their own would take the terminal from them.
+//!
+//! The commands of a worker have sessions of their own, and share the guardian of `sessions`.
+
+pub(crate) mod sessions;
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -105,11 +109,14 @@ pub(crate) async fn finish(status: ExitStatus) -> u8 {
     exit_code(status)
 }
 
-/// The main function of a guardian. Its arguments are the descriptor of the pipe, and the command.
+/// The main function of a guardian. Its arguments are the descriptor of the pipe and the command, or none for a worker.
 ///
 /// # Errors
 /// The command cannot run, or has failed.
 pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
+    if arguments.is_empty() {
+        return Ok(sessions::guard()?);
+    }
     let usage = || Failure::Usage(format!("{NAME} is started by sinew itself"));
     let [descriptor, program, arguments @ ..] = arguments else { return Err(usage()) };
     let descriptor = descriptor.to_str().and_then(|text| text.parse().ok()).filter(|number| *number > 2);
